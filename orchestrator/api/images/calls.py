@@ -96,7 +96,9 @@ def _listed(snapshot: Snapshot, image: types_pb2.Image) -> messages.PublishedIma
     listed = messages.PublishedImage(image=image, used_as=catalog.used_as(snapshot, image))
     for variant in image.variants:
         holders = sorted(map(node_name, catalog.live_holders(snapshot, variant)))
-        listed.variants.add(image_id=variant.image_id, holders=holders)
+        nodes = (snapshot.nodes.get(holder.node_id) for holder in variant.holders if holder.confirmed)
+        down = sorted(node_name(node) for node in nodes if node and node.status.state != types_pb2.NODE_STATE_READY)
+        listed.variants.add(image_id=variant.image_id, holders=holders, down_holders=down)
     for service in catalog.services_of(snapshot, image):
         (listed.services if catalog.runs(service, image) else listed.rollback_services).append(service.spec.name)
     return listed

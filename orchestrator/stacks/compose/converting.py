@@ -38,8 +38,10 @@ _CONDITIONS = {
 }
 
 
-def converted(project: Project, environment: Mapping[str, str], files: Files, problems: Problems) -> Stack:
-    """Raises InvalidArgument, which lists everything that the swarm cannot do."""
+def converted(
+    project: Project, environment: Mapping[str, str], files: Files, problems: Problems, *, builds: bool = True
+) -> Stack:
+    """Raises InvalidArgument, which lists everything that the swarm cannot do. Without `builds`, it does not warn of them."""
     model, stack = project.model, Stack(project.name)
     environment = {**project.variables, **environment}
     is_valid = not problems.errors
@@ -76,7 +78,7 @@ def converted(project: Project, environment: Mapping[str, str], files: Files, pr
             with problems.at(entry):
                 specs.append(_file(entry, project.name, environment, files))
     services = model.value["services"].value
-    stack.builds = builds_of(project, environment, problems)
+    stack.builds = builds_of(project, environment, problems if builds else Problems(errors=problems.errors))
     mounted = ProjectFiles(project.name, project.directory, files, problems)
     made = {
         key: _Service(key, service, project, names, mounted=mounted, problems=problems).spec()

@@ -51,6 +51,7 @@ class BuildFlags:
     ] = None
     iidfile: Annotated[str, typer.Option("--iidfile", metavar="FILE", help="Write the image's id to this file")] = ""
     label: Annotated[Words, typer.Option("--label", metavar="KEY=VALUE", help="Label of the image")] = None
+    load: Annotated[bool, typer.Option("--load", help="Store the image on the node that builds it (default)")] = False
     network: Annotated[
         str, typer.Option("--network", metavar="default|none|host|NAME", help="Network of the steps")
     ] = ""
@@ -168,8 +169,8 @@ def _export(given: BuildFlags) -> Export | None:
     if len(given.output) > 1:
         raise InvalidArgument("--output can be given only once")
     export = flags.export(given.output[0])
-    if given.tag or given.iidfile:
-        raise InvalidArgument("--output writes files and makes no image; leave out --tag and --iidfile")
+    if given.tag or given.iidfile or given.load:
+        raise InvalidArgument("--output writes files and makes no image; leave out --tag, --iidfile and --load")
     if export.destination == "-" and sys.stdout.isatty():
         raise InvalidArgument("--output would write an archive to the terminal; redirect it, or add dest=FILE")
     return export

@@ -56,6 +56,7 @@ def _names(published: catalog.PublishedImage) -> Iterator[str]:
 def _row(line: _Line, whole: bool) -> list[str | Cell]:
     published, variants = line.published, line.published.image.variants
     holders = sorted({name for variant in published.variants for name in variant.holders})
+    holders += sorted({f"{name} (down)" for variant in published.variants for name in variant.down_holders})
     return [
         Cell(line.name, "bold"),
         words.short_id(published.image.id, whole),

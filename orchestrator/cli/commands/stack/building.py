@@ -7,11 +7,11 @@ from pathlib import Path
 
 from swarm.builds.limits import MAX_SECRET_BYTES
 from swarm.builds.urls import is_url
-from swarm.errors import NotFound
+from swarm.errors import InvalidArgument, NotFound
 from swarm.v1.builds_pb2 import BuildOptions
 
 from orchestrator.cli.builds.flags import network_mode
-from orchestrator.cli.builds.inputs import ImageBuild, read_limited
+from orchestrator.cli.builds.inputs import DOCKERFILES, ImageBuild, read_limited
 from orchestrator.stacks.model import Build
 
 
@@ -47,6 +47,16 @@ def image_build(build: Build, *, push: bool) -> ImageBuild:
 
 
 def _dockerfile(build: Build) -> str:
+    root = Path(build.context)
+    if (
+        not (build.dockerfile or build.text)
+        and root.is_dir()
+        and not any((root / each).exists() for each in DOCKERFILES)
+    ):
+        raise InvalidArgument(
+            f"{root}, which should build {build.image}, has neither a {' nor a '.join(DOCKERFILES)}; "
+            "name the build file with the key `dockerfile:` under `build:`"
+        )
     if not build.dockerfile or is_url(build.context):
         return build.dockerfile
     path = os.path.normpath(Path(build.context, build.dockerfile))

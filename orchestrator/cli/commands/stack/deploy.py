@@ -58,7 +58,7 @@ def deploy(context: typer.Context, name: StackName, *, options: DeployFlags) -> 
 
     A service starts when those that it depends on run and are healthy.
     """
-    seconds, stack = wait_seconds(options), read_stack(options, name)
+    seconds, stack = wait_seconds(options), read_stack(options, name, builds=not options.no_build)
     if not (stack.services or stack.networks or stack.secrets or stack.configs):
         raise InvalidArgument(
             "the files name nothing to deploy; if their services have profiles, choose one with --profile"
@@ -75,7 +75,7 @@ def deploy(context: typer.Context, name: StackName, *, options: DeployFlags) -> 
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
     logins = {name: service_login(managers, image) for name, image in images.items()}
-    check_images(managers, stack, resolving, present)
+    check_images(managers, stack, resolving, present, no_build=options.no_build)
 
     def attempt() -> dict[str, types.Service]:
         # Builds and registries take minutes, and others may deploy meanwhile. So plan again, and after each conflict.

@@ -57,10 +57,11 @@ def read_project(options: FileFlags, problems: Problems, name: str = "") -> Proj
     return load(options.compose_file or (), workspace, problems, name=name, profiles=options.profile or ())
 
 
-def read_stack(options: FileFlags, name: str) -> Stack:
+def read_stack(options: FileFlags, name: str, *, builds: bool = True) -> Stack:
     """Prints the warnings. Raises InvalidArgument with all errors in the files."""
     with reported_problems() as problems:
-        return converted(read_project(options, problems, name), os.environ, Files(read_content, find_files), problems)
+        project = read_project(options, problems, name)
+        return converted(project, os.environ, Files(read_content, find_files), problems, builds=builds)
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.images import has_own_registry
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
-from orchestrator.cli.publishing import can_publish, publish
+from orchestrator.cli.publishing import can_publish, cluster_of, publish, takes_images
 from orchestrator.client.session import Session
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import BUILT
@@ -62,7 +62,9 @@ def note_build(spec: types.ServiceSpec, built: Mapping[str, str], resolve: str) 
     return "never"
 
 
-def check_images(managers: Managers, stack: Stack, resolving: Mapping[str, str], present: Present) -> None:
+def check_images(
+    managers: Managers, stack: Stack, resolving: Mapping[str, str], present: Present, *, no_build: bool
+) -> None:
     """Raises NotFound if registries lack images of the stack. `resolving`: see the flag --resolve-image, for each service."""
     used = {name: service.spec.task.container.image for name, service in present.by_name("service").items()}
     images = {
@@ -74,6 +76,15 @@ def check_images(managers: Managers, stack: Stack, resolving: Mapping[str, str],
     if not images:
         return
     request = control.CheckImagesRequest(images=sorted(images))
-    missing = managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).missing
-    if missing:
+    response = managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT)
+    skipped = {name for build in stack.builds for name in (build.image, *build.tags) if no_build}
+    unbuilt = {
+        image: f'image "{image}" was not found; leave out --no-build to build it'
+        for image in sorted((images & skipped) - {each.reference for each in response.found})
+    }
+    if response.missing:
+        missing = (next((unbuilt[each] for each in unbuilt if f'"{each}"' in text), text) for text in response.missing)
         raise NotFound("\n".join([*missing, "Nothing was deployed."]))
+    for image, advice in unbuilt.items():  # no registry answered, so nodes may still get it
+        if not parse_image_reference(image).domain and takes_images(cluster_of(managers)):
+            output.note(f"Warning: {advice}")

@@ -167,13 +167,17 @@ def test_the_image_that_got_the_name_last_wins(swarm: Swarm) -> None:
     assert swarm.api.asked == []
 
 
-def test_a_service_is_warned_if_the_holder_of_its_image_is_down(swarm: Swarm) -> None:
+def test_a_service_is_warned_if_the_holder_of_its_image_is_down(
+    swarm: Swarm, capsys: pytest.CaptureFixture[str]
+) -> None:
     swarm.publish("web", ONE)
     holder = copy_of(swarm.api.snapshot.nodes["w1"])
     holder.status.state = types.NODE_STATE_DOWN
     swarm.served.commit([Update(holder)])
     (warning,) = swarm.served.call("CreateService", control.CreateServiceRequest(spec=web(image="web"))).warnings
     assert warning.startswith("no ready node keeps the image web:latest")
+    assert main.run(["--host", swarm.served.host, "image", "ls", "--swarm"]) == 0
+    assert " w1 (down) " in capsys.readouterr().out
 
 
 def test_images_of_workers_and_pulled_images_are_not_published(swarm: Swarm) -> None:

@@ -157,6 +157,7 @@ def test_flags_become_options(build: Run, builder: Builder, project: Path) -> No
         ("-o type=oci,dest=a .", "neither type=local"),
         ("-o one -o two .", "only once"),
         ("-o out -t web .", "makes no image"),
+        ("-o out --load .", "makes no image"),
         ("--add-host db:nowhere .", "--add-host"),
         ("--ulimit files=1 .", "is not a limit"),
         ("--progress tty .", "not one of auto, plain, quiet"),

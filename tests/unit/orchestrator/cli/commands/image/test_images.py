@@ -255,3 +255,9 @@ def test_the_prompt_of_pruning_names_the_images_that_the_swarm_loses(
     done = swarmctl(*command.split())
     assert done.code and "Continue?" in done.err and not script.asked("Prune")
     assert done.err.partition("no service uses are lost for good: ")[2].partition("\n")[0] == lost
+
+
+def test_a_build_accepts_dockers_load(script: Script, swarmctl: Run, tmp_path: Path) -> None:
+    (tmp_path / "Dockerfile").write_text("FROM scratch")
+    script.answers["Build"] = [DONE]
+    assert swarmctl("image", "build", "--load", str(tmp_path)).out == "sha256:abc\n"

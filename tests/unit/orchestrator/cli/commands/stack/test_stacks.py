@@ -553,3 +553,17 @@ def test_a_pipe_is_no_mounted_file(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     with pytest.raises(InvalidArgument, match="pipe is neither a file nor a directory"):
         find_files(str(tmp_path / "pipe"))
+
+
+@pytest.mark.parametrize("missing", [[], ['image "s-web" was not found; if it was built on a worker']])
+def test_an_image_that_was_never_built_needs_a_build(
+    swarmctl: Run, script: Script, compose: Path, missing: list[str]
+) -> None:
+    compose.write_text("services: {web: {build: {context: ., secrets: [a]}}}\nsecrets: {a: {environment: NOT_SET}}")
+    script.answers = swarm(CheckImages=control.CheckImagesResponse(missing=missing))
+    deploy = ("stack", "deploy", "--detach", "-c", str(compose), "s")
+    done = swarmctl(*deploy, "--no-build")
+    assert bool(done.code) == bool(missing) and "leave out --no-build" in done.err
+    assert "worker" not in done.err and "NOT_SET" not in done.err
+    done = swarmctl(*deploy)
+    assert done.code == 2 and "NOT_SET is not set" in done.err and "with the key `dockerfile:`" in done.err
