@@ -77,6 +77,8 @@ def explain(subject: str, stderr: str) -> SwarmError:
         place = re.search(r"(/[^\s:\"]+): no space left", text)
         where = f" of {place[1]}" if place else ""
         return ResourceExhausted(f"{subject}: there is not enough space on the disk{where}; {MAKE_ROOM}")
+    if 'could not find "netavark"' in lower:  # newer versions look for it even if they only store an image
+        return FailedPrecondition(f"{subject}: buildah needs the program netavark; install the package netavark")
     if any(marker in lower for marker in _NOT_FOUND):
         return NotFound(f"{subject} was not found; push it to that registry first, or check its name")
     if any(marker in lower for marker in _DENIED):

@@ -424,3 +424,10 @@ def test_mount_points_below_a_directory() -> None:
 def test_failed_mounts_name_the_place(number: int, kind: type[SwarmError]) -> None:
     error = mounting.mount_error(OSError(number, os.strerror(number)), Path("/state/rootfs/x"))
     assert type(error) is kind and "/state/rootfs/x" in str(error)
+
+
+def test_a_missing_helper_of_buildah_names_its_package() -> None:
+    complaint = (
+        'Error: could not find "netavark" in one of [/usr/libexec/podman /usr/lib/podman].  To resolve this error, …'
+    )
+    assert str(explain("image w", complaint)).endswith("install the package netavark")
