@@ -79,6 +79,12 @@ def explain(subject: str, stderr: str) -> SwarmError:
         return ResourceExhausted(f"{subject}: there is not enough space on the disk{where}; {MAKE_ROOM}")
     if 'could not find "netavark"' in lower:  # newer versions look for it even if they only store an image
         return FailedPrecondition(f"{subject}: buildah needs the program netavark; install the package netavark")
+    return _about_image(subject, text, short)
+
+
+def _about_image(subject: str, text: str, short: str) -> SwarmError:
+    """For failures that are not the host's."""
+    lower = text.lower()
     if any(marker in lower for marker in _NOT_FOUND):
         return NotFound(f"{subject} was not found; push it to that registry first, or check its name")
     if any(marker in lower for marker in _DENIED):

@@ -25,7 +25,8 @@ PROJECT = Path(__file__).resolve().parents[2]
 DIRECTORY = Path(os.environ.get("SWARM_MACHINES", "/var/tmp/swarm-machines"))
 ACCELERATOR = os.environ.get("SWARM_MACHINES_ACCELERATOR", "tcg,thread=multi")
 BOOT_TIMEOUT = 1200.0  # a booting machine competes with the others for the host's CPUs
-HOST_PACKAGES = "runc conmon buildah netavark nftables conntrack tini rsync python3-venv busybox-static"  # what the README asks of a host
+# What the README asks of a host.
+HOST_PACKAGES = "runc conmon buildah netavark nftables conntrack tini rsync python3-venv busybox-static"
 SYSTEM_PACKAGES = (
     "linux-image-cloud-amd64,systemd-sysv,udev,dbus,iproute2,ifupdown,isc-dhcp-client,openssh-server,ca-certificates,"
     "curl,procps,netbase,apparmor"
