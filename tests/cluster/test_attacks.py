@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
 import socket
 import struct
@@ -150,7 +151,7 @@ def test_a_step_of_a_build_sees_and_reaches_nothing_of_its_host(lab: TestLab, tm
     shutil.copy(BUSYBOX, tmp_path / "busybox")
     done = lab.run("image", "build", "--no-cache", "--no-push", "-t", "attack", str(tmp_path), timeout=120)
     assert done.returncode == 0, done.stderr
-    said = [line for line in done.stderr.splitlines() if not line.startswith("STEP")]
+    said = re.findall(r"^#\d+ [\d.]+ (.*)", done.stderr, re.MULTILINE)  # the output of steps
     assert {"disks 0", "no disk", "outside"} <= set(said)
     assert int(next(line for line in said if line.startswith("processes ")).split()[1]) < 6
     assert not [line for line in said if line.startswith("reached")]
