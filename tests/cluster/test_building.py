@@ -194,6 +194,13 @@ async def test_steps_after_one_that_ran_again_run_again(node: Node) -> None:
     assert len((await node.build(text, no_cache=True)).executed) == 6
 
 
+async def test_a_build_without_the_cache_fills_it_also_if_stages_begin_alike(node: Node) -> None:
+    text = "FROM shell AS a\nWORKDIR /app\nRUN echo >a\nFROM shell\nWORKDIR /app\nRUN echo >b\nCOPY --from=a /app .\n"
+    first = await node.build(text, no_cache=True)
+    second = await node.build(text)
+    assert (second.executed, second.image_id) == ([], first.image_id)
+
+
 async def test_build_arguments_count_for_the_cache_and_proxies_do_not(node: Node) -> None:
     text = "ARG V\nRUN echo $V $HTTP_PROXY >/v\n"
     await node.build(text, build_args={"V": "1"})

@@ -90,6 +90,7 @@ class Execution:
         self._group: asyncio.TaskGroup
         self._tasks: dict[graph.Tree, asyncio.Task[None]] = {}
         self._patterns: Mapping[str, Sequence[str]] = {}
+        self._executed: set[str] = set()  # keys of steps
         self._emptied: set[str] = set()  # keys of cache mounts
         self.taken: list[Entry] = []
 
@@ -129,12 +130,14 @@ class Execution:
             key, mounts = await self._key(step.operation, parent)
         # Another build may be running the same step. Its result then serves both.
         async with self._cache.lock(key):
-            entry = None if step in self._fresh else self._cache.take(key)
+            # Equal steps of two stages share one result even without the cache, because the next build finds only one.
+            entry = None if step in self._fresh and key not in self._executed else self._cache.take(key)
             report.cached = entry is not None
             if entry is None:
                 description = printable(step.title)[:_LONGEST_DESCRIPTION]
                 async with self._slots, self._cache.new(STEP, key, description) as entry:
                     await within_room(entry.files, self._execute(step, parent, entry, mounts, report))
+                self._executed.add(key)
             self.taken.append(entry)
         return self._workspace.after(parent, entry)
 
