@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from swarm.errors import InvalidArgument, SwarmError
 from swarm.identity.peers import TlsFiles
@@ -48,6 +49,11 @@ class Storage:
         self._prepare = prepare
         self._store: tuple[Layers, RootFilesystems] | None = None
         self._opening = asyncio.Lock()
+        self._image_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    def image_lock(self, image_id: str) -> asyncio.Lock:
+        """Two buildah processes that store or tag the same image overwrite each other's names."""
+        return self._image_locks.setdefault(image_id, asyncio.Lock())
 
     def use_registry(self, name: str) -> None:
         """Sets the default registry, which short names refer to."""

@@ -36,6 +36,17 @@ async def add_image(
 
     Hold the prune lock from choosing the archives until this returns. Raises NotFound if a layer is neither stored nor given.
     """
+    async with storage.image_lock(sha256(config).hexdigest()):
+        return await _add(storage, config, archives, names, documents)
+
+
+async def _add(
+    storage: Storage,
+    config: bytes,
+    archives: Mapping[str, Path],
+    names: Sequence[Reference],
+    documents: Sequence[bytes],
+) -> str:
     layers, _ = await storage.open()
     image_id = sha256(config).hexdigest()
     subject = f"image {names[0] if names else image_id[:12]}"
