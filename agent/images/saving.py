@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-import tarfile
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from swarm.errors import NotFound
+from swarm.images import archive as tar
+from swarm.images.documents import INDEX, MANIFEST, blob_path, descriptor, digest_of, manifest_of
 from swarm.rpc.cancellation import carried_through
 from swarm.specs.references import parse_image_reference
 
@@ -20,11 +21,6 @@ from agent.images.reference import Reference, image_id
 from agent.images.storage import layer_archives, lookup
 from agent.images.storage.directory import disk_error
 from agent.images.storage.layers import Layers, Record
-
-_INDEX = "application/vnd.oci.image.index.v1+json"
-_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
-_CONFIG = "application/vnd.oci.image.config.v1+json"
-_LAYER = "application/vnd.oci.image.layer.v1.tar"
 
 Names = Mapping[str, Reference]  # by the name as the user wrote it, with its tag
 
@@ -73,56 +69,36 @@ def _pieces(layers: Layers, images: Mapping[str, Names]) -> Iterator[bytes]:
     listed: list[dict[str, Any]] = []
     indexed: list[dict[str, Any]] = []
 
-    def described(kind: str, data: bytes) -> dict[str, Any]:
-        digest = layer_archives.digest_of(data)
-        documents[_path(digest)] = data
-        return {"mediaType": kind, "digest": digest, "size": len(data)}
-
     for id_, names in images.items():
         config = layer_archives.configuration(layers, id_)
         diff_ids: list[str] = json.loads(config).get("rootfs", {}).get("diff_ids") or []
         if missing := [each for each in diff_ids if each not in stored]:
             raise NotFound(f"the layer {missing[0][7:19]} of the image {id_[:12]} is not on this node; pull it again")
         needed |= {each: stored[each] for each in diff_ids}
-        parts = [{"mediaType": _LAYER, "digest": each, "size": stored[each]} for each in diff_ids]
-        manifest = {"schemaVersion": 2, "mediaType": _MANIFEST, "config": described(_CONFIG, config), "layers": parts}
-        entry = described(_MANIFEST, _encoded(manifest))
+        manifest = _encoded(manifest_of(config, diff_ids, stored))
+        documents |= {blob_path(digest_of(data)): data for data in (config, manifest)}
+        entry = descriptor(MANIFEST, manifest)
         indexed += [entry | {"annotations": _annotations(name)} for name in names.values()] or [entry]
-        paths = [_path(each) for each in diff_ids]
-        listed.append({"Config": _path(f"sha256:{id_}"), "RepoTags": list(names) or None, "Layers": paths})
-    documents["index.json"] = _encoded({"schemaVersion": 2, "mediaType": _INDEX, "manifests": indexed})
+        paths = [blob_path(each) for each in diff_ids]
+        listed.append({"Config": blob_path(f"sha256:{id_}"), "RepoTags": list(names) or None, "Layers": paths})
+    documents["index.json"] = _encoded({"schemaVersion": 2, "mediaType": INDEX, "manifests": indexed})
     documents["manifest.json"] = _encoded(listed)
     documents["oci-layout"] = _encoded({"imageLayoutVersion": "1.0.0"})
 
-    yield _header("blobs", None) + _header("blobs/sha256", None)
+    yield tar.directory("blobs") + tar.directory("blobs/sha256")
     for diff_id, size in needed.items():
-        yield _header(_path(diff_id), size)
+        yield tar.header(blob_path(diff_id), size)
         yield from filter(None, layer_archives.read_layer(layers, diff_id))
-        if padding := _padding(size):
+        if padding := tar.padding(size):
             yield padding
     for path, data in documents.items():
-        yield _header(path, len(data)) + data + _padding(len(data))
-    yield bytes(2 * tarfile.BLOCKSIZE)
+        yield tar.file(path, data)
+    yield tar.END
 
 
 def _annotations(name: Reference) -> dict[str, str]:
     return {"io.containerd.image.name": name.tagged, "org.opencontainers.image.ref.name": name.tag}
 
 
-def _path(digest: str) -> str:
-    return f"blobs/{digest.replace(':', '/')}"
-
-
 def _encoded(document: object) -> bytes:
     return json.dumps(document, separators=(",", ":")).encode()
-
-
-def _header(path: str, size: int | None) -> bytes:
-    """Without a size: of a directory."""
-    entry = tarfile.TarInfo(path)
-    entry.type, entry.mode, entry.size = (tarfile.DIRTYPE, 0o755, 0) if size is None else (tarfile.REGTYPE, 0o644, size)
-    return entry.tobuf()
-
-
-def _padding(size: int) -> bytes:
-    return bytes(-size % tarfile.BLOCKSIZE)

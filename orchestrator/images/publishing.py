@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Sequence
-from hashlib import sha256
 
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, ResourceExhausted
+from swarm.images.documents import CONFIG, INDEX, digest_of
 from swarm.names import some_of
 from swarm.specs.platforms import show_platform
 from swarm.specs.references import parse_image_reference, swarm_name
@@ -19,9 +19,6 @@ from orchestrator.store import Change, Create, Snapshot, Update, copy_of, featur
 MAX_IMAGES = 10_000
 MAX_NAMES = 1_000  # of one image
 MAX_VARIANTS = 16
-
-_INDEX = "application/vnd.oci.image.index.v1+json"
-_CONFIG = "application/vnd.oci.image.config.v1+json"
 
 
 def checked_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
@@ -48,14 +45,14 @@ def image_of(variants: Sequence[ImageVariant]) -> Image:
         return Image(id=ordered[0].image_id, variants=ordered)
     entries = [
         {
-            "mediaType": _CONFIG,
+            "mediaType": CONFIG,
             "digest": variant.image_id,
             "platform": {"architecture": variant.platform.architecture, "os": variant.platform.os},
         }
         for variant in ordered
     ]
-    index = json.dumps({"schemaVersion": 2, "mediaType": _INDEX, "manifests": entries}).encode()
-    return Image(id=f"sha256:{sha256(index).hexdigest()}", index=index, variants=ordered)
+    index = json.dumps({"schemaVersion": 2, "mediaType": INDEX, "manifests": entries}).encode()
+    return Image(id=digest_of(index), index=index, variants=ordered)
 
 
 def publish(snapshot: Snapshot, offered: Image, names: Collection[str], now: float) -> list[Change]:

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 from swarm.errors import NotFound
+from swarm.images.documents import digest_of
 
 from agent.images.storage.importing import add_image
-from agent.images.storage.layer_archives import digest_of
 from agent.images.store import BuildahImages
 from tests.cluster.registry import Authority, Registry
 from tests.cluster.test_images import authority, base, lines, pytestmark, registry, store

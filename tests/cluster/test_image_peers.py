@@ -23,6 +23,7 @@ import pytest
 from swarm.clock import SystemClock
 from swarm.errors import InternalError, InUse, PermissionDenied, ResourceExhausted, Unavailable
 from swarm.identity.peers import TlsFiles
+from swarm.images.documents import digest_of
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.specs.platforms import architecture_of
@@ -35,7 +36,6 @@ from agent.images.peers.acquisition import TooSlow
 from agent.images.peers.receiving import Download, Limits
 from agent.images.storage import layer_archives
 from agent.images.storage.importing import add_image
-from agent.images.storage.layer_archives import digest_of
 from agent.images.store import BuildahImages
 from agent.services.image_peers import MAX_UPLOADS_TO_ONE, ImagePeersService
 from orchestrator.api.forwarding.channels import PeerChannels, agent_address

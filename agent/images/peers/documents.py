@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarm.errors import FailedPrecondition
+from swarm.images.documents import digest_of
 from swarm.specs.platforms import also_runs, architecture_of
 
 from agent.images.messages import NoVariant
-from agent.images.storage.layer_archives import digest_of
 
 MAX_DEPTH = 4  # documents
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")

@@ -12,15 +12,12 @@ from hashlib import sha256
 from pathlib import Path
 
 from swarm.errors import NotFound
+from swarm.images.documents import MANIFEST, blob_path, descriptor, digest_of, manifest_of
 
 from agent.images.reference import Reference
 from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.layers import NAMELESS
-
-_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
-_CONFIG = "application/vnd.oci.image.config.v1+json"
-_LAYER = "application/vnd.oci.image.layer.v1.tar"
 
 
 async def add_image(
@@ -79,21 +76,16 @@ async def _add(
 def _write_layout(directory: Path, config: bytes, archives: Mapping[str, Path], stored: Mapping[str, int]) -> None:
     """Writes the image in OCI's layout. `stored` has the sizes of the layers that need no archive."""
     sizes = {**stored, **{digest: archive.stat().st_size for digest, archive in archives.items()}}
-    blobs = directory / "blobs" / "sha256"
-    blobs.mkdir(parents=True)
-
-    def store(kind: str, data: bytes) -> dict[str, object]:
-        digest = sha256(data).hexdigest()
-        (blobs / digest).write_bytes(data)
-        return {"mediaType": kind, "digest": f"sha256:{digest}", "size": len(data)}
+    (directory / "blobs" / "sha256").mkdir(parents=True)
 
     digests: list[str] = json.loads(config)["rootfs"].get("diff_ids") or []
     if missing := [digest for digest in digests if digest not in sizes]:
         raise NotFound(f"the layer {missing[0][7:19]} of the image is not on this node")
     for digest in archives.keys() & digests:
-        (blobs / digest.removeprefix("sha256:")).symlink_to(archives[digest].absolute())
-    layers = [{"mediaType": _LAYER, "digest": digest, "size": sizes[digest]} for digest in digests]
-    manifest = {"schemaVersion": 2, "mediaType": _MANIFEST, "config": store(_CONFIG, config), "layers": layers}
-    index = {"schemaVersion": 2, "manifests": [store(_MANIFEST, json.dumps(manifest).encode())]}
+        (directory / blob_path(digest)).symlink_to(archives[digest].absolute())
+    manifest = json.dumps(manifest_of(config, digests, sizes)).encode()
+    for data in (config, manifest):
+        (directory / blob_path(digest_of(data))).write_bytes(data)
+    index = {"schemaVersion": 2, "manifests": [descriptor(MANIFEST, manifest)]}
     (directory / "index.json").write_text(json.dumps(index))
     (directory / "oci-layout").write_text(json.dumps({"imageLayoutVersion": "1.0.0"}))

@@ -21,6 +21,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from swarm.errors import InternalError, NotFound
+from swarm.images.documents import digest_of
 from swarm.rpc.cancellation import carried_through
 
 from agent.host.mount_calls import open_in_root
@@ -29,10 +30,6 @@ from agent.images.storage.layers import Layers, Record
 
 PIECE_BYTES = 1 << 20
 _FILE_ENTRY = 1  # tar-split's type of a line
-
-
-def digest_of(data: bytes) -> str:
-    return f"sha256:{sha256(data).hexdigest()}"
 
 
 def configuration(layers: Layers, image_id: str) -> bytes:

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-import tarfile
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 from hashlib import sha256
 
 import grpc
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
+from swarm.images import archive as tar
+from swarm.images.documents import blob_path, digest_of
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.specs.image_uploads import parse_configuration
 from swarm.specs.platforms import show_platform
@@ -61,16 +62,16 @@ class ImageArchive:
                 self.left_out.append(f"{subject} was not saved: {error}")
                 continue
             if variant.image_id not in written:
-                yield _file(_path(variant.image_id), config)
+                yield tar.file(blob_path(variant.image_id), config)
             for diff_id in (each for each in sizes if each not in written):
-                yield _header(_path(diff_id), sizes[diff_id])
+                yield tar.header(blob_path(diff_id), sizes[diff_id])
                 async for piece in self._layer(holders, variant.image_id, diff_id, sizes[diff_id], subject):
                     yield piece
-                yield _padding(sizes[diff_id])
+                yield tar.padding(sizes[diff_id])
             written |= {variant.image_id, *sizes}
             listed.append(_entry(image, variant.image_id, config))
         if listed:
-            yield _file("manifest.json", json.dumps(listed).encode()) + bytes(2 * tarfile.BLOCKSIZE)
+            yield tar.file("manifest.json", json.dumps(listed).encode()) + tar.END
 
     async def _describe(self, image_id: str) -> tuple[Sequence[Node], bytes, dict[str, int]]:
         """The holders, beginning with one that responds; the configuration; and the size of each layer."""
@@ -79,9 +80,7 @@ class ImageArchive:
             try:
                 async with aclosing(self._fetch(node, image_id, ())) as responses:
                     first = await anext(responses, FetchImageResponse())
-                config = next(
-                    (each for each in first.documents if f"sha256:{sha256(each).hexdigest()}" == image_id), b""
-                )
+                config = next((each for each in first.documents if digest_of(each) == image_id), b"")
                 sizes = {each: first.layer_sizes.get(each, -1) for each in parse_configuration(config).diff_ids}
                 if min(sizes.values(), default=0) < 0:
                     raise FailedPrecondition("it lacks a layer")
@@ -138,23 +137,5 @@ class ImageArchive:
 
 
 def _entry(image: Image, image_id: str, config: bytes) -> dict[str, object]:
-    layers = [_path(diff_id) for diff_id in parse_configuration(config).diff_ids]
-    return {"Config": _path(image_id), "RepoTags": [each.name for each in image.names], "Layers": layers}
-
-
-def _path(digest: str) -> str:
-    return f"blobs/{digest.replace(':', '/')}"
-
-
-def _file(path: str, content: bytes) -> bytes:
-    return _header(path, len(content)) + content + _padding(len(content))
-
-
-def _header(path: str, size: int) -> bytes:
-    member = tarfile.TarInfo(path)
-    member.size = size
-    return member.tobuf()
-
-
-def _padding(size: int) -> bytes:
-    return bytes(-size % tarfile.BLOCKSIZE)
+    layers = [blob_path(diff_id) for diff_id in parse_configuration(config).diff_ids]
+    return {"Config": blob_path(image_id), "RepoTags": [each.name for each in image.names], "Layers": layers}

@@ -20,10 +20,10 @@ import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from hashlib import sha256
 from typing import IO, Any
 
 from swarm.errors import InvalidArgument
+from swarm.images.documents import digest_of
 from swarm.rpc.frames import PIECE_BYTES
 from swarm.specs.image_uploads import MAX_CONFIG_BYTES, ImageConfiguration, parse_configuration
 
@@ -56,7 +56,7 @@ class SavedImage:
 
     @property
     def id(self) -> str:
-        return f"sha256:{sha256(self.config).hexdigest()}"
+        return digest_of(self.config)
 
 
 class Archive:

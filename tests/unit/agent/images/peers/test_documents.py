@@ -7,10 +7,10 @@ import random
 
 import pytest
 from swarm.errors import FailedPrecondition
+from swarm.images.documents import digest_of
 
 from agent.images.messages import NoVariant
 from agent.images.peers.documents import follow
-from agent.images.storage.layer_archives import digest_of
 
 LAYER = f"sha256:{'a' * 64}"
 
