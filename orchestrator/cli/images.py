@@ -9,17 +9,12 @@ from pathlib import Path
 from typing import Annotated, Any, BinaryIO
 
 import typer
-from swarm.errors import FailedPrecondition
-from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.cli.formatting import output
 from orchestrator.client.session import Session
 
 TRANSFER_TIMEOUT = 3600.0  # seconds; long enough to transfer or build a very large image
-
-
-REGISTRY_TIMEOUT = 60.0  # to ask the managers for the default registry
 
 
 CHUNK = 1 << 20
@@ -78,15 +73,3 @@ def chunks(stream: BinaryIO) -> Iterator[bytes]:
     """The file's content, in chunks that fit into a message."""
     while chunk := stream.read(CHUNK):
         yield chunk
-
-
-def has_own_registry(client: Session) -> bool:
-    """Whether the swarm has a default registry, to which new images are pushed.
-
-    Raises Unavailable if the managers do not answer: an image that stays here would be missing on other nodes."""
-    try:
-        managers = client.control()
-    except FailedPrecondition:
-        return False  # this host is a worker or in no swarm, so the image stays here
-    response = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest(), timeout=REGISTRY_TIMEOUT)
-    return bool(response.cluster.spec.default_registry)

@@ -20,15 +20,20 @@ from orchestrator.client.session import Session
 CALL_TIMEOUT = 60.0  # seconds
 
 
-def can_publish(client: Session) -> bool:
-    """Whether names without a registry mean the swarm's own images, and this client reaches its managers.
+def reachable_cluster(client: Session) -> Cluster:
+    """The swarm's settings, which decide where new images go. Empty on a worker and outside of a swarm.
 
-    Raises Unavailable if the managers do not answer: an image that stays here would be missing on other nodes."""
+    Raises Unavailable if the managers do not respond: an image that stays here would be missing on other nodes."""
     try:
         managers = client.control()
     except FailedPrecondition:
-        return False  # this host is a worker or in no swarm
-    return takes_images(cluster_of(managers))
+        return Cluster()
+    return cluster_of(managers)
+
+
+def can_publish(client: Session) -> bool:
+    """Whether names without a registry mean the swarm's own images, and this client reaches its managers."""
+    return takes_images(reachable_cluster(client))
 
 
 def cluster_of(managers: Managers) -> Cluster:

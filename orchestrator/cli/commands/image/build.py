@@ -21,10 +21,10 @@ from orchestrator.cli.builds.platforms import build_parts, plan_parts
 from orchestrator.cli.builds.running import build_image
 from orchestrator.cli.formatting import output
 from orchestrator.cli.image_hosts import split_platforms
-from orchestrator.cli.images import Push, has_own_registry
+from orchestrator.cli.images import Push
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.publishing import can_publish, publish_new
+from orchestrator.cli.publishing import publish_new, reachable_cluster, takes_images
 
 _PROGRESS = ("auto", "plain", "quiet")
 Words = list[str] | None
@@ -100,9 +100,10 @@ def build(
     """Build an image from a Dockerfile."""
     wanted = _wanted(source, options)
     client = session(context)
-    if options.push is None:
-        wanted.options.push = bool(options.tag) and has_own_registry(client)
-    publishes = options.push is None and bool(options.tag) and not wanted.options.push and can_publish(client)
+    publishes = False
+    if options.push is None and options.tag:
+        cluster = reachable_cluster(client)
+        wanted.options.push, publishes = bool(cluster.spec.default_registry), takes_images(cluster)
     progress = "quiet" if options.quiet else options.progress
     if parts := plan_parts(client, wanted, publish=publishes):
         _report(build_parts(client, wanted, parts, progress), options.iidfile)

@@ -25,10 +25,10 @@ from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.images import TRANSFER_TIMEOUT, Push, chunks, has_own_registry, registry_auth, show, write_archive
+from orchestrator.cli.images import TRANSFER_TIMEOUT, Push, chunks, registry_auth, show, write_archive
 from orchestrator.cli.invocation import JsonFormat, NoConfirmation, for_each, inspect_each, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.publishing import lost_by_pruning, publish_new
+from orchestrator.cli.publishing import lost_by_pruning, publish_new, reachable_cluster
 
 PRUNE_TIMEOUT = 600.0
 NO_NAME = "<none>"
@@ -204,7 +204,7 @@ def import_(
     """Create an image from a root filesystem (tar)."""
     client = session(context)
     caller = client.images()
-    pushed = has_own_registry(client) if push is None else push
+    pushed = bool(reachable_cluster(client).spec.default_registry) if push is None else push
     auth = registry_auth(client, reference, None) if pushed else ""
     with opened(archive) as stream:
 

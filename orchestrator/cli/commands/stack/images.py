@@ -13,10 +13,9 @@ from orchestrator.cli.builds.platforms import build_parts, plan_parts
 from orchestrator.cli.builds.running import build_image
 from orchestrator.cli.commands.stack.building import image_build
 from orchestrator.cli.formatting import output
-from orchestrator.cli.images import has_own_registry
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
-from orchestrator.cli.publishing import can_publish, cluster_of, publish, takes_images
+from orchestrator.cli.publishing import cluster_of, publish, reachable_cluster, takes_images
 from orchestrator.client.session import Session
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import BUILT
@@ -25,9 +24,9 @@ from orchestrator.stacks.plan import BUILT
 def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, str]:
     """Builds images and pushes them to their registry or publishes them to the swarm. Returns the id of each image that
     stays on its host, and "" for the others."""
-    own_registry = has_own_registry(made)
+    cluster = reachable_cluster(made)
+    own_registry, publishes = bool(cluster.spec.default_registry), takes_images(cluster)
     built: dict[str, str] = {}
-    publishes = not own_registry and can_publish(made)
     for build in stack.builds:
         push = own_registry or bool(parse_image_reference(build.image).domain)
         if not push and not publishes:
