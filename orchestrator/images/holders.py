@@ -4,7 +4,7 @@ An image that a revision uses has `COPIES` holders; one that only has a name has
 confirms it. A holder is released only when enough others have confirmed, so a lost, drained or full node keeps its copy until
 then.
 
-A node reports an image only while the store is wrong about its copy (`ImageReport`), so descriptions stay small. A change of a
+A node reports an image only if its copy has arrived or is missing (`ImageReport`), so descriptions stay small. A change of a
 node touches only the images that it holds, and those that lack holders.
 """
 

@@ -97,4 +97,5 @@ def _of_trees(files: Path, below: Sequence[Path]) -> Iterator[tuple[str, bool]]:
     for path, kind in compare(str(files), str(below[0]), whole=True, exact=True):
         parent, slash, name = path.removeprefix("/").rpartition("/")
         deleted = kind is ChangeKind.DELETED
-        yield f"{parent}{slash}{_WHITEOUT * deleted}{name}", deleted
+        prefix = _WHITEOUT if deleted else ""
+        yield f"{parent}{slash}{prefix}{name}", deleted

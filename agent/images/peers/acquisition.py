@@ -82,7 +82,7 @@ class Acquisition:
         self._registry_only = False
 
     async def run(self) -> str:
-        """Returns where the image came from: `registry`, `peer` or `store`. Raises SwarmError."""
+        """Returns the source of the image: `registry`, `peer` or `store`. Raises SwarmError."""
         outcome = Request.OUTCOME_ABANDONED
         try:
             async with asyncio.timeout(TIMEOUT):
@@ -217,7 +217,8 @@ class Acquisition:
         reasons = [f"{name} did not deliver it ({error})" for name, error in list(self._peer_errors.items())[-2:]]
         if down := [name for name in self._advice.own.unreachable_holders if name not in self._peer_errors]:
             reasons.insert(0, f"{some_of(down)} {'are' if len(down) > 1 else 'is'} down")
+        details = f": {'; '.join(reasons)}" if reasons else ""
         return Unavailable(
             f"{self._subject} is only on nodes of this swarm, and no node that has it is reachable"
-            f"{': ' * bool(reasons)}{'; '.join(reasons)}; start such a node, or build or push the image again"
+            f"{details}; start such a node, or build or push the image again"
         )

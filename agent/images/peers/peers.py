@@ -44,7 +44,7 @@ class Origin:
 
 
 class Peers:
-    """`sources` counts the images that `obtain` got, by where they came from."""
+    """`sources` counts the results of `obtain`: how many images came from a registry, a peer or the store."""
 
     def __init__(self, storage: Storage, tls: TlsFiles) -> None:
         self.storage, self.tls = storage, tls

@@ -118,7 +118,7 @@ class Swarm:
         return sorted(self.snapshot.nodes.ids_in(types.NODE_STATE_READY))
 
     def work(self, node_id: str) -> None:
-        """What the node's agent does: it fetches from live holders, and reports where the store is wrong."""
+        """Acts as the node's agent: fetches from live holders, and reports copies that arrived or are missing."""
         reports = []
         for image in sorted(catalog.table(self.snapshot).held_by(node_id), key=lambda image: image.id):
             for each in image.variants:
