@@ -13,11 +13,13 @@ import asyncio
 import os
 import shutil
 import subprocess
+import uuid
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
 import pytest
 
+from agent.host import mounting
 from orchestrator.lab import lab as labs
 from tests.support import inventory
 from tests.support.lab import TestLab, eventually, temporary_lab
@@ -128,3 +130,15 @@ def examples(session_lab: TestLab, tmp_path_factory: pytest.TempPathFactory) -> 
         subprocess.run([directory / "base/make"], stdout=stream, check=True, timeout=300)
     session_lab.swarmctl("image", "import", "--quiet", str(archive), "examples", timeout=180)
     return directory
+
+
+@pytest.fixture
+def base() -> Iterator[Path]:
+    """A short path on a disk that supports overlays. Everything is unmounted and removed afterwards."""
+    path = Path(f"/tmp/swimg-{os.getpid()}-{uuid.uuid4().hex[:6]}")
+    path.mkdir()
+    yield path
+    points = mounting.mount_points(Path("/proc/self/mountinfo").read_text(), path)
+    for point in sorted(points, key=lambda point: len(point.parts), reverse=True):
+        mounting.unmount(point)
+    shutil.rmtree(path)

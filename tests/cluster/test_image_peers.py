@@ -15,7 +15,7 @@ import subprocess
 import tarfile
 import threading
 import uuid
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
 
@@ -31,7 +31,6 @@ from swarm.v1.image_peers_pb2 import FetchImageRequest
 from swarm.v1.image_peers_pb2_grpc import ImagePeersStub, add_ImageTrackerServicer_to_server
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, TASK_STATE_RUNNING, LoginSpec
 
-from agent.host import mounting
 from agent.images.peers.acquisition import TooSlow
 from agent.images.peers.receiving import Download, Limits
 from agent.images.storage import layer_archives
@@ -134,17 +133,6 @@ class Swarm:
     def leftovers(self, name: str) -> list[Path]:
         state = self.base / name / "state"
         return [*state.glob("images-temporary/*"), *state.glob("images/*-layers/*.tar-split.gz")]
-
-
-@pytest.fixture
-def base() -> Iterator[Path]:
-    path = Path(f"/tmp/swpeers-{os.getpid()}-{uuid.uuid4().hex[:6]}")
-    path.mkdir()
-    yield path
-    points = mounting.mount_points(Path("/proc/self/mountinfo").read_text(), path)
-    for point in sorted(points, key=lambda point: len(point.parts), reverse=True):
-        mounting.unmount(point)
-    shutil.rmtree(path)
 
 
 @pytest.fixture

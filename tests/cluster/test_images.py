@@ -62,18 +62,6 @@ CMD ["sleep", "1000"]
 """
 
 
-@pytest.fixture
-def base() -> Iterator[Path]:
-    """A short path on a disk that supports overlays. Everything is unmounted and removed afterwards."""
-    path = Path(f"/tmp/swimg-{os.getpid()}-{uuid.uuid4().hex[:6]}")
-    path.mkdir()
-    yield path
-    points = mounting.mount_points(Path("/proc/self/mountinfo").read_text(), path)
-    for point in sorted(points, key=lambda point: len(point.parts), reverse=True):
-        mounting.unmount(point)
-    shutil.rmtree(path)
-
-
 @pytest.fixture(scope="module")
 def authority() -> Authority:
     return Authority()
