@@ -39,7 +39,6 @@ from agent.images.storage import pruning
 from agent.images.store import BuildahImages
 from agent.network.host import devices
 from agent.runtime import cgroups, host
-from tests.cluster.test_images import base  # noqa: F401 – a fixture
 from tests.support.building import Built, LocalClient, build_with, options_for
 from tests.support.lab import eventually
 
@@ -116,7 +115,7 @@ def _command_lines() -> list[str]:
 
 
 @pytest.fixture
-def node(base: Path) -> Any:  # noqa: F811
+def node(base: Path) -> Any:
     made = Node(base)
     yield made
     left = made.leftovers()

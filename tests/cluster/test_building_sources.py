@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_building import Node, base, node  # noqa: F401 – fixtures
+from tests.cluster.test_building import Node, node  # noqa: F401 – a fixture
 from tests.support.hostile_archives import tar
 from tests.unit.agent.images.build.files.servers import serving
 from tests.unit.agent.images.build.files.test_git import commit

@@ -16,10 +16,10 @@ from swarm.images.documents import digest_of
 from agent.images.storage.importing import add_image
 from agent.images.store import BuildahImages
 from tests.cluster.registry import Authority, Registry
-from tests.cluster.test_images import authority, base, lines, pytestmark, registry, store
+from tests.cluster.test_images import authority, lines, pytestmark, registry, store
 from tests.support import docker26
 
-__all__ = ["authority", "base", "pytestmark", "registry"]
+__all__ = ["authority", "pytestmark", "registry"]
 
 NAMES = ("app:1", "app:2", "app:latest")
 SETTINGS = {

@@ -20,11 +20,11 @@ from agent.images.storage.importing import add_image
 from agent.images.store import BuildahImages
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.registry import Authority
-from tests.cluster.test_images import authority, base, store
+from tests.cluster.test_images import authority, store
 from tests.support import docker26
 from tests.support.lab import TestLab, eventually, temporary_lab
 
-__all__ = ["authority", "base"]  # fixtures
+__all__ = ["authority"]  # fixtures
 
 DOCKERFILE = """FROM scratch
 COPY busybox /bin/busybox

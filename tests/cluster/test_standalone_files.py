@@ -16,9 +16,9 @@ from agent.host.layout import Owner
 from agent.images.changes import ChangeKind
 from agent.images.store import BuildahImages
 from tests.cluster.registry import Authority, Registry
-from tests.cluster.test_images import authority, base, build, context, lines, registry, store
+from tests.cluster.test_images import authority, build, context, lines, registry, store
 
-__all__ = ["authority", "base", "registry"]  # fixtures
+__all__ = ["authority", "registry"]  # fixtures
 
 pytestmark = [
     pytest.mark.cluster,
