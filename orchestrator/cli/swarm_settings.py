@@ -10,6 +10,7 @@ import typer
 from swarm.errors import FailedPrecondition
 from swarm.specs import quantities
 from swarm.specs.fields import labels
+from swarm.specs.sources import parse_source
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -63,6 +64,25 @@ class ClusterFlags:
             help="Whether administrators may save snapshots from other hosts than managers (default no)",
         ),
     ] = None
+    firewall: Annotated[
+        bool | None,
+        typer.Option(
+            "--firewall/--no-firewall",
+            help="Whether nodes open their firewalls to the swarm, and its ports to members only (default no)",
+        ),
+    ] = None
+    allow_from: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--allow-from",
+            "--allow-from-add",
+            metavar="CIDR",
+            help="With --firewall: let these machines reach the managers too, to join or as clients",
+        ),
+    ] = None
+    allow_from_rm: Annotated[
+        list[str] | None, typer.Option("--allow-from-rm", metavar="CIDR", help="Remove an entry of --allow-from")
+    ] = None
     label_add: Annotated[
         list[str] | None, typer.Option("--label-add", metavar="KEY=VALUE", help="Set a label of the swarm")
     ] = None
@@ -84,6 +104,11 @@ class ClusterFlags:
             spec.default_registry = self.default_registry
         if self.remote_snapshots is not None:
             spec.remote_snapshots = self.remote_snapshots
+        if self.firewall is not None:
+            spec.firewall = self.firewall
+        removed = {parse_source(each, "--allow-from-rm") for each in self.allow_from_rm or ()}
+        added = {parse_source(each, "--allow-from") for each in self.allow_from or ()}
+        spec.allow_from[:] = sorted((set(spec.allow_from) - removed) | added)
         for key in self.label_rm or ():
             spec.labels.pop(key, None)
         spec.labels.update(labels(self.label_add or (), "--label-add"))

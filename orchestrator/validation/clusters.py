@@ -11,6 +11,7 @@ from swarm.specs.checks import (
     refuse,
 )
 from swarm.specs.references import parse_image_reference
+from swarm.specs.sources import MAX_SOURCES, parse_source
 from swarm.v1 import types_pb2
 
 from orchestrator.validation.networks import LONGEST_PREFIX, parse_subnet
@@ -29,6 +30,9 @@ def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
     if spec.default_registry:
         _check_registry(spec.default_registry)
     _check_pools(spec)
+    check_count("allow_from", len(spec.allow_from), MAX_SOURCES)
+    for source in spec.allow_from:
+        parse_source(source, "allow_from")
     if spec.data_path_port:
         check_range("data_path_port", spec.data_path_port, 1024, 49151)  # the registered ports
         if 30000 <= spec.data_path_port <= 32767:
