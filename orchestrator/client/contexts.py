@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import re
+from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,6 +23,8 @@ class Context(NamedTuple):
     host: str = ""
     tls: str = ""
     lab: str = ""
+    swarm: str = ""  # the id of the swarm, if it was set up over ssh
+    nodes: Mapping[str, str] = {}  # the ssh destinations of its nodes, by node id
 
 
 def names() -> list[str]:
@@ -48,12 +51,13 @@ def read(name: str) -> Context:
     path = _file(name)
     try:
         fields = json.loads(path.read_bytes())
-        found = Context(*(fields.get(key, "") for key in Context._fields))
+        found = Context(**{key: value for key, value in fields.items() if key in Context._fields})
+        texts = (*found[:-1], *found.nodes.values())
     except FileNotFoundError:
         raise _missing(name) from None
     except (ValueError, AttributeError):
-        found = Context()
-    if not (found.host or found.lab) or not all(isinstance(value, str) for value in found):
+        found, texts = Context(), ()
+    if not (found.host or found.lab) or not all(isinstance(value, str) for value in texts):
         raise InvalidArgument(f"{path} is damaged; run `swarmctl context rm --force {name}`, and create it again")
     return found
 

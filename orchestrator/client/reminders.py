@@ -24,8 +24,12 @@ class Reminders:
         self._thread = threading.Thread(target=self._remind, name="reminders", daemon=True)
 
     def begin(self, step: str) -> None:
-        self._step = step, time.monotonic()
+        self.follow(step)
         self._say(step)
+
+    def follow(self, step: str) -> None:
+        """Like `begin`, but without the announcement. An empty step gets no reminders."""
+        self._step = step, time.monotonic()
 
     def __enter__(self) -> Reminders:
         self._thread.start()

@@ -105,7 +105,8 @@ def _named(host: str, tls: str | None) -> Endpoints:
     if host.startswith("ssh://"):
         from orchestrator.client.ssh import sockets_of
 
-        found = {name: (Endpoint(host, str(path)),) for name, path in sockets_of(host).items()}
+        address, sockets = sockets_of(host.split(","))
+        found = {name: (Endpoint(address, str(path)),) for name, path in sockets.items()}
         return Endpoints(found.get(CONTROL_SOCKET, ()), found.get(NODE_SOCKET, ()))
     if host.startswith("unix://"):
         path = Path(host.removeprefix("unix://"))

@@ -49,7 +49,8 @@ def update(
     if not host and not lab:
         host, lab = old.host, old.lab
     tls = tls or (old.tls if _needs_certificate(host) else "")
-    contexts.write(name, _checked(Context(old.description if description is None else description, host, tls, lab)))
+    description = old.description if description is None else description
+    contexts.write(name, _checked(old._replace(description=description, host=host, tls=tls, lab=lab)))
     output.line(name)
 
 
@@ -74,7 +75,8 @@ def _checked(context: Context) -> Context:
     if bool(context.host) == bool(context.lab):
         raise InvalidArgument("a context needs either --host or --lab, as in --host ssh://ann@shop.example.com")
     if context.host.startswith("ssh://"):
-        ssh.parse(context.host)
+        for address in context.host.split(","):
+            ssh.parse(address)
     else:
         Target(context.host, context.tls, context.lab).find()
     if not context.tls:

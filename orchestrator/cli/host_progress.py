@@ -1,0 +1,45 @@
+"""Shows the progress of work on several hosts: one line for each step, so that it also reads well in a log."""
+
+from __future__ import annotations
+
+import textwrap
+import threading
+from collections.abc import Iterable
+
+from swarm.names import some_of
+
+from orchestrator.cli.formatting import output
+from orchestrator.client.reminders import Reminders
+
+WIDTH = 80
+MAX_NAME_WIDTH = 30  # longer names push their own text to the right
+
+
+class HostProgress:
+    """A text that ends with `…` begins a step, which lasts until the host's next text. Inside the `with` block, a
+    reminder names the hosts whose steps take long."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        self._width = min(max(map(len, names), default=0), MAX_NAME_WIDTH)
+        self._lock = threading.Lock()
+        self._busy: set[str] = set()
+        self._reminders = Reminders(lambda text: output.note(textwrap.fill(text, WIDTH)))
+
+    def say(self, name: str, text: str) -> None:
+        """Any thread may call it."""
+        head = f"{name:{self._width}}  "
+        lines = textwrap.fill(
+            text, WIDTH, initial_indent=head, subsequent_indent=" " * (self._width + 2), break_on_hyphens=False,
+            break_long_words=False,
+        )  # fmt: skip
+        with self._lock:
+            (self._busy.add if text.endswith("…") else self._busy.discard)(name)
+            self._reminders.follow(some_of(sorted(self._busy), 3))
+            output.note(lines)
+
+    def __enter__(self) -> HostProgress:
+        self._reminders.__enter__()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._reminders.__exit__()
