@@ -1,0 +1,181 @@
+"""Reads the facts about a server, and installs the package on it. A bare server may have no Python, so both use `sh`."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import time
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from pathlib import Path
+from typing import Any
+
+from swarm.errors import FailedPrecondition
+from swarm.names import STATE_DIRECTORY
+
+from orchestrator.servers.remote import Server
+
+LOCK_TIMEOUT = 900  # seconds to wait for another apt; the first unattended upgrade of a new server takes minutes
+INSTALL_TIMEOUT = LOCK_TIMEOUT + 1800.0
+_PYTHONS = {"debian 12": "3.11", "debian 13": "3.13", "ubuntu 24.04": "3.12"}  # for hosts that have none yet
+
+# Prints lines of a key and a value. A command that fails leaves its key out.
+_FACTS = f"""
+set +e
+fact() {{ key=$1; shift; "$@" 2>/dev/null | sed "s/^/$key /"; echo; }}
+fact time date +%s
+fact system sh -c '. /etc/os-release && echo "$ID $VERSION_ID" || uname -s'
+fact hostname uname -n
+fact kernel uname -r
+fact machine cat /proc/sys/kernel/random/boot_id
+fact machine readlink /proc/self/ns/net
+fact architecture dpkg --print-architecture
+fact python /usr/bin/python3 -c 'import sys; print(*sys.version_info[:2], sep=".")'
+fact systemd ls -d /run/systemd/system
+fact disk df -Pk /usr /var/lib /var/tmp
+fact port ss -Hlntup
+fact address ip -o -4 address show up scope global
+fact route ip -o -4 route show
+fact groups sh -c 'id -Gn "${{SUDO_USER:-root}}"'
+fact package dpkg-query -W -f '${{db:Status-Status}} ${{Version}}' swarmctl
+fact program swarmctl --version
+fact record ls {STATE_DIRECTORY}/node.json
+fact info swarmctl --host unix:///run/swarm info --format json
+"""
+
+# apt writes to a file, so that it continues if the connection breaks. Its own timeout covers only the lock of dpkg.
+_INSTALL = f"""
+trap 'rm -r "${{package%/*}}"' EXIT
+log=${{package%/*}}/log
+end=$(($(date +%s) + {LOCK_TIMEOUT}))
+export DEBIAN_FRONTEND=noninteractive
+patiently() {{
+    until "$@" >"$log" 2>&1 </dev/null; do
+        grep -Eq 'Could not get lock|lock.* by another process' "$log" && [ "$(date +%s)" -lt $end ] || return 1
+        sleep 1
+    done
+}}
+[ -z "$(ls /var/lib/dpkg/updates)" ] || patiently dpkg --force-confold --configure -a || true
+patiently apt-get update || true  # the old lists may do
+patiently apt-get install --yes --no-remove --no-install-recommends --allow-downgrades \\
+    -o Dpkg::Options::=--force-confold "$package" || {{ cat "$log"; exit 1; }}
+"""
+
+
+@dataclass(frozen=True)
+class Address:
+    """An IPv4 address of a host."""
+
+    ip: IPv4Address
+    interface: str
+    networks: tuple[IPv4Network, ...]  # its subnet, and the networks that have a route through its interface
+    default: bool = False  # its interface has the default route
+
+
+@dataclass(frozen=True)
+class Facts:
+    """What a server says about itself. A text is empty if the server has no such thing."""
+
+    hostname: str
+    machine: str  # differs between any two running hosts, also between clones
+    system: str  # "debian 12"
+    kernel: str
+    architecture: str  # in dpkg's words
+    python: str  # "3.11": the system's own version, also if it is not installed
+    systemd: bool
+    free_bytes: int
+    clock_ahead: float  # seconds by which its clock differs at least from this machine's
+    ports: Mapping[str, str]  # the listening programs, by "2377/tcp"
+    addresses: Sequence[Address]
+    groups: Sequence[str]  # of the user who logs in
+    package: str = ""  # the version of the package, if it is completely installed
+    program: str = ""  # the version of `swarmctl`, however it was installed
+    has_record: bool = False  # of a membership; it is also known while swarmd is stopped
+    # From the running swarmd:
+    version: str = ""
+    state: str = ""  # inactive, pending, active or error
+    message: str = ""
+    node_id: str = ""
+    cluster_id: str = ""
+    role: str = ""  # manager or worker
+    address: str = ""
+
+
+def facts(server: Server) -> Facts:
+    """Changes nothing. Raises the errors of `Server.run`."""
+    asked = time.time()
+    text = server.run(_FACTS, timeout=120.0).out
+    return parse_facts(text, asked, time.time())
+
+
+def parse_facts(text: str, asked: float, answered: float) -> Facts:
+    """`asked` and `answered` are this machine's times before and after the server printed `text`."""
+    lines: dict[str, list[str]] = defaultdict(list)
+    for line in text.splitlines():
+        key, _, value = line.partition(" ")
+        lines[key].append(value)
+
+    def one(key: str) -> str:
+        return " ".join(lines[key]).strip()
+
+    clock = int(one("time") or asked)
+    node = _node(one("info"))
+    return Facts(
+        hostname=one("hostname"),
+        machine=one("machine"),
+        system=one("system"),
+        kernel=one("kernel"),
+        architecture=one("architecture"),
+        python=_PYTHONS.get(one("system"), one("python")),
+        systemd=bool(one("systemd")),
+        free_bytes=min((int(free) * 1024 for free in re.findall(r"(\d+) +\d+% ", one("disk"))), default=0),
+        clock_ahead=clock - min(max(clock, asked), answered),
+        ports=_ports(lines["port"]),
+        addresses=_addresses(lines["address"], lines["route"]),
+        groups=one("groups").split(),
+        package=one("package").removeprefix("installed ") if one("package").startswith("installed ") else "",
+        program=one("program").rpartition(" ")[2],
+        has_record=bool(one("record")),
+        **{key: node.get(key) or "" for key in ("version", "state", "message", "node_id", "cluster_id", "address")},
+        role=(node.get("role") or "") if node.get("node_id") else "",
+    )
+
+
+def _node(info: str) -> Any:
+    try:
+        return json.loads(info)["nodes"][0]
+    except (ValueError, LookupError):
+        return {}
+
+
+def _ports(lines: Sequence[str]) -> dict[str, str]:
+    found = (re.match(r'(tcp|udp) +\S+ +\d+ +\d+ +\S+:(\d+) (?:.*?"(.*?)")?', line) for line in lines)
+    return {f"{one[2]}/{one[1]}": one[3] or "the kernel" for one in found if one}
+
+
+def _addresses(lines: Sequence[str], routes: Sequence[str]) -> list[Address]:
+    targets = defaultdict(list)
+    for route in routes:
+        if found := re.match(r"(default|[\d./]+) .*?\bdev (\S+)", route):
+            targets[found[2]].append(found[1])
+    addresses = []
+    for line in lines:
+        if found := re.match(r"\d+: (\S+) +inet ([\d./]+)", line):
+            name, own = found[1], IPv4Interface(found[2])
+            routed = (IPv4Network(target) for target in targets[name] if target != "default")
+            networks = dict.fromkeys(network for network in (own.network, *routed) if own.ip in network)
+            addresses.append(Address(own.ip, name, tuple(networks), "default" in targets[name]))
+    return addresses
+
+
+def install(server: Server, package: Path) -> None:
+    """Installs the package and what it depends on. Waits for another apt. Raises the errors of `Server.run`."""
+    script = f"package={shlex.quote(server.upload(package))}{_INSTALL}"
+    result = server.run(script, timeout=INSTALL_TIMEOUT, check=False)
+    if result.code:
+        reasons = re.findall(r"^(?:E: |Error: |dpkg: error|.*Depends: ).*", result.out, re.MULTILINE)
+        said = "; ".join(" ".join(reason.split()) for reason in reasons[:3]) or result.reason
+        raise FailedPrecondition(f"apt cannot install the package: {said}")
