@@ -48,11 +48,14 @@ async def _run(options: Options) -> None:
     from agent.images.storage.eviction import evict_when_full
     from agent.images.store import BuildahImages
     from agent.network.plane import LinuxDataPlane
+    from agent.node.succession.replacement import MARK, THIS_CODE, replace_outdated
     from agent.runtime.apparmor import load_profile
     from agent.runtime.oci import OciRuntime
     from agent.tasks.files import open_store
 
     options.run.mkdir(parents=True, exist_ok=True, mode=0o755)
+    os.environ[MARK] = THIS_CODE
+    await replace_outdated(options.run, options.state)
     open_store(Directories(options.state, options.run).files)
     profile = await load_profile()
     tls = TlsFiles(options.certificates)

@@ -13,10 +13,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import errno
 import logging
 import os
 import signal
+import socket
 import subprocess
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -24,6 +26,8 @@ from pathlib import Path
 from swarm.errors import DeadlineExceeded, InternalError
 
 log = logging.getLogger(__name__)
+
+_PIDFD_GETFD = 438  # number of the system call on all architectures
 
 
 class Handle:
@@ -47,6 +51,17 @@ class Handle:
     def copy(self) -> Handle:
         """Returns a second handle of the same process. It must be closed separately. Raises OSError."""
         return Handle(self.pid, os.dup(self.descriptor))
+
+    def copy_socket(self, descriptor: int) -> socket.socket:
+        """Returns a copy of one of the process's sockets. Raises OSError: EBADF or ENOTSOCK if it was closed."""
+        taken = ctypes.CDLL(None, use_errno=True).syscall(_PIDFD_GETFD, self.descriptor, descriptor, 0)
+        if taken < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        try:
+            return socket.socket(fileno=taken)
+        except OSError:
+            os.close(taken)
+            raise
 
     def send(self, number: int) -> None:
         """Sends a signal, unless the process has exited."""

@@ -11,7 +11,6 @@ that only sleeps keeps the socket open, and the next `swarmd` takes it from ther
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import logging
 import os
 import random
@@ -42,7 +41,6 @@ START_TIMEOUT = 120.0  # seconds, on a slow host
 KEEPER, SERVER = "docker-socket.pid", "docker-api.pid"  # in the run directory
 KEEPER_CHECK_INTERVAL = 2.0  # seconds
 _KEEP = ("sleep", "infinity")
-_PIDFD_GETFD = 438  # number of the system call on all architectures
 _BACKOFF = Backoff(first=0.2, maximum=15.0)
 
 
@@ -261,9 +259,8 @@ def _socket_at(path: Path, owner: processes.Handle, descriptor: int) -> socket.s
 
 def _copy_socket(owner: processes.Handle, descriptor: int) -> socket.socket | None:
     """A copy of another process's socket. None if the kernel refuses."""
-    taken = ctypes.CDLL(None, use_errno=True).syscall(_PIDFD_GETFD, owner.descriptor, descriptor, 0)
-    if taken < 0:
-        log.warning("the former socket of Docker's API cannot be taken over: %s", os.strerror(ctypes.get_errno()))
+    try:
+        return owner.copy_socket(descriptor)
+    except OSError as error:
+        log.warning("the former socket of Docker's API cannot be taken over: %s", error.strerror)
         return None
-    os.set_inheritable(taken, False)
-    return socket.socket(fileno=taken)

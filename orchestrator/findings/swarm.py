@@ -6,6 +6,7 @@ import ipaddress
 from collections.abc import Iterator
 
 from swarm.clock import seconds_of
+from swarm.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
 from swarm.identity.keys import expiry
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -29,6 +30,7 @@ def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterat
         yield from _authority(snapshot, snapshot.cluster, now)
         yield from _certificates(snapshot.cluster, now)
         yield from _pools(snapshot, snapshot.cluster.spec)
+        yield from _upgrade(snapshot.cluster)
     yield from _networks(snapshot)
     yield from _versions(snapshot)
     if observed.undelivered:
@@ -125,6 +127,28 @@ def _networks(snapshot: Snapshot) -> Iterator[Finding]:
             )
 
 
+def _upgrade(cluster: types.Cluster) -> Iterator[Finding]:
+    labels = cluster.spec.labels
+    if HEARTBEAT_LABEL in labels:
+        yield finding(
+            "swarm",
+            "",
+            "upgrade-running",
+            "An upgrade is running or was interrupted. Until it ends, the swarm notices failed hosts later than usual",
+            "if it was interrupted, run the same `swarmctl swarm upgrade` again",
+            severity=NOTE,
+        )
+    if UPGRADE_LABEL in labels:
+        yield finding(
+            "swarm",
+            "",
+            "upgrade-unfinished",
+            f"The upgrade to {labels[UPGRADE_LABEL]} is not finished, so the feature level stays at {cluster.feature_level}",
+            "swarmctl swarm upgrade --finish enables the new features; --rollback goes back instead",
+            severity=NOTE,
+        )
+
+
 def _versions(snapshot: Snapshot) -> Iterator[Finding]:
     """Only a note, because this is normal during an upgrade."""
     hosts: dict[str, list[str]] = {}
@@ -141,6 +165,6 @@ def _versions(snapshot: Snapshot) -> Iterator[Finding]:
             "",
             "mixed-versions",
             f"The nodes run different versions: {'; '.join(parts)}",
-            "upgrade the remaining hosts: docs/operating.md says how",
+            "swarmctl swarm upgrade",
             severity=NOTE,
         )

@@ -2,6 +2,9 @@
 
 The leader asks each manager for its supported level (`RaftMembership.List`). The level never decreases. A manager that
 supports less than the current level cannot join (`raft.admission`).
+
+`swarm upgrade` holds the level with a label of the swarm, so that the operator can go back. Leaders of earlier releases
+ignore the label, but they cannot raise the level above their own.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 
 from swarm.errors import SwarmError
+from swarm.feature_levels import UPGRADE_LABEL
 from swarm.rpc.cancellation import raise_if_cancelled
 
 from orchestrator.consensus import Member
@@ -54,6 +58,8 @@ class FeatureKeeper:
         levels = [features.SUPPORTED if each.node_id == self.own_id else await self.ask(each) for each in members]
         cluster = copy_of(require_cluster(self.store.snapshot()))
         common = min(levels, default=features.FIRST)
+        if UPGRADE_LABEL in cluster.spec.labels:
+            return False
         if common <= max(cluster.feature_level, features.FIRST) or members != tuple(self.members()):
             return False
         cluster.feature_level = common

@@ -12,7 +12,7 @@ the option `known_since` of their field holds them back (`swarm.feature_levels`)
 from __future__ import annotations
 
 from swarm.errors import FailedPrecondition, InternalError
-from swarm.feature_levels import OWN_IMAGES
+from swarm.feature_levels import FINISH_UPGRADE, OWN_IMAGES
 from swarm.v1.types_pb2 import Cluster
 
 FIRST = 1
@@ -45,8 +45,7 @@ def check_writable(since: int, level: int, what: str) -> None:
     """Raises FailedPrecondition if `what` needs the level `since` and the managers write at a lower `level`."""
     if since > level:
         raise FailedPrecondition(
-            f"{what} cannot be written yet: it needs feature level {since}, and the swarm is at {level} until every manager "
-            "runs the new version; update the others, and repeat"
+            f"{what} cannot be written yet: it needs feature level {since}, and the swarm is at {level}; {FINISH_UPGRADE}"
         )
 
 

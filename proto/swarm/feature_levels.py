@@ -15,6 +15,12 @@ from swarm.v1.options_pb2 import known_since
 FIRST = 1  # of the first release, which knows every field without these options
 OWN_IMAGES = 5  # managers publish images, and nodes send them to each other
 
+# Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
+UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; the level does not rise while it is set
+HEARTBEAT_LABEL = "swarm.upgrade.heartbeat"  # while hosts restart: the heartbeat period to restore, such as `0s`
+
+FINISH_UPGRADE = "upgrade every manager, run `swarmctl swarm upgrade --finish`, and repeat"  # advice in refusals
+
 
 class Need(NamedTuple):
     """A feature level, and the field that needs it, for example `spec.ports.host_ip`."""
@@ -42,8 +48,8 @@ def check_managers(message: Message, level: int) -> None:
     need = needed_level(message)
     if need.level > level:
         raise FailedPrecondition(
-            f"{need.field} cannot be used yet: it needs feature level {need.level}, and the swarm is at {level} until every "
-            "manager runs a version that knows it; update the managers, and repeat"
+            f"{need.field} cannot be used yet: it needs feature level {need.level}, and the swarm is at {level}; "
+            f"{FINISH_UPGRADE}"
         )
 
 

@@ -16,6 +16,7 @@ from typing import Any
 import grpc
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, PermissionDenied, SwarmError
+from swarm.feature_levels import FINISH_UPGRADE
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.rpc.servers import current_peer
 from swarm.specs.references import parse_image_reference, swarm_name
@@ -213,7 +214,7 @@ class TrackerService(ImageTrackerServicer):
     def _member(self, node_id: str) -> Node:
         snapshot = self.snapshot()
         if features.level_of(snapshot.cluster) < features.IMAGES:
-            raise FailedPrecondition("nodes send images to each other only after all managers were upgraded")
+            raise FailedPrecondition(f"nodes send no images to each other yet; {FINISH_UPGRADE}")
         node = snapshot.nodes.get(node_id)
         if node is None:
             raise PermissionDenied("only nodes of this swarm get its images")

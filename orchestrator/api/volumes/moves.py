@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.feature_levels import level_of_node
+from swarm.feature_levels import FINISH_UPGRADE, level_of_node
 from swarm.ids import IdSource
 from swarm.names import some_of
 from swarm.specs.modes import mode_name
@@ -119,7 +119,7 @@ def _node_to_promote(
 
 def _check_can_choose(snapshot: Snapshot, node: types_pb2.Node, *, overrides_copy: bool) -> None:
     if features.level_of(snapshot.cluster) < features.CONTENTS:
-        raise FailedPrecondition("this choice needs the newest version on every manager; update the others, and repeat")
+        raise FailedPrecondition(f"this choice needs the newest version on every manager; {FINISH_UPGRADE}")
     if overrides_copy and level_of_node(node.description) < features.CONTENTS:
         raise FailedPrecondition(f'node "{node_name(node)}" runs a version that would take its copy; update it')
 
@@ -176,7 +176,7 @@ def move(
         response.tasks.extend(each.task for each in moves)
         return [*begin_moves(snapshot, moves, now, ids)], response
     if features.level_of(snapshot.cluster) < NEEDS.level:
-        raise FailedPrecondition("volumes can move when every manager runs this version; update the others, and repeat")
+        raise FailedPrecondition(f"volumes can move when every manager runs this version; {FINISH_UPGRADE}")
     _check_can_receive(node)
     changes: list[Change] = []
     for name, source in volumes.items():

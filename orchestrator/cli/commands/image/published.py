@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from swarm.errors import FailedPrecondition, NotFound, Unavailable
-from swarm.feature_levels import OWN_IMAGES
+from swarm.feature_levels import FINISH_UPGRADE, OWN_IMAGES
 from swarm.specs.references import is_bare_id, swarm_name
 from swarm.v1 import image_catalog_pb2 as catalog
 
@@ -30,7 +30,7 @@ def list_published(client: Session, options: ListOptions) -> None:
     """Prints a line for each name, and for each image that lost its name and that revisions still use."""
     cluster = cluster_of(client.control())
     if cluster.feature_level < OWN_IMAGES:
-        raise FailedPrecondition("the swarm keeps no images of its own until every manager runs this version")
+        raise FailedPrecondition(f"the swarm keeps no images of its own yet; {FINISH_UPGRADE}")
     images = [each for page in listed(client.control(), lambda stub: stub.ListPublishedImages) for each in page.images]
     lines = sorted((_Line(name, each) for each in images for name in _names(each)), key=lambda line: line.name)
     if options.quiet or options.format == "full":

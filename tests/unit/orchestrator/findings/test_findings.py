@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import timestamp
+from swarm.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -148,6 +149,14 @@ def test_versions_that_differ_are_a_note() -> None:
     nodes = [*three(), *(node(f"w{n}", version="1.1") for n in range(4))]
     (found,) = all_findings(swarm(*nodes), managers("m1", "m2", "m3"), NOW)
     assert found.note and found.problem.endswith("1.0 on m1, m2, m3; 1.1 on 4 nodes")
+
+
+def test_what_an_upgrade_has_left_is_a_note() -> None:
+    spec = types.ClusterSpec(labels={UPGRADE_LABEL: "1.0", HEARTBEAT_LABEL: "0s"})
+    cluster = types.Cluster(id="c", feature_level=4, spec=spec)
+    running, unfinished = all_findings(swarm(*three(), cluster), managers("m1", "m2", "m3"), NOW)
+    assert kinds([running, unfinished]) == ["note  upgrade-running", "note  upgrade-unfinished"]
+    assert unfinished.problem.endswith("stays at 4") and "swarm upgrade --finish" in unfinished.advice
 
 
 def test_a_network_without_free_addresses_is_reported_before_tasks_wait() -> None:

@@ -6,13 +6,14 @@ from collections.abc import Sequence
 
 import pytest
 from swarm.errors import SwarmError, Unavailable
+from swarm.feature_levels import UPGRADE_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.store_pb2 import Command, SnapshotFrame
 
 from orchestrator.consensus import Member
 from orchestrator.manager.__main__ import EXIT_TOO_OLD, exit_code
 from orchestrator.manager.upgrades import FeatureKeeper
-from orchestrator.store import Create, Snapshot, Store, features, persistence
+from orchestrator.store import Create, Snapshot, Store, Update, copy_of, features, persistence
 from orchestrator.store.features import SUPPORTED, NewerVersion
 from tests.unit.orchestrator.dispatcher.worlds import World
 
@@ -68,6 +69,21 @@ async def test_one_old_manager_holds_the_level() -> None:
     with pytest.raises(Enough):
         await keeper(world, {"m2": 1, "m3": 3}).run()
     assert features.level_of(world.store.snapshot().cluster) == 2, "it never sinks"
+
+
+async def test_an_unfinished_upgrade_holds_the_level_until_its_label_is_removed() -> None:
+    world = World()
+    spec = types.ClusterSpec(labels={UPGRADE_LABEL: "2.0"})
+    await world.commit(Create(types.Cluster(id="c1", epoch=1, feature_level=1, spec=spec)))
+    levels: dict[str, int | SwarmError] = {"m2": SUPPORTED, "m3": SUPPORTED}
+    with pytest.raises(Enough):
+        await keeper(world, levels).run()
+    cluster = copy_of(world.store.snapshot().cluster)
+    assert cluster.feature_level == 1
+    cluster.spec.labels.clear()
+    await world.commit(Update(cluster))
+    await keeper(world, levels).run()
+    assert features.level_of(world.store.snapshot().cluster) == SUPPORTED
 
 
 async def test_a_snapshot_is_written_at_the_agreed_level() -> None:

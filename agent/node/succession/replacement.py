@@ -1,0 +1,154 @@
+"""Replaces every long-lived process that runs other code than this `swarmd`.
+
+The children of `swarmd` inherit the variable MARK, which names its code. A process with another value is outdated.
+
+* The manager and Docker's API are stopped. `swarmd` starts them again, and their clients wait meanwhile.
+* The resolver and the lease guard must never be missing, so a successor starts first. It can do so because the predecessor's
+  lock file is removed. This needs no help from the predecessor, so it works with every release.
+
+Each step may be repeated if `swarmd` is killed in between.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import os
+import signal
+import socket
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, suppress
+from functools import partial
+from itertools import pairwise
+from pathlib import Path
+
+from swarm.errors import SwarmError
+from swarm.version import VERSION
+
+from agent.host import processes
+from agent.network.dns import protocol
+from agent.node import manager_process
+from agent.volumes import guard
+
+log = logging.getLogger(__name__)
+
+MARK = "SWARMD_CODE"
+THIS_CODE = f"{VERSION} {Path(__file__).parents[3]}"
+MANAGER, API = "orchestrator.manager", "orchestrator.docker_api"
+RESOLVER, GUARD = "agent.network.resolver", "agent.volumes.guard"
+START_TIMEOUT = 60.0  # seconds
+DRAIN_TIMEOUT = 2.0  # seconds for open queries and requests; streams such as `docker events` never end by themselves
+DRAIN_INTERVAL = 0.01  # seconds
+
+Succeed = Callable[[processes.Handle], Awaitable[None]]
+
+
+async def replace_outdated(run: Path, state: Path, interpreter: str = sys.executable) -> None:
+    """Successors run with `interpreter`. A failure is only logged: an outdated process is better than none."""
+    run, python = run.absolute(), (interpreter, "-P")
+    running = await asyncio.to_thread(_running, run)
+
+    async def replace(module: str, succeed: Succeed | None, stop_timeout: float) -> None:
+        marks = running.get(module, {})
+        has_successor = os.environ.get(MARK) in marks.values()
+        for pid in (pid for pid, mark in marks.items() if mark != os.environ.get(MARK)):
+            try:
+                process = processes.find(pid, lambda each: _module_of(each, run) == module)
+                if process is None:
+                    continue
+                with process:
+                    log.info("%s (process %d) runs another version and is replaced", module, pid)
+                    if succeed is None:
+                        await process.terminate(stop_timeout)
+                        continue
+                    if not has_successor:
+                        await succeed(process)
+                        has_successor = True
+                    process.send(signal.SIGKILL)  # after SIGTERM it would stay, or remove its successor's files
+                    await process.exited()
+            except (SwarmError, OSError) as error:
+                log.error("%s (process %d) stays on another version: %s", module, pid, error)
+
+    await asyncio.gather(
+        replace(MANAGER, None, manager_process.STOP_TIMEOUT),
+        replace(API, None, DRAIN_TIMEOUT),
+        replace(RESOLVER, partial(_succeed_resolver, python, run, state / "logs" / "resolver.log"), 0),
+        replace(GUARD, partial(_succeed_guard, python, run, state / "logs" / "guard.log"), 0),
+    )
+
+
+async def _succeed_guard(python: tuple[str, ...], run: Path, log_path: Path, _: processes.Handle) -> None:
+    (run / guard.LOCK).unlink(missing_ok=True)
+    (await processes.start([*python, "-m", GUARD, str(run)], log_path, timeout=START_TIMEOUT)).close()
+
+
+async def _succeed_resolver(python: tuple[str, ...], run: Path, log_path: Path, old: processes.Handle) -> None:
+    """Returns when the successor answers, and the predecessor has no open query."""
+    resolv_conf = dict(pairwise(processes.command_line(old.pid)))["--resolv-conf"]
+    with ExitStack() as stack:
+        listening, lasting = [], set()
+        for descriptor, name in _sockets(old.pid).items():
+            try:
+                sock = stack.enter_context(old.copy_socket(descriptor))
+            except OSError as error:
+                if error.errno in (errno.EBADF, errno.ENOTSOCK):  # its query was answered meanwhile
+                    continue
+                raise
+            if _is_listening(sock):
+                listening.append(sock.fileno())
+            if _is_listening(sock) or sock.family == socket.AF_UNIX:
+                lasting.add(name)
+        command = [*python, str(Path(__file__).with_name("launcher.py")), " ".join(map(str, listening)), RESOLVER]
+        command += ["--run-dir", str(run), "--resolv-conf", resolv_conf]
+        (run / protocol.PID).unlink(missing_ok=True)
+        try:
+            (await processes.start(command, log_path, timeout=START_TIMEOUT, pass_fds=listening)).close()
+        except (SwarmError, OSError):
+            (run / protocol.PID).write_text(f"{old.pid}\n")
+            raise
+    with suppress(TimeoutError):
+        async with asyncio.timeout(DRAIN_TIMEOUT):
+            # A query that waits for an upstream server has a socket of its own.
+            while set(_sockets(old.pid).values()) - lasting or not processes.is_asleep(old.pid):  # noqa: ASYNC110
+                await asyncio.sleep(DRAIN_INTERVAL)
+
+
+def _is_listening(sock: socket.socket) -> bool:
+    """Whether containers send their queries to this socket."""
+    if sock.family != socket.AF_INET or sock.getsockname() != (protocol.RESOLVER_ADDRESS, protocol.RESOLVER_PORT):
+        return False
+    return sock.type == socket.SOCK_DGRAM or bool(sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN))
+
+
+def _sockets(pid: int) -> dict[int, str]:
+    """The sockets of a process by descriptor, each as `socket:[INODE]`."""
+    found = {}
+    for link in Path(f"/proc/{pid}/fd").glob("*"):
+        with suppress(FileNotFoundError):
+            if (name := str(link.readlink())).startswith("socket:"):
+                found[int(link.name)] = name
+    return found
+
+
+def _running(run: Path) -> dict[str, dict[int, str | None]]:
+    """The long-lived processes of this run directory: module → pid → the value of MARK."""
+    found: dict[str, dict[int, str | None]] = {}
+    for path in Path("/proc").glob("[0-9]*"):
+        with suppress(SwarmError, OSError):  # it has exited, or belongs to another user
+            if module := _module_of(int(path.name), run):
+                variables = os.fsdecode((path / "environ").read_bytes()).split("\0")
+                marks = (each.removeprefix(f"{MARK}=") for each in variables if each.startswith(f"{MARK}="))
+                found.setdefault(module, {})[int(path.name)] = next(marks, None)
+    return found
+
+
+def _module_of(pid: int, run: Path) -> str:
+    """The module of one of our long-lived processes, or "". Those of other users and of containers may look the same."""
+    words = processes.command_line(pid)
+    module = next((word for word in words[:5] if word in (MANAGER, API, RESOLVER, GUARD)), "")
+    if not module or str(run) not in words or (module == MANAGER and "run" not in words):
+        return ""
+    is_ours = f"\nUid:\t{os.getuid()}\t" in Path(f"/proc/{pid}/status").read_text(errors="replace")
+    return module if is_ours and Path(f"/proc/{pid}/ns/pid").samefile("/proc/self/ns/pid") else ""
