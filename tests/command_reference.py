@@ -22,7 +22,7 @@ from agent.runtime.spec import access
 from agent.services import archives
 from orchestrator.api import credentials, generic
 from orchestrator.cli import text_files
-from orchestrator.cli.lazy import load
+from orchestrator.cli.lazy import walk
 from orchestrator.cli.main import app
 from orchestrator.controllers import reaper, runs
 from orchestrator.identity import certificates
@@ -114,7 +114,8 @@ LIMITS = {
 
 
 def document() -> str:
-    return "\n".join([ABOUT, *_limits(), *_metrics(), *_sections(typer.main.get_command(app), None)])
+    commands = [line for context in walk(typer.main.get_command(app)) for line in _section(context)]
+    return "\n".join([ABOUT, *_limits(), *_metrics(), *commands])
 
 
 def _limits() -> Iterator[str]:
@@ -143,9 +144,8 @@ def _unit(metric: Metric) -> str:
     return word if word in ("seconds", "bytes") else ""
 
 
-def _sections(command: Any, parent: typer.Context | None) -> Iterator[str]:
-    """The section of a command, and those of the commands below it."""
-    context = typer.Context(command, info_name=command.name, parent=parent)
+def _section(context: Any) -> Iterator[str]:
+    command, parent = context.command, context.parent
     level = "##" if parent is None or parent.parent is None else "###"
     below = getattr(command, "commands", {})
     yield f"{level} {context.command_path}\n"
@@ -156,10 +156,6 @@ def _sections(command: Any, parent: typer.Context | None) -> Iterator[str]:
     if records:
         rows = [f"| `{_cell(name)}` | {_cell(explanation)} |" for name, explanation in records]
         yield "\n".join(["| | |", "| --- | --- |", *rows, ""])
-    entries = getattr(command, "entries", {})  # commands that are imported only when they run
-    for name, placeholder in below.items():
-        if not placeholder.hidden:
-            yield from _sections(load(name, entries[name]) if name in entries else placeholder, context)
 
 
 def _cell(text: str) -> str:

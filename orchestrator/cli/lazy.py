@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import MISSING, Field, dataclass, fields
 from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
@@ -76,6 +76,16 @@ def load(name: str, entry: Entry) -> Any:
     settings = {**CONTEXT_SETTINGS, **(entry.settings or {})}
     app.command(name, help=inspect.getdoc(found) or entry.help, context_settings=settings)(found)
     return _customize(typer.main.get_command(app))
+
+
+def walk(command: Any, parent: typer.Context | None = None) -> Iterator[typer.Context]:
+    """A context for the command, and one for each command below it that help lists. Imports them all."""
+    context = typer.Context(command, info_name=command.name, parent=parent)
+    yield context
+    entries = getattr(command, "entries", {})
+    for name, placeholder in getattr(command, "commands", {}).items():
+        if not placeholder.hidden:
+            yield from walk(load(name, entries[name]) if name in entries else placeholder, context)
 
 
 def _customize(command: Any) -> Any:

@@ -49,12 +49,17 @@ def _install(shell: str | None) -> None:
     raise typer.Exit
 
 
+def script(shell: str) -> str:
+    """The script that makes `shell` complete our commands."""
+    from typer.completion import get_completion_script  # type: ignore[attr-defined]
+
+    return get_completion_script(prog_name=PROGRAM, complete_var=COMPLETION_VARIABLE, shell=shell)
+
+
 def _show(shell: str | None) -> None:
     if shell is None:
         return
-    from typer.completion import get_completion_script  # type: ignore[attr-defined]
-
-    typer.echo(get_completion_script(prog_name=PROGRAM, complete_var=COMPLETION_VARIABLE, shell=_known(shell)))
+    typer.echo(script(_known(shell)))
     raise typer.Exit
 
 

@@ -207,8 +207,8 @@ class TlsFiles:
         generation = Path(tempfile.mkdtemp(prefix="generation-", dir=self.directory))
         for name, data in ((self.ca.name, ca_pem), (self.key.name, key_pem), (self.certificate.name, certificate_pem)):
             write_atomically(generation / name, data)
-            _link(self.directory / name, Path("current") / name)
-        _link(self.directory / "current", Path(generation.name))
+            link_atomically(self.directory / name, Path("current") / name)
+        link_atomically(self.directory / "current", Path(generation.name))
         _sync_directory(self.directory)
         # Keep the previous generation: another process may be reading it.
         for old in self.directory.glob("generation-*"):
@@ -268,7 +268,7 @@ def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
     _sync_directory(path.parent)
 
 
-def _link(path: Path, target: Path) -> None:
+def link_atomically(path: Path, target: Path) -> None:
     """Makes `path` a symbolic link to `target`. A rename replaces what was there."""
     if path.is_symlink() and path.readlink() == target:
         return

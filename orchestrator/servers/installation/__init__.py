@@ -1,0 +1,6 @@
+"""What runs on a server, as root: `swarmctl system install` and `uninstall`. The package's scripts call the same commands.
+
+* `layout`: the paths, and the units (the `.service` files here)
+* `units`: reads units, and converts one that was written by hand; pure
+* `installing`: groups, units, and the switch between versions
+"""

@@ -1,0 +1,160 @@
+"""Makes a version directory the current one, and runs it as a systemd service.
+
+Each step can be repeated, and leaves a host that still starts `swarmd`. So an interrupted installation can be run again.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import os
+import shutil
+import socket
+import sysconfig
+from pathlib import Path
+
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, PermissionDenied
+from swarm.host.process import run
+from swarm.identity.peers import link_atomically, write_atomically
+from swarm.names import NODE_SOCKET, RUN_DIRECTORY, SOCKET_GROUP
+
+from orchestrator.servers.installation import layout, units
+
+GROUPS = (SOCKET_GROUP, "docker")
+START_TIMEOUT = 300.0  # seconds for systemctl, and then for swarmd
+
+
+def own_directory() -> Path:
+    """The version directory of this process."""
+    return Path(sysconfig.get_path("scripts")).parent
+
+
+def has_systemd() -> bool:
+    """False in a chroot, or while an image is built."""
+    return Path("/run/systemd/system").is_dir()
+
+
+def require_root(action: str) -> None:
+    if os.geteuid() != 0:
+        raise PermissionDenied(f"only root can {action}; repeat the command with sudo")
+
+
+async def systemctl(*arguments: str, check: bool = True) -> str:
+    return (await run(["systemctl", *arguments], timeout=START_TIMEOUT, check=check)).text.strip()
+
+
+async def install(directory: Path, *, restart: bool) -> bool:
+    """Returns whether `swarmd` was started. Containers keep running. Raises SwarmError and OSError."""
+    require_root("install swarmd")
+    if shutil.which("systemctl") is None:
+        raise FailedPrecondition(f"this host has no systemd; let its init system run {directory}/bin/swarmd")
+    directory = directory.resolve()
+    if directory == layout.PACKAGED:
+        directory = layout.ROOT / layout.PACKAGED_VERSION.read_text()
+    if not all((directory / "bin" / name).is_file() for name in ("swarmd", "swarmctl")):
+        raise InvalidArgument(f"{directory} is no installation of swarmctl: it lacks bin/swarmd or bin/swarmctl")
+    os.umask(0o022)
+    for group in GROUPS:
+        await run(["groupadd", "--system", "--force", group])
+    for name, text in layout.units().items():
+        _write(layout.UNIT.with_name(name), text)
+    _adopt()
+    _switch(directory)
+    _link_command()
+    _remove_unused_versions()
+    if has_systemd():
+        await systemctl("daemon-reload")
+    if layout.OWN_UNIT.resolve() == Path(os.devnull):  # masked
+        return False
+    await systemctl("reenable", layout.UNIT.name)
+    if not (restart and has_systemd()):
+        return False
+    await systemctl("restart", layout.UNIT.name)
+    await _until_listening()
+    return True
+
+
+def swarmd_options() -> list[str]:
+    """The options with which the unit starts `swarmd`."""
+    files = [layout.OWN_UNIT if layout.OWN_UNIT.is_file() else layout.UNIT, *sorted(layout.DROP_INS.glob("*.conf"))]
+    try:
+        return units.swarmd_options("\n".join(map(_read, files)), _read(layout.DEFAULTS))
+    except ValueError as error:
+        raise FailedPrecondition(f"{layout.DEFAULTS} or the unit of swarmd has an unclosed quote; mend it") from error
+
+
+def _read(path: Path) -> str:
+    return path.read_text("utf-8", "surrogateescape") if path.exists() else ""
+
+
+def _write(path: Path, text: str) -> None:
+    if _read(path) != text:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        write_atomically(path, text.encode("utf-8", "surrogateescape"), 0o644)
+
+
+def _adopt() -> None:
+    """Takes over from a unit that names a version directory itself. Its settings stay in effect."""
+    unit = _read(layout.OWN_UNIT)
+    directory = units.started_directory(unit)
+    if directory is not None and directory != layout.CURRENT:
+        _switch(directory.resolve())
+        adoption = units.adopt(unit, layout.units()[layout.UNIT.name])
+        if adoption.drop_in:
+            _write(layout.DROP_INS / "00-adopted.conf", adoption.drop_in)
+        if adoption.options:
+            _write(layout.DEFAULTS, f"{_read(layout.DEFAULTS)}\n{units.defaults(adoption.options)}".lstrip())
+        for path in layout.DROP_INS.glob("*.conf"):
+            _write(path, units.starting_current(_read(path)))
+        layout.OWN_UNIT.unlink()
+    if not layout.DEFAULTS.exists():
+        _write(layout.DEFAULTS, units.defaults(""))
+
+
+def _switch(directory: Path) -> None:
+    layout.ROOT.mkdir(parents=True, exist_ok=True)
+    if layout.CURRENT.exists() and layout.CURRENT.resolve() != directory:
+        link_atomically(layout.PREVIOUS, layout.CURRENT.resolve())
+    link_atomically(layout.CURRENT, directory)
+
+
+def _link_command() -> None:
+    """The package has its link in /usr/bin. An older link here would hide it, and open shells remember this path."""
+    if layout.COMMAND.is_symlink() or not (layout.COMMAND.exists() or layout.PACKAGED.exists()):
+        layout.COMMAND.parent.mkdir(parents=True, exist_ok=True)
+        link_atomically(layout.COMMAND, layout.CURRENT / "bin" / "swarmctl")
+
+
+def _remove_unused_versions() -> None:
+    """A directory is in use if the command line of a process names it."""
+    kept = {layout.CURRENT.resolve(), layout.PREVIOUS.resolve(), layout.ROOT / _read(layout.PACKAGED_VERSION)}
+    commands = b""
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        with contextlib.suppress(OSError):  # it has exited
+            commands += path.read_bytes()
+    for directory in layout.ROOT.glob("[0-9]*"):
+        if directory not in kept and bytes(directory) not in commands:
+            shutil.rmtree(directory)
+
+
+async def _until_listening() -> None:
+    parser = argparse.ArgumentParser(add_help=False, exit_on_error=False)
+    parser.add_argument("--run-dir", type=Path, nargs="?", default=RUN_DIRECTORY, const=RUN_DIRECTORY)
+    path = parser.parse_known_args(swarmd_options())[0].run_dir / NODE_SOCKET
+    advice = "`journalctl -u swarmd` says why"
+    first = await systemctl("show", "--value", "--property=MainPID", layout.UNIT.name)
+    try:
+        async with asyncio.timeout(START_TIMEOUT):
+            while not _accepts(path):
+                if not Path("/proc", first).exists():
+                    raise FailedPrecondition(f"swarmd is installed, but exits when it starts; {advice}")
+                await asyncio.sleep(0.05)
+    except TimeoutError as error:
+        raise DeadlineExceeded(f"swarmd is installed, but did not start in {START_TIMEOUT:g} s; {advice}") from error
+
+
+def _accepts(path: Path) -> bool:
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        return probe.connect_ex(str(path)) == 0

@@ -1,0 +1,25 @@
+"""Where an installation has its files.
+
+A *version directory* is a Python environment with `bin/python`, `bin/swarmd` and `bin/swarmctl`: `ROOT/VERSION` for a package,
+and any other place for pip. The unit starts the one that `CURRENT` leads to.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+ROOT = Path("/usr/lib/swarmctl")
+CURRENT = ROOT / "current"
+PREVIOUS = ROOT / "previous"
+PACKAGED = ROOT / "package"  # dpkg's files; the commands in it run the package's version, whatever is current
+PACKAGED_VERSION = PACKAGED / "version"  # a file with the name of the package's version directory
+UNIT = Path("/usr/lib/systemd/system/swarmd.service")
+OWN_UNIT = Path("/etc/systemd/system/swarmd.service")  # earlier releases told the operator to write it
+DROP_INS = Path("/etc/systemd/system/swarmd.service.d")
+DEFAULTS = Path("/etc/default/swarmd")
+COMMAND = Path("/usr/local/bin/swarmctl")  # a link, for pip installations
+
+
+def units() -> dict[str, str]:
+    """The text of each systemd unit, by its name."""
+    return {path.name: path.read_text("utf-8") for path in sorted(Path(__file__).parent.glob("*.service"))}

@@ -1,0 +1,74 @@
+"""The kind of host that a package is for, and the wheels that run there. Pure."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from packaging import tags
+from swarm.errors import InvalidArgument
+
+MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # dpkg's names of processors, and the kernel's
+DEBIAN_PYTHONS = {"12": "3.11", "13": "3.13"}
+GLIBC_MINOR = 36  # that of Debian 12
+
+
+@dataclass(frozen=True)
+class Target:
+    """Raises InvalidArgument if there can be no package for it."""
+
+    python: str
+    architecture: str
+
+    def __post_init__(self) -> None:
+        if self.architecture not in MACHINES:
+            raise InvalidArgument(
+                f"there is no package for the processor {self.architecture}, only for {' and '.join(MACHINES)}"
+            )
+        if not re.fullmatch(r"3\.(1[1-9]|[2-9]\d)", self.python):
+            raise InvalidArgument(f"there is no package for Python {self.python}; it needs 3.11 or newer")
+
+    @property
+    def platforms(self) -> list[str]:
+        """The platform tags of the wheels that run here, newest first."""
+        names = [*(f"manylinux_2_{minor}" for minor in range(GLIBC_MINOR, 16, -1)), "manylinux2014"]
+        return [f"{name}_{MACHINES[self.architecture]}" for name in names]
+
+    def runs(self, wheel_tags: list[str]) -> bool:
+        """Whether a wheel with these tags runs here."""
+        version = tuple(map(int, self.python.split(".")))
+        interpreter = f"cp{version[0]}{version[1]}"
+        accepted = {
+            *tags.cpython_tags(version, [interpreter], self.platforms),
+            *tags.compatible_tags(version, interpreter, self.platforms),
+        }
+        return any(accepted & tags.parse_tag(tag) for tag in wheel_tags)
+
+    @property
+    def markers(self) -> dict[str, str]:
+        """What the conditions of requirements see (PEP 508)."""
+        return {
+            "python_version": self.python,
+            "python_full_version": f"{self.python}.0",
+            "implementation_name": "cpython",
+            "platform_python_implementation": "CPython",
+            "os_name": "posix",
+            "sys_platform": "linux",
+            "platform_system": "Linux",
+            "platform_machine": MACHINES[self.architecture],
+        }
+
+
+@dataclass(frozen=True)
+class Package:
+    version: str  # as dpkg shows it: RELEASE+pyXY.DIGEST
+    target: Target
+
+    @property
+    def release(self) -> str:
+        """The version that `swarmctl version` and `node ls` show."""
+        return self.version.partition("+")[0]
+
+    @property
+    def file_name(self) -> str:
+        return f"swarmctl_{self.version}_{self.target.architecture}.deb"
