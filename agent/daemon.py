@@ -15,7 +15,7 @@ import random
 import shutil
 import signal
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from swarm.clock import Clock
@@ -40,7 +40,9 @@ from agent.images.build.interface import BuildingStore
 from agent.images.interface import StoredImage
 from agent.images.peers.peers import Peers
 from agent.metrics import AgentMetrics
+from agent.network import drift
 from agent.network.bridge.networks import StandaloneNetworks
+from agent.network.kernel.notifications import Change
 from agent.network.plane import LinuxDataPlane
 from agent.node import children
 from agent.node.docker_socket import DockerSocket
@@ -89,6 +91,7 @@ class Daemon:
         self._options = options
         self._runtime = runtime
         self._data_plane = data_plane
+        self._repair_builds = images.repair_build_networks
         self._metrics = AgentMetrics(peers.sources if peers else {})
         self._image_peers = ImagePeersService(peers) if peers else None
         directories = Directories(options.state, options.run)
@@ -160,6 +163,7 @@ class Daemon:
         endpoint = await self._metrics.serve(self.membership, self._runtime)
         reaping = asyncio.create_task(self._reap(abandoned))
         docker = asyncio.create_task(DockerSocket(self._options).run())
+        healing = asyncio.create_task(drift.watch_host(self._keepers, self._repaired, self._engine.backends.clock))
         log.info("swarmd listens on %s; state in %s", self._options.node_socket, self._options.state)
         try:
             await self._stopped.wait()
@@ -167,7 +171,7 @@ class Daemon:
             log.info("swarmd stops; containers and their networks keep running")
             reaping.cancel()
             docker.cancel()
-            await cancelled(adopting)
+            await cancelled(adopting, healing)
             await self._standalone.close()
             if endpoint is not None:
                 await endpoint.stop()
@@ -185,6 +189,21 @@ class Daemon:
         add_NodeSystemServicer_to_server(self._system, server.server)
         if self._image_peers is not None:
             self._image_peers.register(server)
+
+    def _keepers(self, change: Change) -> Iterator[drift.Keeper]:
+        if Change.OURS in change:
+            yield lambda: self._data_plane.verify(repair=True, containers=False)
+            yield self._repair_builds
+        if Change.RULESET in change:
+            yield from list(self._data_plane.keepers)
+
+    def _repaired(self, reason: str) -> None:
+        """Emits the event of a repair: in the swarm, or else on this host."""
+        if self.membership.member is not None:
+            self.membership.member.report_repair(reason)
+        else:
+            name = self._options.hostname
+            self._engine.backends.events.emit("daemon", "repair", name, {"name": name, "reason": reason})
 
     def _containers_of(self, image: StoredImage) -> int:
         """The number of tasks and standalone containers that use the image."""

@@ -94,6 +94,7 @@ class BuildahImages:
         )
         self.solve, self.contexts, self.tidy = self._builder.build, self._builder.contexts, self._builder.tidy
         self.recover_builds = self._builder.recover
+        self.repair_build_networks = self._builder.repair_networks
         self.build_cache, self.prune_build_cache = self._builder.records, self._builder.prune
         self.storage = Storage(state_dir, run_dir, self._tls, default_registry, self._builder.prepare)
         self._buildah = self.storage.buildah

@@ -1,7 +1,7 @@
 """The data plane: connects containers to overlay and bridge networks.
 
-`interface` is its contract, and `plane` implements it. `view`, `layout`, `wiring` and `overlay_plan` are pure. The
-directories are:
+`interface` is its contract, and `plane` implements it. `view`, `layout`, `wiring` and `overlay_plan` are pure.
+`drift` has it repaired after other programs changed the kernel. The directories are:
 
 * `overlay`, `bridge`: the swarm's networks, and those of this host's standalone containers
 * `container`, `host`: what is programmed in a container's namespace, and in the host's

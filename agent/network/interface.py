@@ -17,6 +17,7 @@ from swarm.specs.ports import PortKey
 from swarm.v1 import types_pb2 as types
 
 from agent.network.attachments import SwarmAttachments
+from agent.network.drift import Keeper
 from agent.network.view import NetworkView
 
 
@@ -31,6 +32,8 @@ class ContainerNetwork:
 
 
 class DataPlane(Protocol):
+    keepers: list[Keeper]  # `drift` calls them after another program changed any nftables table
+
     @property
     def attachments(self) -> SwarmAttachments:
         """The requests of standalone containers for addresses on the swarm's networks."""
@@ -100,10 +103,11 @@ class DataPlane(Protocol):
         """Maps published ports to the programs of this host that began to use them later, and get no connections."""
         ...
 
-    async def verify(self, *, repair: bool) -> list[str]:
+    async def verify(self, *, repair: bool, containers: bool = True) -> list[str]:
         """Compares the kernel with the applied view, and returns a sentence for each difference.
 
-        With `repair`, programs everything again. Raises SwarmError.
+        With `repair`, programs everything again. `containers`: also compare the tables in each container, which is slow.
+        Raises SwarmError.
         """
         ...
 

@@ -38,6 +38,7 @@ from agent.network.container.rules import Rules
 from agent.network.container.sandboxes import Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
 from agent.network.dns.records import hosts_file, network_records, resolv_conf, searched_by_resolver
+from agent.network.drift import Keeper
 from agent.network.host import devices, verification
 from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.host.rules import publishers
@@ -75,6 +76,9 @@ class LinuxDataPlane:
         self._applying = asyncio.Lock()
         self._changing_bridges = asyncio.Lock()  # held while bridges change: no container may choose one then
         self._starting = asyncio.Lock()
+        self._verifying = asyncio.Lock()
+        self._unrepaired: list[str] = []  # differences whose repair failed; the kernel's state is unknown after that
+        self.keepers: list[Keeper] = []
         self._watch: asyncio.Task[None] | None = None
         self._forget_views()
 
@@ -232,30 +236,43 @@ class LinuxDataPlane:
         async with self._applying:
             return await self._threads.run(self._overlay_plane.claims.find_silenced)
 
-    async def verify(self, *, repair: bool) -> list[str]:
+    async def verify(self, *, repair: bool, containers: bool = True) -> list[str]:
         """See `DataPlane`."""
-        with as_swarm_error("the networks of this host cannot be verified"):
-            found = await self._differences()
-            if found and repair:
-                await self._threads.run(self._prepare)
-                async with self._applying:
-                    self._applied = None
-                    self._overlay_plane.forget_kernel()
-                    for attached in self._containers.attached.values():
-                        attached.rules = None
-                await self.bridges.repair()
-                await self._apply_newest()
-                await self._threads.run(verification.connect_ports, self._containers.interfaces())
+        async with self._verifying:
+            with as_swarm_error("the networks of this host cannot be verified"):
+                found = list(dict.fromkeys((*self._unrepaired, *await self._differences())))
+                changed = await self._containers.changed_tables() if containers else []
+                found += changed
+                if found and repair:
+                    self._unrepaired = found
+                    await self._repair(containers=bool(changed))
+                    self._unrepaired = []
         return found
 
     async def _differences(self) -> list[str]:
         async with self._applying:
-            found = await self._threads.run(lambda: [*self._forwarding.differences(), *verification.wrong_sysctls()])
+            found = await self._threads.run(lambda: list(self._forwarding.differences()))
+            if self._watch is not None:
+                found += await self._threads.run(lambda: list(verification.wrong_sysctls()))
             found += await self._overlay_plane.differences()
-            found += await self.bridges.differences()
-        interfaces = self._containers.interfaces()
-        found += await self._threads.run(lambda: list(verification.disconnected_ports(interfaces)))
-        return found + await self._containers.changed_tables()
+        return found + await self.bridges.differences() + await self._containers.check_ports(repair=False)
+
+    async def _repair(self, *, containers: bool) -> None:
+        async with self._starting:
+            await self._threads.run(self._forwarding.repair)
+            if self._watch is not None:
+                await self._threads.run(devices.unfilter_our_bridges)
+        await self.bridges.repair()
+        async with self._applying:
+            self._applied = None
+            self._overlay_plane.forget_kernel()
+            for attached in self._containers.attached.values() if containers else ():
+                attached.rules = None
+            if self._view is not None:  # interfaces need their bridges, and a container's tables its interfaces
+                async with self._changing_bridges:
+                    await self._overlay_plane.program_overlays(self._view)
+            await self._containers.check_ports(repair=True)
+        await self._apply_newest()
 
     # ------------------------------------------------------------------------------------------------------ containers
 

@@ -13,7 +13,9 @@ import os
 from collections.abc import Awaitable, Callable, Iterable
 
 from swarm.addresses import with_default_port
+from swarm.clock import timestamp
 from swarm.errors import ResourceExhausted, SwarmError
+from swarm.host.logs import one_line
 from swarm.identity.peers import TlsFiles
 from swarm.names import AGENT_PORT
 from swarm.rpc.cancellation import carried_through
@@ -141,6 +143,7 @@ class Member:
         self.problem = ""
         self._port_conflicts: dict[PortKey, str] = {}
         self._host_problems = HostProblems()
+        self._repair: types.NetworkRepair | None = None
 
     # ------------------------------------------------------------------------------------------------------- running
 
@@ -239,8 +242,15 @@ class Member:
         description.used_volumes.extend(self.primaries.used)
         description.missing_volumes.extend(self.primaries.missing)
         description.images.extend(self.kept_images.reports)
+        if self._repair is not None:
+            description.last_repair.CopyFrom(self._repair)
         add_contents(description, self.volumes.contents())
         return description
+
+    def report_repair(self, reason: str) -> None:
+        """Tells the managers that the host's network was restored. They emit the event."""
+        self._repair = types.NetworkRepair(at=timestamp(self.clock.wall()), reason=one_line(reason))
+        self.session.describe()
 
     def hello(self) -> dispatcher.SessionHello:
         return dispatcher.SessionHello(

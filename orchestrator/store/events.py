@@ -68,6 +68,9 @@ def _of_node(old: types.Node | None, new: types.Node | None, snapshot: Snapshot)
             changed["reason"] = new.status.message
         if changed or old.spec != new.spec:
             yield "update", attributes | changed
+        repair = new.description.last_repair
+        if repair.reason and repair != old.description.last_repair:
+            yield "repair", attributes | {"reason": repair.reason}
 
 
 def leader_event(snapshot: Snapshot, node_id: str, term: int) -> types.Event:

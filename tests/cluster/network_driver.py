@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
+import functools
 import logging
 import pickle
 import random
@@ -17,19 +19,52 @@ from typing import Any
 
 from swarm.clock import SystemClock
 
+from agent.images.build.run.network import BuildNetworks
+from agent.network import drift
 from agent.network.bridge.networks import StandaloneNetworks
 from agent.network.plane import LinuxDataPlane
+
+
+class Drift:
+    """The drift watch, as the daemon runs it."""
+
+    def __init__(self, plane: LinuxDataPlane, run_dir: Path, resolv_conf: Path) -> None:
+        self._plane = plane
+        self._run_dir = run_dir
+        self._builds = BuildNetworks(run_dir / "builds", resolv_conf)
+        self._build = contextlib.AsyncExitStack()
+        self._reports: asyncio.Queue[str] = asyncio.Queue()
+        self.repaired = self._reports.get
+        self.close_build = self._build.aclose
+
+    @functools.cached_property
+    def _changes(self) -> drift.HostChanges:
+        return drift.HostChanges()
+
+    def changes(self) -> str | None:
+        return self._changes.take().name
+
+    def start(self) -> None:
+        keepers = [lambda: self._plane.verify(repair=True, containers=False), self._builds.repair]
+        take = functools.partial(asyncio.to_thread, self._changes.take)
+        self._watch = asyncio.create_task(drift.watch(take, lambda _: keepers, self._reports.put_nowait, SystemClock()))
+
+    async def open_build(self) -> Path:
+        self._run_dir.mkdir(exist_ok=True)
+        return await self._build.enter_async_context(self._builds.open(self._run_dir))
 
 
 async def main(state_dir: Path, run_dir: Path, resolv_conf: Path) -> None:
     plane = LinuxDataPlane(state_dir, run_dir, resolv_conf_path=resolv_conf)
     local = StandaloneNetworks(state_dir / "engine" / "networks", plane, SystemClock(), random.Random())
+    parts = {"": plane, "local": local, "drift": Drift(plane, run_dir, resolv_conf)}
     reader = asyncio.StreamReader(limit=64 << 20)
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
 
     async def call(number: int, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         try:
-            called = getattr(local if method.startswith("local.") else plane, method.removeprefix("local."))
+            part, _, name = method.rpartition(".")
+            called = getattr(parts[part], name)
             found = called(*args, **kwargs)
             result: tuple[int, bool, Any] = (number, True, await found if asyncio.iscoroutine(found) else found)
         except Exception as error:

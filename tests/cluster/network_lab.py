@@ -199,7 +199,7 @@ class Lab:
             if pid is not None:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
-            for path in host.run_dir.glob("**/netns/*"):
+            for path in (*host.run_dir.glob("**/netns/*"), *host.run_dir.glob("builds/*")):
                 namespaces.delete(path)
         for server in self._servers:
             await asyncio.to_thread(server.join, WAIT)

@@ -62,6 +62,7 @@ class Builder:
         self.contexts = KeptContexts(state_dir / "build-contexts")
         self._containers = StepContainers(state_dir, cgroup_parent, apparmor_profile)
         self._networks = BuildNetworks(self._namespaces)
+        self.repair_networks = self._networks.repair
         self._mounter = OverlayMounter(self._work)
         self._tidying: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None

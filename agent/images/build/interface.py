@@ -18,6 +18,10 @@ class BuildingStore(ImageStore, Protocol):
 
     contexts: KeptContexts
 
+    async def repair_build_networks(self) -> list[str]:
+        """Restores the networks of running builds, and returns a sentence for each difference. Raises SwarmError."""
+        ...
+
     def solve(
         self, options: BuildOptions, client: BuildClient, network: Path | None = None
     ) -> AsyncGenerator[BuildOutput, None]:

@@ -5,13 +5,12 @@ The functions run on a thread in the host's namespace.
 
 from __future__ import annotations
 
-import contextlib
 import socket
 from collections.abc import Iterable
 
 from swarm import names
 
-from agent.network.host.devices import provide_bridge, remove_links
+from agent.network.host.devices import bridge_works, provide_bridge, remove_links
 from agent.network.host.forwarding import IPV6, Forwarding
 from agent.network.kernel import iproute, rtnetlink
 from agent.network.kernel.listeners import can_listen, find_programs
@@ -22,9 +21,8 @@ from agent.network.wiring import BridgeNetwork, OpenPort
 
 def provide(network: BridgeNetwork, forwarding: Forwarding) -> None:
     """Creates the bridge. Does nothing if it is there. Raises OSError."""
-    with contextlib.suppress(OSError), NetlinkSocket() as netlink:  # the bridge does not exist
-        if rtnetlink.get_link(netlink, socket.if_nametoindex(network.bridge)).up:
-            return
+    if bridge_works(network.bridge, network.host):
+        return
     if network.host6 and not network.internal:
         forwarding.enable(IPV6)
     provide_bridge(

@@ -15,12 +15,13 @@ from agent.network.bridge import devices
 from agent.network.bridge.rules import bridge_records, bridge_table, bridge_table6
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
-from agent.network.container.sandboxes import Sandboxes, as_swarm_error, verify_table
+from agent.network.container.sandboxes import Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
+from agent.network.host import verification
+from agent.network.host.devices import bridge_works
 from agent.network.host.forwarding import Forwarding
 from agent.network.kernel import conntrack
 from agent.network.kernel.ruleset import Table, difference, removal
-from agent.network.layout import STANDALONE_TABLE
 from agent.network.wiring import BridgeNetwork, OpenPort
 
 
@@ -85,19 +86,28 @@ class BridgePlane:
 
     async def repair(self) -> None:
         """Programs everything again, if anything was programmed."""
-        if self._table is not None:
-            self._table = None
-            await self.provide(set(self.networks))
+        await self.provide({network.network_id for network in self._in_use()})
+        async with self._refreshing:
+            was_programmed, self._table = self._table is not None, None
+        if was_programmed or self._containers.standalone_wirings():
             await self.refresh()
 
     async def differences(self) -> list[str]:
-        """A sentence for each part of the host's table that another program changed."""
-        if self._table is None:
-            return []
-        parts = await self._tools.threads.run(verify_table, self._tools, None, self._table)
-        if self._table6 is not None:
-            parts += await self._tools.threads.run(verify_table, self._tools, None, self._table6)
-        return [f"{part} of the host's nftables table {STANDALONE_TABLE} was changed" for part in parts]
+        """A sentence for each bridge and table that another program changed."""
+        run = self._tools.threads.run
+        found = [
+            f"the bridge of network {network.name} is missing or was changed"
+            for network in self._in_use()
+            if not await run(bridge_works, network.bridge, network.host) and network in self._in_use()
+        ]
+        async with self._refreshing:
+            for table in filter(None, (self._table, self._table and self._table6)):
+                found += await run(verification.table_differences, self._tools.contexts, table)
+        return found
+
+    def _in_use(self) -> list[BridgeNetwork]:
+        used = {interface.network_id for interface in self._containers.interfaces()}
+        return [network for network in self.networks.values() if network.network_id in used]
 
     def ports(self) -> Mapping[PortKey, str]:
         """The ports of this host that lead to standalone containers, and the containers' names."""

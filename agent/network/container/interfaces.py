@@ -18,7 +18,7 @@ from pathlib import Path
 from swarm.errors import InvalidArgument
 
 from agent.network.host.devices import enable_ipv6, remove_links, set_where_present
-from agent.network.kernel import namespaces, rtnetlink
+from agent.network.kernel import iproute, namespaces, rtnetlink
 from agent.network.kernel.namespaces import NamespaceThreads, write_sysctl
 from agent.network.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, Request, transact
 from agent.network.kernel.nft import NftContexts
@@ -169,6 +169,24 @@ def rewire(tools: Tools, path: Path, old: Wiring, new: Wiring) -> None:
         except BaseException:
             remove_ports(one.port for one in added)
             raise
+
+
+def reconnect(tools: Tools, path: Path, wiring: Wiring) -> None:
+    """Puts the container's interfaces on their bridges again, and creates those that are gone. Raises OSError."""
+    present = {name for _, name in socket.if_nameindex()}
+    for interface in wiring.interfaces:
+        if interface.port in present:
+            iproute.connect_port(interface.port, interface.bridge)
+    if gone := [interface for interface in wiring.interfaces if interface.port not in present]:
+        with tools.threads.inside(path):
+            inner = NetlinkSocket()
+        with inner:
+            try:
+                _join(tools, path, gone, port_alias(wiring.task_id, wiring.owner))
+                inner.execute(_inner_requests(wiring, {link.name: link.index for link in rtnetlink.list_links(inner)}))
+            except BaseException:
+                remove_ports(one.port for one in gone)
+                raise
 
 
 def _address_requests(interface: Interface, index: int) -> Iterable[Request]:

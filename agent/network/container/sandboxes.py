@@ -272,13 +272,32 @@ class Sandboxes:
         async with attached.lock:
             yield attached if self.attached.get(container_id) is attached else None
 
+    async def check_ports(self, *, repair: bool) -> list[str]:
+        """A sentence for each interface that another program deleted or disconnected. A repair needs the bridges."""
+        suspects = await self._threads.run(verification.disconnected_ports, self.interfaces())
+        found: list[str] = []
+        for container_id, wiring in self.wirings().items():
+            if not any(interface.port in suspects for interface in wiring.interfaces):
+                continue
+            async with self._locked(container_id) as attached:  # look again: this process may have been changing it
+                if attached is None:
+                    continue
+                broken = await self._threads.run(verification.disconnected_ports, attached.wiring.interfaces)
+                found += broken.values()
+                if broken and attached.wiring.ingress is not None:
+                    attached.rules = None  # the kernel removes a chain together with its device
+                if broken and repair:
+                    path = self.namespace(container_id)
+                    await self._threads.run(interfaces.reconnect, self._tools, path, attached.wiring)
+        return found
+
     async def changed_tables(self) -> list[str]:
         """A sentence for each table in a container that another program changed."""
         found = []
         for container_id in list(self.attached):
             async with self._locked(container_id) as attached:
                 for table in attached.tables() if attached is not None else ():
-                    if await self._threads.run(verify_table, self._tools, self.namespace(container_id), table):
+                    if await self._threads.run(_changed_parts, self._tools, self.namespace(container_id), table):
                         found.append(f"the nftables table {table.identity} of {self.subject(container_id)} was changed")
         return found
 
@@ -310,9 +329,8 @@ def _read(record: Path, owner: Owner) -> Wiring | None:
         return None
 
 
-def verify_table(tools: Tools, namespace: Path | None, table: Table) -> list[str]:
-    """The parts of the table that differ in the container's or, without `namespace`, the host's namespace."""
-    with tools.threads.inside(namespace) if namespace else contextlib.nullcontext(), tools.contexts.open() as nft:
+def _changed_parts(tools: Tools, namespace: Path, table: Table) -> list[str]:
+    with tools.threads.inside(namespace), tools.contexts.open() as nft:
         return verification.differing_parts(nft, table)
 
 

@@ -106,7 +106,7 @@ def read(expected: Iterable[Overlay]) -> HostState:
         if entry.flags & NTF_SELF:
             if entry.state & (NUD_NOARP | NUD_PERMANENT):
                 own[vnis[entry.index], entry.mac] = entry.address
-        elif not entry.state & NUD_PERMANENT:  # the bridge lists its port's own MAC as permanent
+        elif entry.state & NUD_NOARP:  # not the port's own MAC, nor one that the bridge learned while the port was new
             port.add((vnis[entry.index], entry.mac))
     # If the bridge's entry is missing, the empty destination makes `changes` repair it.
     forwards = {key: own.get(key, LEARNED) if key in port else "" for key in {*own, *port}}
@@ -178,7 +178,14 @@ def _provide_overlay(netlink: NetlinkSocket, overlay: Overlay, links: dict[str, 
         bridge, alias=alias, mac=overlay.mac, mtu=overlay.mtu, cidr=overlay.gateway, localnet=bool(overlay.gateway)
     )
     iproute.add_vxlan(
-        tunnel, alias=alias, vni=overlay.vni, local=overlay.local, port=overlay.port, mtu=overlay.mtu, bridge=bridge
+        tunnel,
+        alias=alias,
+        mac=overlay.mac,
+        vni=overlay.vni,
+        local=overlay.local,
+        port=overlay.port,
+        mtu=overlay.mtu,
+        bridge=bridge,
     )
     set_where_present(f"net.ipv6.conf.{tunnel}.disable_ipv6", "1")
 
@@ -197,6 +204,14 @@ def provide_bridge(
     if localnet:
         set_where_present(f"net.ipv4.conf.{name}.route_localnet", "1")
     iproute.start_bridge(name, [one for one in (cidr, cidr6) if one])
+
+
+def bridge_works(name: str, cidr: str) -> bool:
+    """Whether the bridge exists, is up and has the address."""
+    with contextlib.suppress(OSError), NetlinkSocket() as netlink:  # it does not exist
+        index = socket.if_nametoindex(name)
+        return rtnetlink.get_link(netlink, index).up and (index, cidr) in rtnetlink.list_addresses(netlink)
+    return False
 
 
 def enable_ipv6(interface: str) -> None:

@@ -25,6 +25,7 @@ from agent.network.layout import BRIDGE_PREFIX, FORWARDING_TABLE, MARK_PREFIX
 
 IPV4, IPV6 = "ip", "ip6"  # families of nftables
 _SETTINGS = {IPV4: Path("/proc/sys/net/ipv4/conf"), IPV6: Path("/proc/sys/net/ipv6/conf")}
+_SYSCTLS = {IPV4: "net.ipv4.ip_forward", IPV6: "net.ipv6.conf.all.forwarding"}
 _FOREIGN = f"{MARK_PREFIX:#x}"  # a packet mark that lasts from the forward hook to the postrouting hook
 
 
@@ -59,22 +60,34 @@ class Forwarding:
     def __init__(self, run_dir: Path, contexts: NftContexts) -> None:
         self._records = run_dir / "forwarding"
         self._contexts = contexts
+        self._enabled: set[str] = set()  # the families that must stay on
 
     def enable(self, family: str) -> None:
         """Turns forwarding on. A host that already routed keeps doing so."""
         if not _routes(family):
             self._records.mkdir(parents=True, exist_ok=True)
             (self._records / family).touch()
-        for table in self._missing_tables():
-            with self._contexts.open() as nft:
-                nft.run(replacement(table))
+        self._enabled.add(family)
+        self._write_tables()
         if not _is_on(_SETTINGS[family] / "all"):
             if family == IPV6:
                 _keep_routers()
             (_SETTINGS[family] / "all" / "forwarding").write_text("1")
 
+    def repair(self) -> None:
+        """Undoes the `differences`."""
+        self._write_tables()
+        for family in sorted(self._enabled):
+            self.enable(family)
+
+    def _write_tables(self) -> None:
+        for table in self._missing_tables():
+            with self._contexts.open() as nft:
+                nft.run(replacement(table))
+
     def release(self) -> None:
         """Turns forwarding off again if we turned it on. If others may need it by now, it stays on, with the table."""
+        self._enabled.clear()
         families = self._guarded()
         if families:
             with self._contexts.open() as nft:
@@ -85,10 +98,11 @@ class Forwarding:
 
     def differences(self) -> Iterator[str]:
         """A sentence for each thing that another program changed."""
-        if not _is_on(_SETTINGS[IPV4] / "all"):
-            yield "the sysctl net.ipv4.ip_forward is 0 instead of 1; another program changed it"
+        for family in sorted(self._enabled):
+            if not _is_on(_SETTINGS[family] / "all"):
+                yield f"the sysctl {_SYSCTLS[family]} is 0 instead of 1"
         for table in self._missing_tables():
-            yield f"the nftables table {table.identity} was changed, so the host may route between its own networks"
+            yield f"the nftables table {table.identity} is gone or was changed, so the host may route between its own networks"
 
     def _missing_tables(self) -> Iterator[Table]:
         for table in map(guard, self._guarded()):

@@ -9,6 +9,7 @@ The functions run on a thread in the namespace that they look at.
 from __future__ import annotations
 
 import re
+import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
@@ -16,30 +17,46 @@ from dataclasses import replace
 from swarm.errors import InternalError
 
 from agent.network.host.devices import BRIDGE_FILTER, filters_all_bridges, our_links
-from agent.network.kernel import iproute
-from agent.network.kernel.nft import Nft
+from agent.network.kernel.nft import Nft, NftContexts
 from agent.network.kernel.ruleset import Table, removal, replacement
+from agent.network.layout import COPY_SUFFIX
 from agent.network.overlay_plan import HostChanges, Overlay
 from agent.network.wiring import Interface
 
 _PART = re.compile(r"^\t(chain|set|map) (\w+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
 _ADDED = re.compile(r"(?<=flags dynamic\n).*", re.DOTALL)
+_comparing = threading.Lock()  # two comparisons of one table would share the copy
 
 
 def differing_parts(nft: Nft, table: Table) -> list[str]:
     """The names of the table's chains and sets that are missing, wrong or unknown."""
-    copy = replace(table, name=f"{table.name}_expected")
+    copy = replace(table, name=table.name + COPY_SUFFIX)
     create = f"add table {copy.identity}\n"
-    try:
-        nft.run(removal(copy) + replacement(copy).replace(create, f"{create.rstrip()} {{ flags dormant; }}\n"))
-        expected = _parts(nft.run(f"list table {copy.identity}"))
+    with _comparing:
         try:
-            found = _parts(nft.run(f"list table {table.identity}"))
-        except InternalError:  # the table does not exist
-            found = {}
-    finally:
-        nft.run(removal(copy))
+            nft.run(removal(copy) + replacement(copy).replace(create, f"{create.rstrip()} {{ flags dormant; }}\n"))
+            expected = _parts(nft.run(f"list table {copy.identity}"))
+            found = _parts(_listing(nft, table))
+        finally:
+            nft.run(removal(copy))
     return sorted(name for name in {*expected, *found} if expected.get(name) != found.get(name))
+
+
+def table_differences(contexts: NftContexts, table: Table) -> list[str]:
+    """One sentence if a table of the host is gone or was changed."""
+    subject = f"the host's nftables table {table.identity}"
+    with contexts.open() as nft:
+        if not _listing(nft, table):
+            return [f"{subject} is gone"]
+        parts = differing_parts(nft, table)
+    return [f"{subject} was changed ({', '.join(parts)})"] if parts else []
+
+
+def _listing(nft: Nft, table: Table) -> str:
+    try:
+        return nft.run(f"list table {table.identity}")
+    except InternalError:  # the table does not exist
+        return ""
 
 
 def _parts(listing: str) -> dict[str, list[str]]:
@@ -77,24 +94,16 @@ def describe_changes(changes: HostChanges, overlays: Iterable[Overlay]) -> Itera
 
 def wrong_sysctls() -> Iterator[str]:
     if filters_all_bridges():
-        yield f"the sysctl {BRIDGE_FILTER} is 1 instead of 0; another program changed it"
+        yield f"the sysctl {BRIDGE_FILTER} is 1 instead of 0"
 
 
-def disconnected_ports(interfaces: Iterable[Interface]) -> Iterator[str]:
-    """Describes containers' interfaces that are gone or not connected to the bridge of their network."""
+def disconnected_ports(interfaces: Iterable[Interface]) -> dict[str, str]:
+    """Describes containers' interfaces that are gone, down or not on the bridge of their network, by port."""
     links = {link.name: link for link in our_links()}
+    found = {}
     for interface in interfaces:
         port, bridge = links.get(interface.port), links.get(interface.bridge)
-        if port is None:
-            yield f"the interface {interface.address} of a container is gone; restart its task"
-        elif bridge is None or port.master != bridge.index:
-            yield f"the interface {interface.address} of a container is not connected to its network"
-
-
-def connect_ports(interfaces: Iterable[Interface]) -> None:
-    """Connects containers' interfaces to their bridges again."""
-    links = {link.name: link for link in our_links()}
-    for interface in interfaces:
-        port, bridge = links.get(interface.port), links.get(interface.bridge)
-        if port is not None and bridge is not None and port.master != bridge.index:
-            iproute.connect_port(port.name, bridge.name)
+        if port is None or bridge is None or not port.up or port.master != bridge.index:
+            state = "gone" if port is None else "not connected to its network"
+            found[interface.port] = f"the interface {interface.address} of a container is {state}"
+    return found

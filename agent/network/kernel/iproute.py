@@ -73,15 +73,18 @@ def connect_port(name: str, bridge: str) -> None:
         iproute.link("set", ifname=name, master=socket.if_nametoindex(bridge), state="up")
 
 
-def add_vxlan(name: str, *, alias: str, vni: int, local: str, port: int, mtu: int, bridge: str) -> None:
+def add_vxlan(name: str, *, alias: str, mac: str, vni: int, local: str, port: int, mtu: int, bridge: str) -> None:
     """Creates a VXLAN device as a port of `bridge`. Neither learns MACs through it.
 
-    It answers ARP from its neighbour table and sends UDP checksums. `local`: the source address; may be empty."""
+    It answers ARP from its neighbour table and sends UDP checksums. `local`: the source address; may be empty.
+    udev replaces a MAC that the kernel chose, and the kernel then drops the device's neighbour entries. So it gets `mac`."""
     options = {"vxlan_id": vni, "vxlan_port": port, "vxlan_learning": 0, "vxlan_proxy": 1, "vxlan_udp_csum": 1}
     source = {"vxlan_local": local} if local else {}
     master = socket.if_nametoindex(bridge)
     with _iproute(f"create the tunnel device {name} (VNI {vni})") as iproute:
-        iproute.link("add", ifname=name, kind="vxlan", mtu=mtu, master=master, state="up", **options, **source)
+        iproute.link(
+            "add", ifname=name, kind="vxlan", address=mac, mtu=mtu, master=master, state="up", **options, **source
+        )
         iproute.link("set", ifname=name, ifalias=alias)
         iproute.brport("set", index=socket.if_nametoindex(name), learning=0)
 

@@ -27,7 +27,7 @@ from agent.network.kernel.netlink import (
 )
 
 RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_SETLINK = 16, 17, 18, 19
-RTM_NEWADDR, RTM_GETADDR = 20, 22
+RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR = 20, 21, 22
 RTM_NEWROUTE, RTM_GETROUTE = 24, 26
 RTM_NEWNEIGH, RTM_DELNEIGH, RTM_GETNEIGH = 28, 29, 30
 RTM_NEWRULE = 32
@@ -70,6 +70,7 @@ class Link:
     up: bool
     local: str = ""  # source address of a VXLAN device's tunnels
     learning: bool = False  # whether a VXLAN device learns tunnel ends
+    group: int = 0
 
 
 @dataclass(frozen=True)
@@ -220,14 +221,14 @@ def delete_neighbour(index: int, address: str, what: str) -> Request:
 
 
 def list_links(netlink: NetlinkSocket) -> list[Link]:
-    return [_decode_link(body) for body in netlink.dump(RTM_GETLINK, _link())]
+    return [decode_link(body) for body in netlink.dump(RTM_GETLINK, _link())]
 
 
 def get_link(netlink: NetlinkSocket, index: int) -> Link:
-    return _decode_link(netlink.get(RTM_GETLINK, _link(index)))
+    return decode_link(netlink.get(RTM_GETLINK, _link(index)))
 
 
-def _decode_link(body: bytes) -> Link:
+def decode_link(body: bytes) -> Link:
     _, _, index, flags, _ = _IFINFO.unpack_from(body)
     found = attributes(body[_IFINFO.size :])
     info = attributes(found.get(IFLA_LINKINFO, b""))
@@ -245,6 +246,7 @@ def _decode_link(body: bytes) -> Link:
         up=bool(flags & IFF_UP),
         local=socket.inet_ntoa(local) if len(local) == 4 else "",
         learning=any(data.get(IFLA_VXLAN_LEARNING, b"")),
+        group=_number(found.get(IFLA_GROUP, b"")),
     )
 
 

@@ -12,13 +12,12 @@ from agent.network.bridge.plane import BridgePlane
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import Backends, Rules, balancing, bridge_macs, withdrawn
-from agent.network.container.sandboxes import Sandboxes, verify_table
+from agent.network.container.sandboxes import Sandboxes
 from agent.network.host import devices, verification
 from agent.network.host.port_claims import PortClaims
 from agent.network.host.rules import PublishedPort, host_table, published_ports
 from agent.network.kernel import conntrack
 from agent.network.kernel.ruleset import Table, difference
-from agent.network.layout import TABLE
 from agent.network.overlay import traffic
 from agent.network.overlay_plan import HostState, Overlay, Tunnels, changes, desired, overlay_of
 from agent.network.view import NetworkView
@@ -128,13 +127,13 @@ class OverlayPlane:
         self._host = self._host_table = self._usage_table = None
 
     async def differences(self) -> list[str]:
-        """A sentence for each device and each part of the tables that another program changed."""
+        """A sentence for each device and table that another program changed."""
         found: list[str] = []
         if self._host is not None:
             present = await self._threads.run(devices.read, tuple(self.overlays.values()))
             found += verification.describe_changes(changes(present, self._host), self.overlays.values())
-        for table in (self._host_table, self._usage_table):
+        # The usage table names the tunnel devices, so it can be compared only if they exist.
+        for table in (self._host_table, None if found else self._usage_table):
             if table is not None and table.chains:
-                parts = await self._threads.run(verify_table, self._tools, None, table)
-                found += [f"{part} of the host's nftables table {TABLE} was changed" for part in parts]
+                found += await self._threads.run(verification.table_differences, self._tools.contexts, table)
         return found

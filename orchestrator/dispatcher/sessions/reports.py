@@ -58,6 +58,9 @@ def _words(description: types.NodeDescription) -> Iterator[tuple[str, str]]:
     yield "system", f"{description.os} {description.architecture}"
     yield "kernel version", description.kernel
     yield "version", description.engine_version
+    yield "repair", description.last_repair.reason
+    for path in description.closed_paths:
+        yield "closed path", path.error
     for key, value in description.engine_labels.items():
         yield "label", f"{key}={value}"
     for request in description.attachments:

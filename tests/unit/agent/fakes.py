@@ -39,6 +39,7 @@ from agent.images.interface import (
 )
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 from agent.network.attachments import SwarmAttachments
+from agent.network.drift import Keeper
 from agent.network.interface import ContainerNetwork
 from agent.network.view import NetworkView
 from agent.runtime.interface import (
@@ -290,6 +291,9 @@ class FakeImages:
     async def load(self, archive: Path) -> list[str]:
         return [f"loaded:{archive.stat().st_size}"]
 
+    async def repair_build_networks(self) -> list[str]:
+        return []
+
     async def save(self, references: list[str], archive: Path) -> None:
         archive.write_bytes(b"x" * 3_000_000)
 
@@ -305,6 +309,7 @@ class FakeDataPlane:
         self.extra_hosts: tuple[str, ...] = ()
         self.differences: list[str] = []  # between the kernel and the view
         self.programs: dict[PortKey, str] = {}  # by the ports of the host that they use
+        self.keepers: list[Keeper] = []
         self.removed = False
         self.attachments = SwarmAttachments(dict)
 
@@ -353,7 +358,7 @@ class FakeDataPlane:
     async def silenced_programs(self) -> dict[PortKey, str]:
         return {("tcp", 8080): "nginx (pid 7)"} if self.differences else {}
 
-    async def verify(self, *, repair: bool) -> list[str]:
+    async def verify(self, *, repair: bool, containers: bool = True) -> list[str]:
         found = list(self.differences)
         if repair:
             self.differences.clear()

@@ -15,7 +15,7 @@ import contextlib
 import ipaddress
 import random
 import socket
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
 
 from swarm import names
@@ -24,8 +24,9 @@ from swarm.errors import InternalError, ResourceExhausted
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import task_tables
+from agent.network.container.sandboxes import as_swarm_error
 from agent.network.dns.protocol import RESOLVER_ADDRESS
-from agent.network.host import devices
+from agent.network.host import devices, verification
 from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.kernel import namespaces
 from agent.network.kernel.nft import NftContexts
@@ -104,6 +105,7 @@ class BuildNetworks:
         self._directory = directory
         self._resolv_conf = resolv_conf
         self._open: set[int] = set()
+        self._running: dict[int, Callable[[], Awaitable[list[str]]]] = {}  # repairs each complete network
 
     @contextlib.asynccontextmanager
     async def open(self, scratch: Path) -> AsyncIterator[Path]:
@@ -116,16 +118,28 @@ class BuildNetworks:
             path = self._directory / str(number)
             self._open.add(number)
             try:
-                await threads.run(_make, tools, Forwarding(self._directory.parent, tools.contexts), path, number)
+                forwarding = Forwarding(self._directory.parent, tools.contexts)
+                wired = await threads.run(_make, tools, forwarding, path, number)
+                self._running[number] = lambda: threads.run(_repair, tools, forwarding, path, number, wired)
                 with self._resolving(path, scratch):
                     yield path
             finally:
-                await threads.run(_remove, tools, path, number)
+                self._running.pop(number, None)
+                await threads.run(_remove, tools, path, number)  # after a repair, because there is one thread
                 self._open.discard(number)
         except OSError as error:
             raise InternalError(f"the network of a build cannot be made: {error.strerror or error}") from error
         finally:
             await asyncio.to_thread(_close, tools)
+
+    async def repair(self) -> list[str]:
+        """Restores what other programs changed, and returns a sentence for each difference. Raises InternalError."""
+        found: list[str] = []
+        with as_swarm_error("the network of a build cannot be restored"):
+            for number in list(self._running):
+                if repair := self._running.get(number):
+                    found += await repair()
+        return found
 
     @contextlib.contextmanager
     def _resolving(self, path: Path, scratch: Path) -> Iterator[None]:
@@ -169,11 +183,30 @@ def _interfaces() -> set[str]:
     return {name for _, name in socket.if_nameindex()}
 
 
-def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int) -> None:
+def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int) -> Wiring:
+    wired = wiring(number, devices.underlay("").mtu or DEFAULT_MTU)
+    _prepare_host(tools, forwarding, number, wired.interfaces[0])
+    interfaces.build(tools, path, wired, {}, "".join(replacement(table) for table in task_tables(wired, {}, {})))
+    return wired
+
+
+def _repair(tools: Tools, forwarding: Forwarding, path: Path, number: int, wired: Wiring) -> list[str]:
+    (interface,) = wired.interfaces
+    found = [*forwarding.differences(), *verification.wrong_sysctls()]
+    found += verification.table_differences(tools.contexts, host_table(number))
+    if verification.disconnected_ports([interface]) or not devices.bridge_works(
+        interface.bridge, f"{interface.gateway}/30"
+    ):
+        found.append("the devices of a build are missing or were changed")
+    if found:
+        _prepare_host(tools, forwarding, number, interface)
+        interfaces.reconnect(tools, path, wired)
+    return found
+
+
+def _prepare_host(tools: Tools, forwarding: Forwarding, number: int, interface: Interface) -> None:
     forwarding.enable(IPV4)
     devices.unfilter_our_bridges()
-    wired = wiring(number, devices.underlay("").mtu or DEFAULT_MTU)
-    interface = wired.interfaces[0]
     devices.provide_bridge(
         interface.bridge,
         alias=f"{ALIAS}build {number}",
@@ -182,7 +215,6 @@ def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int) -> None
         cidr=f"{interface.gateway}/30",
     )
     interfaces.program_host(tools, replacement(host_table(number)))
-    interfaces.build(tools, path, wired, {}, "".join(replacement(table) for table in task_tables(wired, {}, {})))
 
 
 def _remove(tools: Tools, path: Path, number: int) -> None:

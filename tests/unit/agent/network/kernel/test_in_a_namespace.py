@@ -67,10 +67,10 @@ def test_a_bridge_with_ipv6_has_a_route() -> None:
 
 def test_errors_of_pyroute2_say_what_failed_and_leak_no_descriptor() -> None:
     iproute.add_bridge("br", alias="", mac=MAC, mtu=1500)
-    iproute.add_vxlan("one", alias="", vni=7, local="", port=4789, mtu=1450, bridge="br")
+    iproute.add_vxlan("one", alias="", mac=MAC, vni=7, local="", port=4789, mtu=1450, bridge="br")
     before = set(Path("/proc/self/fd").iterdir())
     with pytest.raises(KernelRefused, match=r"cannot create the tunnel device two \(VNI 7\): File exists") as refused:
-        iproute.add_vxlan("two", alias="", vni=7, local="", port=4789, mtu=1450, bridge="br")
+        iproute.add_vxlan("two", alias="", mac=MAC, vni=7, local="", port=4789, mtu=1450, bridge="br")
     assert refused.value.errno == errno.EEXIST
     iproute.filter_bridges([socket.if_nametoindex("br"), 999])  # a bridge may be gone by now
     listeners.find_programs({("tcp", 80)})

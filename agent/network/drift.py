@@ -1,0 +1,110 @@
+"""Restores the host's network after another program changed it: a firewall reload, a deleted interface, a sysctl.
+
+Once a second the watch reads the kernel's notifications and a few sysctls. Only if they show a change does it call the
+keepers, which compare the kernel with what they programmed and repair it. All that one round repaired is one report.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
+
+from swarm.clock import Clock
+from swarm.errors import SwarmError
+from swarm.rpc.cancellation import raise_if_cancelled
+
+from agent.host.disk import text_or_empty
+from agent.network.host.devices import BRIDGE_FILTER
+from agent.network.kernel.notifications import Change, Notifications
+
+log = logging.getLogger(__name__)
+
+Keeper = Callable[[], Awaitable[list[str]]]  # repairs, and returns a sentence for each difference; raises SwarmError
+
+INTERVAL = 1.0  # seconds between two looks
+SETTLING = 0.3  # seconds for the other program to finish: a reload has several steps
+FULL_INTERVAL = 300.0  # seconds after which the keepers run anyway, because the watch does not see every change
+# After this many repairs or failures within the window, another program is undoing them. The watch then pauses after each.
+BURST, WINDOW, PAUSE = 10, 300.0, 30.0
+MAX_REPORT = 500  # characters
+_SYSCTLS = ("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding", BRIDGE_FILTER)
+
+
+class HostChanges:
+    """The changes of the calling thread's namespace."""
+
+    def __init__(self) -> None:
+        self._notifications: Notifications | None = None
+        self._sysctls = _read_sysctls()
+        try:
+            self._notifications = Notifications()
+        except OSError as error:
+            log.warning("changes of the network are found only every %g s: %s", FULL_INTERVAL, error)
+
+    def take(self) -> Change:
+        """What was changed since the last call."""
+        before, self._sysctls = self._sysctls, _read_sysctls()
+        found = self._notifications.take() if self._notifications else Change.NONE
+        return found if before == self._sysctls else found | Change.OURS
+
+    def close(self) -> None:
+        if self._notifications:
+            self._notifications.close()
+
+
+def _read_sysctls() -> list[str]:
+    return [text_or_empty(Path("/proc/sys", *name.split("."))) for name in _SYSCTLS]
+
+
+async def watch_host(
+    keepers: Callable[[Change], Iterable[Keeper]], report: Callable[[str], None], clock: Clock
+) -> None:
+    """Runs `watch` for this host until it is cancelled."""
+    with contextlib.closing(HostChanges()) as changes:
+        await watch(lambda: asyncio.to_thread(changes.take), keepers, report, clock)
+
+
+async def watch(
+    take: Callable[[], Awaitable[Change]],
+    keepers: Callable[[Change], Iterable[Keeper]],
+    report: Callable[[str], None],
+    clock: Clock,
+    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+) -> None:
+    """`take` returns the changes since its last call, and `keepers` those that such changes concern."""
+    repairs: deque[float] = deque(maxlen=BURST)
+    checked_at, failed = clock.monotonic(), False
+    while True:
+        await sleep(INTERVAL)
+        change = await take()
+        if failed or clock.monotonic() - checked_at >= FULL_INTERVAL:
+            change, checked_at = Change.ANY, clock.monotonic()
+        if not change:
+            continue
+        await sleep(SETTLING)
+        found, failed = await _repair(keepers(change | await take()))
+        if found:
+            log.warning("another program changed the network, which is now restored: %s", "; ".join(found))
+            report("; ".join(found)[:MAX_REPORT])
+        if found or failed:
+            repairs.append(clock.monotonic())
+            if len(repairs) == BURST and repairs[-1] - repairs[0] <= WINDOW:
+                log.warning("the network needs repairs again and again; the next one waits %g s", PAUSE)
+                await sleep(PAUSE)
+
+
+async def _repair(keepers: Iterable[Keeper]) -> tuple[list[str], bool]:
+    """Returns what the keepers repaired, and whether one failed."""
+    found, failed = [], False
+    for keeper in keepers:
+        try:
+            found += await keeper()
+        except SwarmError as error:
+            raise_if_cancelled()
+            log.error("cannot restore the network, retrying: %s", error)
+            failed = True
+    return found, failed

@@ -1,0 +1,100 @@
+"""Tells from the kernel's notifications whether another program changed the host's network.
+
+The answer may be a false alarm, so the caller compares the kernel with what it wants. The common changes of this process
+raise none: nftables names the process behind each transaction, and we move an interface to `REMOVAL_GROUP` before we delete it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import errno
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+from agent.network.kernel import rtnetlink
+from agent.network.kernel.netlink import NETLINK_NETFILTER, NETLINK_ROUTE, RECEIVE_BYTES, attributes, messages
+from agent.network.layout import COPY_SUFFIX, REMOVAL_GROUP, TABLE, ours
+
+BUFFER_BYTES = 4 << 20  # the kernel uses it only for unread messages
+MAX_READS = 10_000  # of one socket in one call
+
+# From linux/rtnetlink.h, linux/netfilter/nfnetlink.h and nf_tables.h
+_LINKS_AND_ADDRESSES, _NFTABLES = 0x1 | 0x10, 1 << 6
+_SO_RCVBUFFORCE = 33
+_NEW_GENERATION = 10 << 8 | 15  # the last message of a transaction
+_TABLE_NAME, _PROCESS_NAME = 1, 3
+
+
+class Change(enum.Flag):
+    NONE = 0
+    OURS = enum.auto()  # our tables or interfaces
+    RULESET = enum.auto()  # any table
+    ANY = OURS | RULESET
+
+
+class Notifications:
+    """Subscribes in the calling thread's namespace. Raises OSError. Call `close` when done."""
+
+    def __init__(self) -> None:
+        self._name = Path("/proc/self/comm").read_bytes().removesuffix(b"\n")
+        self._tables: set[str] = set()  # of the transaction whose last message is still to come
+        with contextlib.ExitStack() as opened:
+            self._links = opened.enter_context(_subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES))
+            self._rules = opened.enter_context(_subscribe(NETLINK_NETFILTER, _NFTABLES))
+            self.close = opened.pop_all().close
+
+    def take(self) -> Change:
+        """What was changed since the last call. Does not wait."""
+        found = Change.NONE
+        for source, judge in ((self._links, _of_link), (self._rules, self._of_rules)):
+            for message in _unread(source):
+                found |= Change.ANY if message is None else judge(*message)
+        return found
+
+    def _of_rules(self, kind: int, body: bytes) -> Change:
+        values = attributes(body[4:])
+        if kind != _NEW_GENERATION:
+            self._tables.add(values.get(_TABLE_NAME, b"").rstrip(b"\0").decode(errors="replace"))
+            return Change.NONE
+        # Our own comparisons may come from the `nft` binary, and must not cause the next one.
+        tables, self._tables = [name for name in self._tables if not name.endswith(COPY_SUFFIX)], set()
+        if not tables or values.get(_PROCESS_NAME, b"").rstrip(b"\0") == self._name:
+            return Change.NONE
+        return Change.ANY if any(name.startswith(TABLE) for name in tables) else Change.RULESET
+
+
+def _of_link(kind: int, body: bytes) -> Change:
+    if kind == rtnetlink.RTM_DELADDR:
+        return Change.OURS
+    if kind not in (rtnetlink.RTM_NEWLINK, rtnetlink.RTM_DELLINK) or body[0] == socket.AF_BRIDGE:
+        return Change.NONE
+    link = rtnetlink.decode_link(body)
+    is_connected_port = kind == rtnetlink.RTM_NEWLINK and link.kind == "veth" and link.up and link.master
+    return Change.OURS if ours(link.alias) and link.group != REMOVAL_GROUP and not is_connected_port else Change.NONE
+
+
+def _subscribe(protocol: int, groups: int) -> socket.socket:
+    source = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
+    try:
+        with contextlib.suppress(PermissionError):  # in a user namespace
+            source.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER_BYTES)
+        source.bind((0, groups))
+    except OSError:
+        source.close()
+        raise
+    return source
+
+
+def _unread(source: socket.socket) -> Iterator[tuple[int, bytes] | None]:
+    """The type and payload of each message. None stands for messages that the kernel dropped."""
+    for _ in range(MAX_READS):
+        try:
+            yield from ((kind, body) for kind, _, _, body in messages(source.recv(RECEIVE_BYTES)))
+        except BlockingIOError:
+            return
+        except OSError as error:
+            if error.errno != errno.ENOBUFS:
+                raise
+            yield None

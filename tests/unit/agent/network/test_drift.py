@@ -1,0 +1,71 @@
+"""When the drift watch calls its keepers, on a clock that its own sleeps move."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from swarm.errors import InternalError
+
+from agent.network import drift
+from agent.network.kernel.notifications import Change
+from tests.support.clock import ManualClock
+
+
+class Over(Exception):
+    pass
+
+
+async def watched(seconds: float, changes: Callable[[], Change], *keepers: drift.Keeper) -> list[str]:
+    """The reports of so many seconds."""
+    clock, reports = ManualClock(0.0), []
+
+    async def sleep(duration: float) -> None:
+        clock.advance(duration)
+        if clock.now > seconds:
+            raise Over
+
+    async def take() -> Change:
+        return changes()
+
+    with pytest.raises(Over):
+        await drift.watch(take, lambda _: keepers, reports.append, clock, sleep)
+    return reports
+
+
+def once() -> Callable[[], Change]:
+    changes = iter([Change.OURS])
+    return lambda: next(changes, Change.NONE)
+
+
+async def gone() -> list[str]:
+    return ["a table is gone"]
+
+
+async def test_an_untouched_host_is_compared_only_now_and_then() -> None:
+    assert await watched(drift.FULL_INTERVAL - 1, lambda: Change.NONE, gone) == []
+    assert len(await watched(2.5 * drift.FULL_INTERVAL, lambda: Change.NONE, gone)) == 2
+
+
+async def test_one_change_is_one_report_and_a_false_alarm_none() -> None:
+    async def nothing() -> list[str]:
+        return []
+
+    assert await watched(60, once(), gone, nothing, gone) == ["a table is gone; a table is gone"]
+    assert await watched(60, once(), nothing) == []
+
+
+async def test_a_failed_repair_is_repeated_without_another_change() -> None:
+    errors = [InternalError("busy")] * 2
+
+    async def failing() -> list[str]:
+        if errors:
+            raise errors.pop()
+        return await gone()
+
+    assert await watched(60, once(), failing) == ["a table is gone"]
+
+
+async def test_a_program_that_keeps_undoing_repairs_causes_few() -> None:
+    reports = await watched(3600, lambda: Change.ANY, gone)
+    assert 3600 / drift.PAUSE / 2 < len(reports) <= drift.BURST + 3600 / drift.PAUSE
