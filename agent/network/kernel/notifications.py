@@ -40,6 +40,7 @@ class Notifications:
     def __init__(self) -> None:
         self._name = Path("/proc/self/comm").read_bytes().removesuffix(b"\n")
         self._tables: set[str] = set()  # of the transaction whose last message is still to come
+        self._devices: dict[int, rtnetlink.Link] = {}  # our bridges and tunnels, as last notified
         with contextlib.ExitStack() as opened:
             self._links = opened.enter_context(_subscribe(NETLINK_ROUTE, _LINKS_AND_ADDRESSES))
             self._rules = opened.enter_context(_subscribe(NETLINK_NETFILTER, _NFTABLES))
@@ -48,7 +49,7 @@ class Notifications:
     def take(self) -> Change:
         """What was changed since the last call. Does not wait."""
         found = Change.NONE
-        for source, judge in ((self._links, _of_link), (self._rules, self._of_rules)):
+        for source, judge in ((self._links, self._of_link), (self._rules, self._of_rules)):
             for message in _unread(source):
                 found |= Change.ANY if message is None else judge(*message)
         return found
@@ -64,15 +65,21 @@ class Notifications:
             return Change.NONE
         return Change.ANY if any(name.startswith(TABLE) for name in tables) else Change.RULESET
 
-
-def _of_link(kind: int, body: bytes) -> Change:
-    if kind == rtnetlink.RTM_DELADDR:
-        return Change.OURS
-    if kind not in (rtnetlink.RTM_NEWLINK, rtnetlink.RTM_DELLINK) or body[0] == socket.AF_BRIDGE:
-        return Change.NONE
-    link = rtnetlink.decode_link(body)
-    is_connected_port = kind == rtnetlink.RTM_NEWLINK and link.kind == "veth" and link.up and link.master
-    return Change.OURS if ours(link.alias) and link.group != REMOVAL_GROUP and not is_connected_port else Change.NONE
+    def _of_link(self, kind: int, body: bytes) -> Change:
+        if kind == rtnetlink.RTM_DELADDR:
+            return Change.OURS
+        if kind not in (rtnetlink.RTM_NEWLINK, rtnetlink.RTM_DELLINK) or body[0] == socket.AF_BRIDGE:
+            return Change.NONE
+        link = rtnetlink.decode_link(body)
+        before = self._devices.pop(link.index, None)
+        if not ours(link.alias) or link.group == REMOVAL_GROUP:
+            return Change.NONE
+        if kind == rtnetlink.RTM_DELLINK:
+            return Change.OURS
+        if link.kind == "veth":
+            return Change.NONE if link.up and link.master else Change.OURS
+        self._devices[link.index] = link  # a bridge also sends a notification for each port that comes or goes
+        return Change.NONE if link == before else Change.OURS
 
 
 def _subscribe(protocol: int, groups: int) -> socket.socket:
