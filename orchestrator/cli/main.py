@@ -99,6 +99,7 @@ GROUPS: dict[str, Group] = {
         "Manage the hosts of the swarm",
         {
             "ls": Entry(".nodes:ls", "List nodes"),
+            "add": Entry(".swarm.over_ssh:add", "Add servers to the swarm over ssh"),
             "inspect": Entry(".nodes:inspect", "Show details of nodes"),
             "ps": Entry(".nodes:ps", "List the tasks on nodes"),
             "update": Entry(".nodes:update", "Change a node's availability, role or labels"),
@@ -172,7 +173,7 @@ GROUPS: dict[str, Group] = {
     "swarm": Group(
         "Initialize, join, leave and configure the swarm",
         {
-            "init": Entry(".swarm.membership:init", "Initialize a swarm on this host"),
+            "init": Entry(".swarm.membership:init", "Initialize a swarm on this host, or on servers over ssh"),
             "join": Entry(".swarm.membership:join", "Join this host to a swarm"),
             "join-token": Entry(".swarm.membership:join_token", "Show or rotate join tokens"),
             "leave": Entry(".swarm.membership:leave", "Remove this host from its swarm"),

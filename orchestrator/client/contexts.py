@@ -28,7 +28,7 @@ class Context(NamedTuple):
 
 
 def names() -> list[str]:
-    return [DEFAULT, *sorted({path.stem for path in _directory().glob("*.json") if _is_name(path.stem)} - {DEFAULT})]
+    return [DEFAULT, *sorted({path.stem for path in _directory().glob("*.json") if is_name(path.stem)} - {DEFAULT})]
 
 
 def current() -> str:
@@ -88,15 +88,20 @@ def _directory() -> Path:
     return Path(os.environ.get("XDG_CONFIG_HOME") or home, "swarmctl", "contexts")
 
 
-def _is_name(name: str) -> bool:
+def is_name(name: str) -> bool:
     return re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.+-]{0,63}", name) is not None
 
 
-def _file(name: str) -> Path:
+def check_name(name: str) -> None:
+    """Raises InvalidArgument unless a new context may have this name."""
     if name == DEFAULT:
         raise InvalidArgument(f'the context "{DEFAULT}" always means this host; name another one')
-    if not _is_name(name):
+    if not is_name(name):
         raise InvalidArgument(f"{name!r} is no name for a context; write up to 64 letters, digits and _.+-, as in shop")
+
+
+def _file(name: str) -> Path:
+    check_name(name)
     return _directory() / f"{name}.json"
 
 

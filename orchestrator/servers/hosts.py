@@ -16,11 +16,11 @@ from typing import Any
 from swarm.errors import FailedPrecondition
 from swarm.names import STATE_DIRECTORY
 
+from orchestrator.servers.package.target import DEBIAN_PYTHONS
 from orchestrator.servers.remote import Server
 
 LOCK_TIMEOUT = 900  # seconds to wait for another apt; the first unattended upgrade of a new server takes minutes
 INSTALL_TIMEOUT = LOCK_TIMEOUT + 1800.0
-_PYTHONS = {"debian 12": "3.11", "debian 13": "3.13", "ubuntu 24.04": "3.12"}  # for hosts that have none yet
 
 # Prints lines of a key and a value. A command that fails leaves its key out.
 _FACTS = f"""
@@ -39,7 +39,7 @@ fact disk df -Pk /usr /var/lib /var/tmp
 fact port ss -Hlntup
 fact address ip -o -4 address show up scope global
 fact route ip -o -4 route show
-fact groups sh -c 'id -Gn "${{SUDO_USER:-root}}"'
+fact groups id -Gn "$login"
 fact package dpkg-query -W -f '${{db:Status-Status}} ${{Version}}' swarmctl
 fact program swarmctl --version
 fact record ls {STATE_DIRECTORY}/node.json
@@ -107,7 +107,7 @@ class Facts:
 def facts(server: Server) -> Facts:
     """Changes nothing. Raises the errors of `Server.run`."""
     asked = time.time()
-    text = server.run(_FACTS, timeout=120.0).out
+    text = server.run(f"login={shlex.quote(server.user)}{_FACTS}", timeout=120.0).out
     return parse_facts(text, asked, time.time())
 
 
@@ -129,7 +129,7 @@ def parse_facts(text: str, asked: float, answered: float) -> Facts:
         system=one("system"),
         kernel=one("kernel"),
         architecture=one("architecture"),
-        python=_PYTHONS.get(one("system"), one("python")),
+        python=DEBIAN_PYTHONS.get(one("system").removeprefix("debian "), one("python")),
         systemd=bool(one("systemd")),
         free_bytes=min((int(free) * 1024 for free in re.findall(r"(\d+) +\d+% ", one("disk"))), default=0),
         clock_ahead=clock - min(max(clock, asked), answered),

@@ -67,6 +67,10 @@ class Server:
         self._sudo = ""
         self._password = b""
 
+    @property
+    def uses_sudo(self) -> bool:
+        return bool(self._sudo)
+
     def run(
         self,
         script: str | Sequence[str],

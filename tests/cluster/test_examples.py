@@ -19,7 +19,14 @@ from tests.cluster.programs import program
 from tests.support.lab import SWARMCTL, TestLab, eventually
 
 SOURCE = Path(__file__).parents[2] / "compose-examples"
-ELSEWHERE = {"base", "web", "hello", "monitoring", "traefik"}  # parts of the others, and what other tests deploy
+ELSEWHERE = {
+    "base",
+    "web",
+    "first-site",
+    "hello",
+    "monitoring",
+    "traefik",
+}  # parts of the others, and what other tests deploy
 
 
 def website(lab: TestLab, _: Path) -> None:

@@ -96,6 +96,10 @@ def use(name: Name) -> None:
     The context `default` is this host again."""
     contexts.use(name)
     output.line(name)
+    warn_of_overrides()
+
+
+def warn_of_overrides() -> None:
     for variable in ("SWARM_HOST", "SWARM_LAB", contexts.VARIABLE):
         if os.environ.get(variable):
             output.note(f"Warning: {variable} overrides this context; unset it.")

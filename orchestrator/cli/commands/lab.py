@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
+import sys
 from collections.abc import Callable, Coroutine
 from typing import Annotated, Any
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.errors import FailedPrecondition, InvalidArgument
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import for_each
@@ -25,6 +26,12 @@ app = typer.Typer(
     rich_markup_mode=None,  # plain help, as in the other groups
     subcommand_metavar="COMMAND [ARGS]…",
 )
+
+
+@app.callback()
+def _only_on_linux() -> None:
+    if sys.platform != "linux":
+        raise FailedPrecondition("a lab needs Linux; use a Linux machine, or servers with `swarmctl swarm init --ssh`")
 
 
 def _chosen_name(context: typer.Context, name: str | None) -> str | None:

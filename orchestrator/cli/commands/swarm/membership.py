@@ -8,12 +8,12 @@ from typing import Annotated
 import typer
 from swarm.errors import InvalidArgument, ManagerLocked
 from swarm.names import ENROLMENT_PORT
-from swarm.specs import quantities
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.backup_flags import BackupFlags
+from orchestrator.cli.commands.swarm.init_flags import Availability, InitFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import one_of, session
 from orchestrator.cli.lazy import takes
@@ -34,50 +34,30 @@ MEMBERSHIP_TIMEOUT = 900.0  # for `init` and `join` on a slow host
 RECOVERY_TIMEOUT = 420.0  # seconds for the manager to read the whole log and serve again
 LEAVE_TIMEOUT = 500.0  # for demoting the node and stopping its tasks
 
-Availability = Annotated[
-    str, typer.Option("--availability", metavar="active|pause|drain", help="Whether this host accepts tasks")
-]
-
-
-@dataclass
-class InitFlags(ClusterFlags):
-    advertise_addr: Advertise = ""
-    listen_addr: Listen = ""
-    availability: Availability = "active"
-    default_addr_pool: Annotated[
-        list[str] | None, typer.Option("--default-addr-pool", metavar="CIDR", help="Address pool for subnets")
-    ] = None
-    default_addr_pool_mask_length: Annotated[
-        str | None,
-        typer.Option("--default-addr-pool-mask-length", metavar="N", help="Prefix length of subnets (default 20)"),
-    ] = None
-    data_path_port: Annotated[
-        str | None, typer.Option("--data-path-port", metavar="PORT", help="UDP port of overlay networks (default 4789)")
-    ] = None
-    autolock: Annotated[
-        bool, typer.Option("--autolock", help="Managers that restart wait for the unlock key (`swarm unlock`)")
-    ] = False
-    force_new_cluster: Annotated[
-        bool, typer.Option("--force-new-cluster", help="The same as `swarm recover --force`, on a manager")
-    ] = False
-
 
 @takes(InitFlags)
 def init(context: typer.Context, *, options: InitFlags) -> None:
-    """Initialize a swarm on this host, which becomes its first manager."""
+    """Initialize a swarm on this host, which becomes its first manager, or on servers over ssh.
+
+    With --ssh, it checks the servers, installs the package, turns --firewall on, joins them, and creates a context. --name,
+    --package and --dry-run need --ssh. A server may have its own role, advertise-addr, listen-addr and availability. Run the
+    command again to continue after an interruption.
+
+    Example: swarmctl swarm init --ssh root@a --ssh root@b --ssh ann@c,role=worker"""
+    if options.ssh:
+        from orchestrator.cli.commands.swarm import over_ssh
+
+        over_ssh.init(context, options)
+        return
+    if options.name or options.package or options.dry_run:
+        raise InvalidArgument("--name, --package and --dry-run are for servers over ssh; name these with --ssh")
     if options.force_new_cluster:
         recover_here(session(context), dry_run=False)
         return
-    spec = types.ClusterSpec(address_pools=options.default_addr_pool or (), autolock=options.autolock)
-    options.apply(spec)
-    if options.default_addr_pool_mask_length is not None:
-        length = quantities.count(options.default_addr_pool_mask_length, "--default-addr-pool-mask-length", 30)
-        spec.subnet_prefix_length = length
-    spec.data_path_port = quantities.count(options.data_path_port or "0", "--data-path-port", 65535)
     request = node.InitRequest(
         advertise_address=options.advertise_addr,
         listen_address=options.listen_addr,
-        spec=spec,
+        spec=options.spec(),
         availability=one_of(AVAILABILITIES, options.availability, "--availability"),
     )
     with Reminders(output.note, "initializing the swarm"):
@@ -100,7 +80,9 @@ def join_command(token: str, address: str) -> str:
 
 @dataclass
 class JoinFlags:
-    token: Annotated[str, typer.Option("--token", metavar="TOKEN", help="Token from `swarm join-token`, or @FILE")]
+    token: Annotated[
+        str, typer.Option("--token", metavar="TOKEN", help="Token from `swarm join-token`, @FILE, or @- for stdin")
+    ]
     advertise_addr: Advertise = ""
     listen_addr: Listen = ""
     availability: Availability = "active"

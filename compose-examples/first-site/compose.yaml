@@ -1,0 +1,9 @@
+services:
+  web:
+    build: .
+    init: true  # httpd ignores SIGTERM if it is the first process
+    ports: ["${PORT:-80}:80"]
+    deploy:
+      replicas: 3
+      update_config:
+        order: start-first

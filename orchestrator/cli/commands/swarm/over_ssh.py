@@ -1,0 +1,298 @@
+"""`swarmctl swarm init --ssh` and `swarmctl node add`: check servers, install the package, and join them."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.names import SOCKET_GROUP, VXLAN_PORT
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.commands.contexts import warn_of_overrides
+from orchestrator.cli.commands.swarm.init_flags import Availability, DryRun, InitFlags, PackageFiles
+from orchestrator.cli.commands.system.doctor import doctor
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.host_progress import HostProgress
+from orchestrator.cli.invocation import Managers, listed, session
+from orchestrator.cli.swarm_settings import ClusterFlags, change_cluster, show_unlock_key
+from orchestrator.client import contexts
+from orchestrator.client.contexts import Context
+from orchestrator.client.target import Target
+from orchestrator.servers import hosts
+from orchestrator.servers.remote import Server, connected, each, fail
+from orchestrator.servers.setup import steps
+from orchestrator.servers.setup.checks import Swarm
+from orchestrator.servers.setup.plan import Plan, first_manager, plan
+from orchestrator.servers.setup.wishes import MANAGER, Wish, parse_wish
+from orchestrator.validation.clusters import check_cluster_spec
+
+REFUSED = "these hosts cannot take part, so no host was changed:"
+UNFINISHED = "the setup is not complete; run the same command again to continue:"
+
+
+def init(context: typer.Context, options: InitFlags) -> None:
+    """`swarm init --ssh`."""
+    root = context.find_root()
+    for name in ("host", "tls", "lab", "node", "named"):
+        if (source := root.get_parameter_source(name)) and source.name == "COMMANDLINE":
+            raise InvalidArgument("--ssh names the hosts; leave out --host, --tls, --context, --lab and --node")
+    if options.force_new_cluster:
+        raise InvalidArgument("--force-new-cluster is for one manager; run `swarmctl --host ssh://HOST swarm recover`")
+    if options.name:
+        contexts.check_name(options.name)
+    check_cluster_spec(spec := options.spec())
+    defaults = Wish("", "", options.advertise_addr, options.listen_addr, options.availability)
+    setup = _Setup(options.ssh or (), defaults, options.package)
+    if (first := first_manager(list(setup.wishes.values()))) is None:
+        raise InvalidArgument("a swarm needs a manager; give one host role=manager, or no role")
+    founder = next(server for server, wish in setup.wishes.items() if wish == first)
+    root.obj = Target(host=founder.address)
+    with setup.logged_in():
+        swarm = Swarm(setup.packages.version, data_path_port=spec.data_path_port)
+        if founder not in setup.facts:
+            fail(setup.refused, REFUSED)
+        if setup.facts[founder].role == MANAGER:
+            managers = session(context).control()
+            swarm = _read_swarm(managers)
+            _check_unchangeable(spec, _cluster(managers).spec)
+        name = _context_name(options.name, swarm.id, setup.facts[founder].hostname, founder.address)
+        if not setup.decide(swarm, dry_run=options.dry_run):
+            return
+        setup.install()
+        if swarm.id:
+            change_cluster(managers, options)
+        else:
+            flags = replace(options, firewall=options.firewall is not False).words()
+            create = partial(steps.create, plan=setup.plans[founder], flags=flags)
+            fail(setup.enter([founder], "Creating the swarm…", create), UNFINISHED)
+            managers = session(context).control()
+        if options.autolock:
+            show_unlock_key(session(context))
+        if name not in contexts.names():
+            contexts.write(name, Context(host=founder.address, swarm=_cluster(managers).id))
+        setup.join(managers, name, keep=spec.allow_from)
+    contexts.use(name)
+    _examine(context, [])
+    output.line(f'The context "{name}" is in use: commands now go to this swarm.')
+    warn_of_overrides()
+
+
+def add(
+    context: typer.Context,
+    destinations: Annotated[
+        list[str], typer.Argument(metavar="HOST…", help="[USER@]HOST[:PORT] for ssh, then settings: ann@d,role=worker")
+    ],
+    *,
+    role: Annotated[
+        str, typer.Option("--role", metavar="worker|manager", help="Default: an odd number of managers, up to three")
+    ] = "",
+    advertise_addr: Annotated[
+        str, typer.Option("--advertise-addr", metavar="IP|INTERFACE", help="Default: in the network of the other nodes")
+    ] = "",
+    availability: Availability = "active",
+    package: PackageFiles = None,
+    dry_run: DryRun = False,
+) -> None:
+    """Add servers to the swarm over ssh: check them, install the package, and join them.
+
+    A host may have its own role, advertise-addr, listen-addr and availability. Run the command again to continue after an
+    interruption.
+
+    Example: swarmctl node add ann@d ann@e,advertise-addr=eth1 --role worker"""
+    setup = _Setup(destinations, Wish("", role, advertise_addr, "", availability), package)
+    managers = session(context).control()
+    swarm = _read_swarm(managers)
+    managers.call(
+        lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest()
+    )  # refuses users who may not add nodes
+    with setup.logged_in():
+        if not setup.decide(swarm, dry_run=dry_run):
+            return
+        setup.install()
+        setup.join(managers, context.find_root().obj.context_name)
+    _examine(context, list(setup.nodes.values()))
+
+
+class _Setup:
+    """One run over the hosts that the user named. Its methods are in the order of their calls."""
+
+    def __init__(self, texts: Sequence[str], defaults: Wish, files: Sequence[Path] | None) -> None:
+        wishes = [parse_wish(text, defaults) for text in texts]
+        self.wishes = {Server(wish.destination): wish for wish in wishes}
+        names = [server.name for server in self.wishes]
+        if twice := next((name for name in names if names.count(name) > 1), None):
+            raise InvalidArgument(f"{twice} is named twice; name each host once")
+        self.packages = steps.Packages(files or ())
+        self.progress = HostProgress(names)
+        self.facts: dict[Server, hosts.Facts] = {}
+        self.refused: dict[Server, SwarmError] = {}
+        self.plans: dict[Server, Plan] = {}
+        self.nodes: dict[Server, str] = {}  # the node ids of the members
+
+    @contextmanager
+    def logged_in(self) -> Iterator[None]:
+        """Also reads the facts."""
+        output.note(f"Checking {words.plural(len(self.wishes), 'host')}…")
+        with connected(list(self.wishes)) as unreachable, self.progress:
+            self.facts, silent = each([one for one in self.wishes if one not in unreachable], steps.settled_facts)
+            self.refused = unreachable | silent
+            yield
+
+    def decide(self, swarm: Swarm, *, dry_run: bool) -> bool:
+        """Shows the plan, and returns whether to carry it out. Raises SwarmError if a host cannot take part."""
+        plans, reasons = plan({self.wishes[server]: facts for server, facts in self.facts.items()}, swarm)
+        for server, facts in self.facts.items():
+            one = plans.get(self.wishes[server])
+            if one is None:
+                self.refused[server] = FailedPrecondition(reasons[self.wishes[server]])
+            elif one.installs and (lack := self.packages.lack(facts, swarm.version)):
+                self.refused[server] = FailedPrecondition(lack)
+            else:
+                self.plans[server] = one
+        fail({server: self.refused[server] for server in self.wishes if server in self.refused}, REFUSED)
+        self.nodes = {server: facts.node_id for server, facts in self.facts.items() if facts.node_id}
+        rows = [
+            (server.name, one.facts.hostname, one.address, one.role, _work(one)) for server, one in self.plans.items()
+        ]
+        output.table(("HOST", "HOSTNAME", "ADDRESS", "ROLE", "TO DO"), rows, whole=True)
+        if dry_run:
+            output.line("This was a dry run: nothing was changed.")
+        return not dry_run
+
+    def install(self) -> None:
+        files = {}
+        for server, one in self.plans.items():
+            if one.installs:
+                self.progress.say(
+                    server.name, f"Preparing the package for {one.facts.system}, {one.facts.architecture}…"
+                )
+                files[server] = self.packages.get(one.facts)
+
+        def work(server: Server) -> None:
+            facts = self.facts[server]
+            if server in files:
+                self.progress.say(server.name, f"Installing swarmctl {self.packages.version}…")
+                hosts.install(server, files[server])
+                self.progress.say(server.name, "Installed")
+            if not facts.version:
+                steps.start(server)
+            if server.uses_sudo and SOCKET_GROUP not in facts.groups:
+                steps.add_to_group(server)
+                self.progress.say(server.name, f"Added {server.user} to the group {SOCKET_GROUP}")
+
+        fail(each(list(self.plans), work)[1], UNFINISHED)
+
+    def enter(self, servers: Sequence[Server], step: str, work: Callable[[Server], None]) -> dict[Server, SwarmError]:
+        """Runs a step that makes the servers members. Returns the failures."""
+
+        def attempt(server: Server) -> None:
+            self.progress.say(server.name, step)
+            work(server)
+            self.nodes[server] = hosts.facts(server).node_id
+            self.progress.say(server.name, f"Is a {self.plans[server].role} now")
+
+        return each(servers, attempt)[1]
+
+    def join(self, managers: Managers, context_name: str, keep: Sequence[str] = ()) -> None:
+        """Joins the hosts that are no members yet, and records all members in the context. The firewall admits the hosts
+        meanwhile. `keep` are entries of `--allow-from` that must stay."""
+        newcomers = [server for server in self.plans if server not in self.nodes]
+        tokens = managers.call(lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest())
+        sources, failures = each(
+            newcomers, lambda one: steps.source_address(one, tokens.addresses[0].partition(":")[0])
+        )
+        fail(failures, UNFINISHED)
+        cluster = _cluster(managers)
+        entries = {server: f"{one.address}/32" for server, one in self.plans.items()}
+        added = {*sources.values(), *(entries[server] for server in newcomers)} - set(cluster.spec.allow_from)
+        if cluster.spec.firewall and added:
+            change_cluster(managers, ClusterFlags(allow_from=sorted(added)))
+
+        def work(server: Server) -> None:
+            one = self.plans[server]
+            steps.join(server, one, tokens.manager if one.role == MANAGER else tokens.worker, tokens.addresses)
+
+        failures = self.enter(newcomers, "Joining the swarm…", work)
+        self._record(context_name, cluster.id)
+        # Members need no entry, so those of an interrupted run go too.
+        needless = (added | {entries[server] for server in self.nodes}) - set(keep)
+        try:
+            if cluster.spec.firewall and needless & (added | set(cluster.spec.allow_from)):
+                change_cluster(managers, ClusterFlags(allow_from_rm=sorted(needless)))
+        finally:
+            fail(failures, UNFINISHED)
+
+    def _record(self, name: str, swarm_id: str) -> None:
+        """Adds the nodes to the context. If it leads over ssh, it can then also use the new managers."""
+        if name == contexts.DEFAULT:
+            return
+        old = contexts.read(name)
+        nodes = {**old.nodes, **{self.nodes[server]: server.name for server in self.plans if server in self.nodes}}
+        managers = [one.address for one in self.plans if one in self.nodes and self.plans[one].role == MANAGER]
+        host = ",".join(dict.fromkeys((*old.host.split(","), *managers))) if old.host.startswith("ssh://") else old.host
+        contexts.write(name, old._replace(host=host, swarm=swarm_id, nodes=nodes))
+
+
+def _work(one: Plan) -> str:
+    return "install, join" if one.installs else "join" if one.joins else "nothing"
+
+
+def _cluster(managers: Managers) -> types.Cluster:
+    return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
+
+
+def _read_swarm(managers: Managers) -> Swarm:
+    info = managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest())
+    nodes = [node for page in listed(managers, lambda stub: stub.ListNodes) for node in page.nodes]
+    return Swarm(info.version, info.cluster_id, nodes, _cluster(managers).spec.data_path_port)
+
+
+def _check_unchangeable(wanted: types.ClusterSpec, actual: types.ClusterSpec) -> None:
+    """For the flags that only a new swarm takes. Raises FailedPrecondition."""
+    for flag, given, has in (
+        ("--default-addr-pool", list(wanted.address_pools), list(actual.address_pools)),
+        ("--default-addr-pool-mask-length", wanted.subnet_prefix_length, actual.subnet_prefix_length),
+        ("--data-path-port", wanted.data_path_port, actual.data_path_port or VXLAN_PORT),
+        ("--autolock", wanted.autolock, actual.autolock),
+    ):
+        if given and given != has:
+            raise FailedPrecondition(
+                f"the swarm exists already, and was created with another {flag}; leave the flag out"
+            )
+
+
+def _context_name(wanted: str, swarm_id: str, hostname: str, address: str) -> str:
+    """The name of a context that is new or leads to this swarm. Raises AlreadyExists."""
+    taken, ours = contexts.names(), []
+    for name in taken:
+        with suppress(InvalidArgument):  # a damaged context
+            found = contexts.read(name)
+            if found.swarm == swarm_id if found.swarm else found.host == address:
+                ours.append(name)
+    if wanted:
+        if wanted in taken and wanted not in ours:
+            raise AlreadyExists(
+                f'context "{wanted}" leads to another swarm; choose another --name, or run `swarmctl context rm {wanted}`'
+            )
+        return wanted
+    base = hostname[:60] if contexts.is_name(hostname[:60]) else "swarm"
+    numbered = (f"{base}-{number}" for number in itertools.count(2))
+    return next(itertools.chain(ours, (name for name in itertools.chain([base], numbered) if name not in taken)))
+
+
+def _examine(context: typer.Context, nodes: list[str]) -> None:
+    """Runs `doctor`. The hosts are members whatever it finds, so its findings do not change the exit code."""
+    output.note("Running `swarmctl doctor`…")
+    try:
+        doctor(context, nodes)
+    except typer.Exit:
+        output.line()
+        output.line("The swarm runs. Fix these problems, and check again with `swarmctl doctor`.")

@@ -1,0 +1,10 @@
+"""Turns servers into nodes: `swarmctl swarm init --ssh` and `swarmctl node add`.
+
+    wishes       what the user asks for each host
+    checks       why a host cannot take part (pure)
+    choices      the addresses and roles of the hosts (pure)
+    plan         combines these into the work for each host (pure)
+    steps        does that work over ssh
+
+Nothing records how far a setup came. Each run reads the state of the hosts and does what is missing.
+"""

@@ -1,0 +1,93 @@
+"""Says why a host cannot take part in a swarm. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from swarm.errors import InvalidArgument
+from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.servers.hosts import Facts
+from orchestrator.servers.package import Target
+from orchestrator.servers.setup.wishes import Wish
+
+OLDEST_KERNEL = (5, 16)
+LEAST_FREE_BYTES = 1 << 30  # the package with its dependencies takes about half of it
+MAX_CLOCK_ERROR = 60.0  # seconds; `doctor` reports smaller differences
+
+
+@dataclass(frozen=True)
+class Swarm:
+    """The swarm that the hosts join. A new one has no id."""
+
+    version: str
+    id: str = ""
+    nodes: Sequence[types.Node] = ()
+    data_path_port: int = 0
+
+
+def problems(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
+    """Each problem is a sentence with advice. One problem may cause the later ones, so the first counts."""
+    if host.has_record and not host.state:
+        yield "it is a member of a swarm, but swarmd does not answer; run `systemctl start swarmd` there"
+    elif host.cluster_id and host.cluster_id != swarm.id:
+        yield "it is a member of another swarm; run `swarmctl swarm leave` there first"
+    elif host.state in ("pending", "error"):
+        yield f"its membership is in the state {host.state} ({host.message}); see `journalctl -u swarmd` there"
+    elif host.node_id:
+        yield from _of_member(host, wish, swarm)
+    else:
+        yield from _of_system(host, swarm.version)
+        yield from _of_newcomer(host, wish, swarm)
+
+
+def _of_member(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
+    if all(node.id != host.node_id for node in swarm.nodes):
+        yield "the swarm has removed this node; run `swarmctl swarm leave --force` there first"
+    if wish.role not in ("", host.role):
+        yield f"it is a {host.role} already; `swarmctl node update --role {wish.role} {host.hostname}` changes that"
+    if wish.advertise_addr and own_address(host, wish.advertise_addr) != host.address:
+        yield f"it is a member already, at {host.address}; to get another address it must leave the swarm first"
+
+
+def _of_system(host: Facts, version: str) -> Iterator[str]:
+    if not host.architecture or not host.python:
+        yield f"there is no package for its system ({host.system}); use Debian 12 or 13"
+    try:
+        Target(host.python, host.architecture)
+    except InvalidArgument as error:
+        yield str(error)
+    if not host.systemd:
+        yield "it does not run systemd, which starts swarmd"
+    if tuple(int(number) for number in re.findall(r"\d+", host.kernel)[:2]) < OLDEST_KERNEL:
+        yield f"Linux {host.kernel} is too old; use Linux {'.'.join(map(str, OLDEST_KERNEL))} or newer"
+    for other in sorted({host.version, host.program} - {"", version}):
+        yield f"it has swarmctl {other}, but needs {version}; run `swarmctl system uninstall` there first"
+    if not host.version and host.free_bytes < LEAST_FREE_BYTES:
+        yield f"only {host.free_bytes >> 20} MiB are free in /usr or /var; it needs {LEAST_FREE_BYTES >> 20} MiB"
+
+
+def _of_newcomer(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
+    if abs(host.clock_ahead) > MAX_CLOCK_ERROR:
+        direction = "ahead of" if host.clock_ahead > 0 else "behind"
+        yield f"its clock is {abs(host.clock_ahead):.0f} s {direction} this machine's; synchronise both clocks"
+    ports = [f"{port}/tcp" for port in (ENROLMENT_PORT, CLUSTER_PORT, AGENT_PORT)]
+    for port in (*ports, f"{swarm.data_path_port or VXLAN_PORT}/udp"):
+        if port in host.ports:
+            yield f"{host.ports[port]} uses port {port}, which the swarm needs; free the port"
+    for node in swarm.nodes:
+        if node.description.hostname == host.hostname:
+            yield f"a node has its host name {host.hostname}; rename the host, or run `swarmctl node rm {node.id}`"
+    for wanted in (wish.advertise_addr, wish.listen_addr):
+        if wanted not in ("", "0.0.0.0") and not own_address(host, wanted):
+            own = ", ".join(f"{address.ip} ({address.interface})" for address in host.addresses) or "none"
+            yield f"it has no address or interface {wanted}; it has {own}"
+
+
+def own_address(host: Facts, wanted: str) -> str:
+    """The host's address that `wanted` names, as an IP address or an interface. Empty if it has none."""
+    wanted = wanted.removesuffix(f":{ENROLMENT_PORT}")
+    return next((str(one.ip) for one in host.addresses if wanted in (str(one.ip), one.interface)), "")

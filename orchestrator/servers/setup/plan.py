@@ -1,0 +1,85 @@
+"""Decides what happens to each host. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.servers.hosts import Facts
+from orchestrator.servers.setup.checks import Swarm, own_address, problems
+from orchestrator.servers.setup.choices import choose_addresses, choose_roles
+from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish
+
+
+@dataclass(frozen=True)
+class Plan:
+    facts: Facts
+    wish: Wish
+    role: str
+    address: str
+
+    @property
+    def joins(self) -> bool:
+        return not self.facts.node_id
+
+    @property
+    def installs(self) -> bool:
+        return not self.facts.version and not self.facts.package
+
+    @property
+    def flags(self) -> list[str]:
+        """For `swarm init` and `swarm join` on the host."""
+        availability = self.wish.availability or "active"
+        return [
+            f"--advertise-addr={self.address}",
+            f"--listen-addr={self.wish.listen_addr}",
+            f"--availability={availability}",
+        ]
+
+
+def first_manager(wishes: Sequence[Wish]) -> Wish | None:
+    """The host that creates the swarm. If it is a member already, the others join its swarm."""
+    return min((wish for wish in wishes if wish.role != WORKER), key=lambda wish: wish.role != MANAGER, default=None)
+
+
+def plan(hosts: Mapping[Wish, Facts], swarm: Swarm) -> tuple[dict[Wish, Plan], dict[Wish, str]]:
+    """Returns the plans of the hosts that can take part, and the reasons of the others."""
+    refused = _duplicates(hosts)
+    for wish, host in hosts.items():
+        if reason := next(problems(host, wish, swarm), ""):
+            refused.setdefault(wish, reason)
+    able = {wish: host for wish, host in hosts.items() if wish not in refused}
+    fixed = {
+        wish: host.address or own_address(host, wish.advertise_addr or wish.listen_addr) for wish, host in able.items()
+    }
+    known = filter(None, (*fixed.values(), *(node.description.address for node in swarm.nodes)))
+    chosen = choose_addresses(
+        {wish.destination: host.addresses for wish, host in able.items() if not fixed[wish]},
+        [IPv4Address(address) for address in known],
+    )
+    managers = sum(node.spec.desired_role == types.NODE_ROLE_MANAGER for node in swarm.nodes)
+    roles = choose_roles({wish.destination: wish.role for wish, host in able.items() if not host.node_id}, managers)
+    plans = {}
+    for wish, host in able.items():
+        if address := fixed[wish] or chosen.get(wish.destination):
+            plans[wish] = Plan(host, wish, host.role or roles[wish.destination], str(address))
+        else:
+            refused[wish] = f"it has no IPv4 address of its own; name one as in {wish.destination},advertise-addr=IP"
+    return plans, refused
+
+
+def _duplicates(hosts: Mapping[Wish, Facts]) -> dict[Wish, str]:
+    found: dict[Wish, str] = {}
+    machines: dict[str, Wish] = {}
+    names: dict[str, Wish] = {}
+    for wish, host in hosts.items():
+        if (first := machines.setdefault(host.machine, wish)) != wish:
+            found[wish] = f"it is the same machine as {first.destination}; name each host once"
+        elif (first := names.setdefault(host.hostname, wish)) != wish:
+            found[wish] = (
+                f"{first.destination} has the host name {host.hostname} too; rename one with `hostnamectl hostname NAME`"
+            )
+    return found

@@ -1,0 +1,89 @@
+"""The steps that turn a server into a node. Each can be repeated. All raise the errors of `Server.run`."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Collection, Sequence
+from pathlib import Path
+
+from swarm.errors import FailedPrecondition
+from swarm.names import SOCKET_GROUP
+from swarm.version import VERSION
+
+from orchestrator.servers import hosts, package
+from orchestrator.servers.hosts import Facts
+from orchestrator.servers.remote import Server
+from orchestrator.servers.setup.plan import Plan
+
+SETTLE_TIMEOUT = 90.0  # seconds for a start or a join that is under way
+MEMBERSHIP_TIMEOUT = 960.0  # longer than that of the command on the host, so that it can report its error
+POLL_INTERVAL = 1.0
+_SWARMCTL = ("swarmctl", "--host", "unix:///run/swarm")
+
+
+def settled_facts(server: Server, unsettled: Collection[str] = ("pending",)) -> Facts:
+    """Waits a while for the host to leave these states. The join of an interrupted run continues on the host."""
+    deadline = time.monotonic() + SETTLE_TIMEOUT
+    while (found := hosts.facts(server)).state in unsettled and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL)
+    return found
+
+
+class Packages:
+    """The packages for the hosts: the user's files, or else ones that are built from this client. Raises SwarmError."""
+
+    def __init__(self, files: Sequence[Path]) -> None:
+        described = {file: package.describe(file) for file in files}
+        self._files = {one.target: file for file, one in described.items()}
+        releases = sorted({one.release for one in described.values()})
+        if len(releases) > 1:
+            raise FailedPrecondition(f"the packages have different versions ({', '.join(releases)}); name those of one")
+        self.version = releases[0] if releases else VERSION
+
+    def lack(self, host: Facts, version: str) -> str:
+        """Why the host cannot get this version; empty if it can."""
+        if version != self.version:
+            return (
+                f"the swarm runs version {version}, and this command brings {self.version}; "
+                "run `swarmctl swarm upgrade` first, or name the swarm's package with --package"
+            )
+        if self._files and _target(host) not in self._files:
+            return f"no --package is for Python {host.python} on {host.architecture}; add one, or name none"
+        return ""
+
+    def get(self, host: Facts) -> Path:
+        return self._files.get(_target(host)) or package.build(_target(host))
+
+
+def _target(host: Facts) -> package.Target:
+    return package.Target(python=host.python, architecture=host.architecture)
+
+
+def start(server: Server) -> None:
+    server.run("systemctl enable --now swarmd")
+    if not settled_facts(server, ("",)).state:
+        raise FailedPrecondition("swarmd does not start; see `journalctl -u swarmd` there")
+
+
+def add_to_group(server: Server) -> None:
+    """Lets the user who logs in use the sockets of swarmd, from the next login on."""
+    server.run(["usermod", "--append", "--groups", SOCKET_GROUP, "--", server.user])
+
+
+def create(server: Server, plan: Plan, flags: Sequence[str]) -> None:
+    """`flags` are the settings of the swarm."""
+    server.run([*_SWARMCTL, "swarm", "init", *flags, *plan.flags], timeout=MEMBERSHIP_TIMEOUT)
+
+
+def source_address(server: Server, manager: str) -> str:
+    """The address from which the host calls the manager at this IP address, as a subnet."""
+    route = server.run(["ip", "-4", "route", "get", manager], check=False).out
+    if not (found := re.search(r" src ([\d.]+)", route)):
+        raise FailedPrecondition(f"it has no route to the manager at {manager}; choose addresses with advertise-addr")
+    return f"{found[1]}/32"
+
+
+def join(server: Server, plan: Plan, token: str, managers: Sequence[str]) -> None:
+    words = [*_SWARMCTL, "swarm", "join", "--token=@-", *plan.flags, "--", *managers]
+    server.run(words, stdin=token.encode(), timeout=MEMBERSHIP_TIMEOUT)

@@ -1,0 +1,150 @@
+"""`swarm init --ssh` and `node add` with what users really have: sudo, a jump host, new host keys, and Ctrl-C."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from pathlib import Path
+
+from tests.support import like_macos
+from tests.support.lab import eventually
+from tests.support.servers import Host, servers
+
+EXAMPLE = Path(__file__).parents[3] / "compose-examples/first-site"
+PASSWORD = "it's $ecret"
+LABEL = "note=$(touch /tmp/ran) 'ü' \\n"
+SSH_CONFIG = """
+Host inner
+    HostName server2
+    User ann
+    Port 2222
+    ProxyJump root@server1
+    RequestTTY force
+    RemoteCommand tmux
+"""
+# Runs a command on a terminal. The first argument lists texts to wait for, and what to type then.
+TYPIST = """
+import json, os, pty, sys
+script, seen = json.loads(sys.argv[1]), ""
+pid, terminal = pty.fork()
+if not pid:
+    os.execvp(sys.argv[2], sys.argv[2:])
+try:
+    while data := os.read(terminal, 4096).decode(errors="replace"):
+        print(data.replace("\\r", ""), end="")
+        seen += data
+        if script and script[0][0] in seen:
+            seen = ""
+            os.write(terminal, script.pop(0)[1].encode())
+except OSError:
+    pass
+print("exit", os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+"""
+# Stands before a program in PATH, and records its arguments.
+RECORDER = '#!/bin/sh\nprintf "%s\\n" "$*" >>/var/tmp/arguments\nexec /usr/bin/${0##*/} "$@"\n'
+HOLD_APT = """
+import fcntl, signal
+with open("/var/lib/dpkg/lock-frontend", "w") as file:
+    fcntl.lockf(file, fcntl.LOCK_EX)
+    signal.pause()
+"""
+READ_SPEC = """
+from google.protobuf.json_format import MessageToJson
+from orchestrator.client.session import Session
+from orchestrator.client.target import Target
+from swarm.v1.control_pb2 import GetClusterRequest
+managers = Session(Target().find()).control()
+print(MessageToJson(managers.call(lambda stub: stub.GetCluster, GetClusterRequest()).cluster.spec))
+"""
+# In place of Docker Hub's image.
+BUSYBOX = (
+    "mkdir -p base/bin; cp /bin/busybox base/bin/httpd; tar -c -C base . | swarmctl image import --quiet - busybox"
+)
+INIT = ["swarm", "init", "--ssh", "root@server1", "--ssh", "inner", "--name", "shop", "--label-add", LABEL]
+SUDO = ("Password for sudo on inner", f"{PASSWORD}\n")
+
+
+def on_terminal(laptop: Host, words: list[str], *script: tuple[str, str]) -> str:
+    command = ["python3", "-c", TYPIST, json.dumps(script), "swarmctl", *words]
+    shown = laptop.run(shlex.join(command), timeout=500).stdout
+    print(shown)
+    return shown
+
+
+def refusal(laptop: Host, *words: str) -> str:
+    done = laptop.run(shlex.join(["setsid", "--wait", "swarmctl", *words]), check=False)
+    assert done.returncode not in (0, 1), done
+    return done.stderr
+
+
+def is_untouched(host: Host) -> bool:
+    return not host.run("ls -d /usr/lib/swarmctl /var/lib/swarm /var/tmp/swarmctl.*", check=False).stdout
+
+
+def test_from_bare_servers_to_a_site() -> None:
+    with servers(["bookworm", "trixie", "bookworm"], firewall="ufw") as site:
+        laptop, (first, inner, third) = site.laptop, site.hosts
+        laptop.put("/opt/like/macos.py", Path(like_macos.__file__), user="root")
+        client = '#!/bin/sh\nexec /opt/client/bin/python /opt/like/macos.py "$@"\n'
+        laptop.put("/usr/local/sbin/swarmctl", client, 0o755, user="root")
+        laptop.put("/usr/local/sbin/ssh", RECORDER, 0o755, user="root")
+        laptop.put(".ssh/config", SSH_CONFIG)
+        laptop.run("ssh-keygen -q -R server2")
+        for host in site.hosts:
+            host.put("/usr/local/sbin/swarmctl", RECORDER, 0o755)
+        inner.put("/etc/ssh/sshd_config.d/ours.conf", "Port 2222\nBanner /etc/issue\n")
+        inner.put("/etc/sudoers.d/ann", "ann ALL=(ALL) ALL\n", 0o440)
+        inner.put("/home/ann/.bashrc", "printf Welcome; printf Beware >&2\n")
+        inner.run(
+            "chpasswd; chsh -s /bin/bash ann; ufw allow 2222/tcp; systemctl restart ssh", stdin=f"ann:{PASSWORD}\n"
+        )
+
+        # Refusals and a dry run change nothing.
+        said = refusal(laptop, *INIT, "--ssh", f"ann@{first.address}")
+        assert "inner: the host key is not known; `ssh inner` must work first" in said
+        assert "it is the same machine as root@server1" in said
+        shown = on_terminal(laptop, [*INIT, "--dry-run"], ("(yes/no", "yes\n"), (SUDO[0], "wrong\n"), SUDO)
+        assert ["inner", "server2", inner.address, "worker", "install,", "join"] in map(str.split, shown.splitlines())
+        assert shown.endswith("nothing was changed.\nexit 0\n")
+        assert "inner: sudo wants a password from ann" in refusal(laptop, *INIT)
+        assert laptop.swarmctl("context", "ls", "-q").stdout == "default\n"
+        laptop.swarmctl("context", "create", "other", "--host", "ssh://server3")
+        assert "leads to another swarm" in refusal(laptop, "swarm", "init", "--ssh", "root@server1", "--name", "other")
+        assert all(site.each(is_untouched))
+
+        # Each run continues where Ctrl-C stopped the one before. The first also finds apt busy.
+        first.run(shlex.join(["systemd-run", "--unit=other-apt", "python3", "-c", HOLD_APT]))
+        eventually(lambda: "lock-frontend" in first.run("lslocks --output PATH").stdout)
+        assert on_terminal(laptop, INIT, SUDO, ("Installed", "\x03")).endswith("exit 130\n")
+        assert not first.run("ls /usr/bin/swarmctl", check=False).stdout
+        first.run("systemctl stop other-apt")
+        assert on_terminal(laptop, INIT, SUDO, ("Joining", "\x03")).endswith("exit 130\n")
+        shown = on_terminal(laptop, INIT, SUDO)
+        assert shown.endswith('The context "shop" is in use: commands now go to this swarm.\nexit 0\n')
+        assert PASSWORD not in shown
+
+        added = laptop.swarmctl("node", "add", "ann@server3", "--role", "manager", timeout=500)
+        print(added.stdout, added.stderr)
+        assert max(map(len, added.stderr.splitlines())) <= 80
+        nodes = laptop.swarmctl("node", "ls", "--format", "{{.ID}} {{.Hostname}} {{.Status}}").stdout.splitlines()
+        (context,) = json.loads(laptop.swarmctl("context", "inspect").stdout)
+        assert context["host"] == "ssh://root@server1,ssh://ann@server3"
+        assert {context["nodes"][line.split()[0]]: line.split()[1:] for line in nodes} == {
+            "root@server1": ["server1", "Ready"], "inner": ["server2", "Ready"], "ann@server3": ["server3", "Ready"],
+        }  # fmt: skip
+        spec = json.loads(laptop.swarmctl("-c", READ_SPEC).stdout)
+        assert spec["firewall"] and "allowFrom" not in spec
+        assert f"note={spec['labels']['note']}" == LABEL
+
+        tokens = [laptop.swarmctl("swarm", "join-token", "-q", role).stdout.strip() for role in ("worker", "manager")]
+        seen = "".join(site.each(lambda host: host.run("cat /var/tmp/arguments; journalctl", user="root").stdout))
+        seen += laptop.run("cat /var/tmp/arguments").stdout
+        assert "swarm join" in seen
+        assert not [secret for secret in (*tokens, PASSWORD) if secret in seen]
+
+        # The README's example. The context uses another manager if the first one cannot be reached.
+        first.run("systemctl stop ssh")
+        third.run(BUSYBOX)
+        laptop.put("site", EXAMPLE)
+        laptop.swarmctl("stack", "deploy", "-c", "site/compose.yaml", "site", timeout=300)
+        assert "my own image" in laptop.run(f"busybox wget -qO- http://{inner.address}/").stdout

@@ -1,0 +1,64 @@
+"""What `swarm init --ssh` and `node add` decide before they log in. tests/cluster/servers/test_setup.py has the rest."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, fields
+from pathlib import Path
+
+import pytest
+
+from orchestrator.cli import main
+from orchestrator.cli.commands.swarm import over_ssh
+from orchestrator.cli.commands.swarm.init_flags import InitFlags, SwarmFlags
+from orchestrator.cli.host_progress import HostProgress
+
+
+@pytest.fixture(autouse=True)
+def without_ssh(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("swarm init --dry-run", "--ssh"),
+        ("swarm init --name shop", "--ssh"),
+        ("swarm init --ssh a --force-new-cluster", "swarm recover"),
+        ("swarm init --ssh a --ssh ssh://a", "a is named twice"),
+        ("swarm init --ssh a,role=worker", "needs a manager"),
+        ("swarm init --ssh=-v", "no destination"),
+        ("swarm init --ssh a/run", "has a path"),
+        ("swarm init --ssh a --data-path-port 80", "data_path_port"),
+        ("swarm init --ssh a --availability off", "active, pause, drain"),
+        ("swarm init --ssh a --name ../shop", "no name for a context"),
+        ("swarm init --ssh a --package /nowhere.deb", "/nowhere.deb"),
+        ("--host ssh://b swarm init --ssh a", "leave out --host"),
+        ("node add a --role boss", "manager, worker"),
+    ],
+)
+def test_bad_input_is_refused_before_any_login(line: str, said: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main.run(line.split()) == 2
+    error = capsys.readouterr().err
+    assert said in error
+    assert error.count("\n") == 1
+
+
+def test_every_setting_reaches_the_first_manager(monkeypatch: pytest.MonkeyPatch) -> None:
+    parsed: list[InitFlags] = []
+    monkeypatch.setattr(over_ssh, "init", lambda _, options: parsed.append(options))
+    for truth in (True, False):
+        samples = {"list": ["a=$(b) 'c'", "--d"], "bool": truth, "str": "-x y"}
+        kinds = {
+            field.name: next(kind for kind in samples if f"[{kind}" in field.type[:15]) for field in fields(SwarmFlags)
+        }
+        flags = SwarmFlags(**{name: samples[kind] for name, kind in kinds.items()})
+        assert main.run(["swarm", "init", "--ssh", "a", *flags.words()]) == 0
+        assert asdict(flags).items() <= asdict(parsed[-1]).items()
+
+
+def test_progress_fits_into_80_columns(capsys: pytest.CaptureFixture[str]) -> None:
+    with HostProgress(["a", "ann@server"]) as progress:
+        progress.say("a", "word " * 30)
+    lines = capsys.readouterr().err.splitlines()
+    assert max(map(len, lines)) <= 80
+    assert {line.index("word") for line in lines} == {len("ann@server  ")}

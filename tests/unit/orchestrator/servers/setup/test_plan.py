@@ -1,0 +1,135 @@
+"""Which hosts take part, with which addresses and roles."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import IPv4Interface
+from typing import Any
+
+import pytest
+from swarm.errors import InvalidArgument
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.servers.hosts import Address, Facts
+from orchestrator.servers.setup.checks import Swarm
+from orchestrator.servers.setup.choices import choose_roles
+from orchestrator.servers.setup.plan import first_manager, plan
+from orchestrator.servers.setup.wishes import Wish, parse_wish
+
+NEW = Swarm("26.1.1")
+NODE = types.Node(
+    id="n1",
+    spec=types.NodeSpec(desired_role=types.NODE_ROLE_MANAGER),
+    description=types.NodeDescription(hostname="a", address="10.0.0.1"),
+)
+RUNNING = Swarm("26.1.1", "ours", [NODE])
+MEMBER = {"version": "26.1.1", "state": "active", "node_id": "n1", "cluster_id": "ours", "role": "manager"}
+
+
+def host(name: str, addresses: str = "eth0=10.0.0.2/24", **changes: Any) -> Facts:
+    """The interface eth0 has the default route."""
+    parsed = [(word.split("=")[0], IPv4Interface(word.split("=")[1])) for word in addresses.split()]
+    own = [Address(one.ip, interface, (one.network,), interface == "eth0") for interface, one in parsed]
+    return replace(Facts(name, name, "debian 12", "6.1.0-9", "amd64", "3.11", True, 1 << 34, 0, {}, own, []), **changes)
+
+
+def wish(text: str) -> Wish:
+    return parse_wish(text, Wish())
+
+
+@pytest.mark.parametrize(
+    ("changes", "settings", "reason"),
+    [
+        ({"system": "fedora 41", "architecture": ""}, "", "its system (fedora 41)"),
+        ({"system": "debian 11", "python": "3.9"}, "", "Python 3.9"),
+        ({"architecture": "armhf"}, "", "processor armhf"),
+        ({"systemd": False}, "", "systemd"),
+        ({"kernel": "5.15.0-1"}, "", "Linux 5.15.0-1 is too old"),
+        ({"free_bytes": 5 << 20}, "", "only 5 MiB"),
+        ({"clock_ahead": -90}, "", "90 s behind"),
+        ({"ports": {"2377/tcp": "dockerd"}}, "", "dockerd uses port 2377/tcp"),
+        ({"ports": {"4789/udp": "the kernel"}}, "", "port 4789/udp"),
+        ({"program": "25.1.1"}, "", "it has swarmctl 25.1.1"),
+        ({"hostname": "a"}, "", "node rm n1"),
+        ({"has_record": True}, "", "swarmd does not answer"),
+        ({"addresses": []}, "", "no IPv4 address"),
+        ({}, ",advertise-addr=eth7", "no address or interface eth7; it has 10.0.0.2 (eth0)"),
+        ({}, ",listen-addr=10.0.0.9", "no address or interface 10.0.0.9"),
+        ({**MEMBER, "cluster_id": "theirs"}, "", "another swarm"),
+        ({**MEMBER, "state": "error", "message": "why"}, "", "error (why)"),
+        ({**MEMBER, "node_id": "gone"}, "", "has removed"),
+        (MEMBER, ",role=worker", "a manager already"),
+        ({**MEMBER, "address": "10.0.0.1"}, ",advertise-addr=eth0", "a member already, at 10.0.0.1"),
+    ],
+)
+def test_a_host_is_refused_with_its_reason(changes: dict[str, Any], settings: str, reason: str) -> None:
+    bad, good = wish(f"b{settings}"), wish("c")
+    plans, refused = plan({bad: replace(host("b"), **changes), good: host("c", "eth0=10.0.0.3/24")}, RUNNING)
+    assert (list(plans), list(refused)) == ([good], [bad])
+    assert reason in refused[bad]
+
+
+def test_each_machine_and_each_host_name_counts_once() -> None:
+    hosts = {wish("a"): host("a"), wish("alias"): host("a"), wish("clone"): host("a", machine="other")}
+    _, refused = plan(hosts, NEW)
+    assert "the same machine as a" in refused[wish("alias")]
+    assert "a has the host name a too" in refused[wish("clone")]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "settings", "chosen"),
+    [
+        ("eth0=8.0.0.1/24 eth1=10.0.0.1/24", "eth0=8.0.0.2/24 eth1=10.0.0.2/24", "", "10.0.0.1 10.0.0.2"),
+        ("eth0=8.0.0.1/24 eth1=10.0.0.1/24", "eth0=9.0.0.2/24 eth1=10.1.0.2/24", "", "8.0.0.1 9.0.0.2"),
+        ("eth0=10.9.0.1/16 eth1=10.0.0.1/24", "eth0=10.9.0.2/16 eth1=10.0.0.2/24", "", "10.0.0.1 10.0.0.2"),
+        ("eth0=10.1.0.1/24", "eth0=10.2.0.2/24", "", "10.1.0.1 10.2.0.2"),
+        ("eth0=8.0.0.1/32 docker0=172.17.0.1/16", "eth0=9.0.0.2/32 docker0=172.17.0.2/16", "", "8.0.0.1 9.0.0.2"),
+        ("eth0=8.0.0.1/32 sw1000=10.0.0.1/20", "eth0=9.0.0.2/32 swl12ab=10.0.0.2/20", "", "8.0.0.1 9.0.0.2"),
+        ("eth0=8.0.0.1/32 br0=10.0.0.1/24", "eth0=9.0.0.2/32 br0=10.0.0.2/24", "", "10.0.0.1 10.0.0.2"),
+        ("eth1=10.0.2.15/24 eth0=10.5.0.1/24", "eth1=10.0.2.15/24 eth0=10.5.0.2/24", "", "10.5.0.1 10.5.0.2"),
+        ("eth0=8.0.0.1/24 eth1=10.0.0.1/24", "eth0=9.0.0.2/24 eth1=10.0.0.2/24", ",advertise-addr=eth0", "8.0.0.1 9.0.0.2"),
+        ("eth0=10.1.0.1/24", "eth0=10.2.0.2/24 eth1=9.0.0.2/24", ",advertise-addr=10.1.0.1:2377", "10.1.0.1 10.2.0.2"),
+        ("eth0=8.0.0.1/24 eth1=10.0.0.1/24", "eth0=9.0.0.2/24 eth1=10.0.0.2/24", ",listen-addr=0.0.0.0", "10.0.0.1 10.0.0.2"),
+    ],
+)  # fmt: skip
+def test_addresses(first: str, second: str, settings: str, chosen: str) -> None:
+    plans, _ = plan({wish(f"a{settings}"): host("a", first), wish("b"): host("b", second)}, NEW)
+    assert [one.address for one in plans.values()] == chosen.split()
+
+
+@pytest.mark.parametrize(
+    ("managers", "wanted", "roles"),
+    [
+        (0, "?", "m"), (0, "??", "mw"), (0, "???", "mmm"), (0, "?????", "mmmww"), (0, "?w?", "mww"), (0, "??m", "mmm"),
+        (0, "mm", "mm"), (0, "mmmm??", "mmmmmw"), (1, "?", "w"), (1, "??", "mm"), (2, "??", "mw"), (3, "??", "ww"),
+        (5, "?", "w"),
+    ],
+)  # fmt: skip
+def test_roles(managers: int, wanted: str, roles: str) -> None:
+    words = {"?": "", "m": "manager", "w": "worker"}
+    chosen = choose_roles({str(number): words[letter] for number, letter in enumerate(wanted)}, managers)
+    assert "".join(role[0] for role in chosen.values()) == roles
+
+
+def test_a_repeated_run_makes_the_same_choices_and_does_what_is_missing() -> None:
+    hosts = {wish(name): host(name, f"eth0=8.0.0.{n}/24 eth1=10.0.0.{n}/24") for n, name in enumerate("abcd", 1)}
+    first, _ = plan(hosts, NEW)
+    hosts[wish("a")] = replace(hosts[wish("a")], **MEMBER, address="10.0.0.1", ports={"2377/tcp": "python"})
+    hosts[wish("b")] = replace(hosts[wish("b")], version="26.1.1", state="inactive")
+    again, _ = plan(hosts, RUNNING)
+    assert [(one.role, one.address) for one in again.values()] == [(one.role, one.address) for one in first.values()]
+    assert [(one.installs, one.joins) for one in again.values()] == [(False, False), (False, True), *[(True, True)] * 2]
+
+
+def test_the_first_manager() -> None:
+    assert first_manager([wish("a,role=worker"), wish("b"), wish("c")]) == wish("b")
+    assert first_manager([wish("a"), wish("b,role=manager")]) == wish("b,role=manager")
+    assert first_manager([wish("a,role=worker")]) is None
+
+
+def test_the_settings_of_a_host_override_the_flags() -> None:
+    flags = Wish(role="worker", availability="drain")
+    assert parse_wish("ann@d, role=manager", flags) == Wish("ann@d", "manager", availability="drain")
+    for text in ("a,b", "a,role=", "a,role=boss", "a,destination=b", "a,availability=off", "a,listen-addr=eth0"):
+        with pytest.raises(InvalidArgument):
+            wish(text)
