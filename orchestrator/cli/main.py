@@ -194,6 +194,7 @@ GROUPS: dict[str, Group] = {
             "info": Entry(".system.info:info", "Show this host, its swarm and the managers' consensus"),
             "events": Entry(".system.events:events", "Show what happened in the swarm"),
             "dial-stdio": Entry(".system.dial_stdio:dial_stdio", "Serve `docker -H ssh://…` on this host", hidden=True),
+            "install": Entry(".system.installation:install", "Run swarmd as a systemd service of this host"),
         },
     ),
     "context": Group(

@@ -31,7 +31,7 @@ def without_ssh(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         ("swarm init --ssh a --data-path-port 80", "data_path_port"),
         ("swarm init --ssh a --availability off", "active, pause, drain"),
         ("swarm init --ssh a --name ../shop", "no name for a context"),
-        ("swarm init --ssh a --package /nowhere.deb", "/nowhere.deb"),
+        ("swarm init --ssh a --package /dev/null", "not a complete package"),
         ("--host ssh://b swarm init --ssh a", "leave out --host"),
         ("node add a --role boss", "manager, worker"),
     ],
