@@ -45,6 +45,7 @@ RequestT = TypeVar("RequestT", bound="Message")
 ResponseT = TypeVar("ResponseT")
 
 CONNECT_TIMEOUT = 2.0  # seconds
+CLOSE_TIMEOUT = 1.0
 
 
 class Caller(Generic[StubT]):
@@ -213,7 +214,10 @@ class Caller(Generic[StubT]):
 
     def _disconnect(self, endpoint: Endpoint) -> None:
         if found := self._open.pop(endpoint, None):
-            found[0].close()
+            # gRPC waits for the channel's calls to end. One that Ctrl-C interrupted while it started never does.
+            closing = threading.Thread(target=found[0].close, name="close", daemon=True)
+            closing.start()
+            closing.join(CLOSE_TIMEOUT)
 
 
 def _probe(endpoint: Endpoint) -> None:

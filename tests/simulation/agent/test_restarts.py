@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -113,12 +114,11 @@ class Day:
             await asyncio.sleep(0)
 
     async def until(self, holds: Callable[[], bool], what: str) -> None:
-        """Waits for it, without a clock: files are written in threads, so some turns of the loop wait for those."""
-        for turn in range(20_000):
-            await asyncio.sleep(0.0005 if turn % 50 == 0 else 0)
-            if holds():
-                return
-        raise AssertionError(f"it never happened that {what}")
+        """The agent's own waits take no time, but its threads write files to a real disk."""
+        deadline = time.monotonic() + 60
+        while not holds():
+            assert time.monotonic() < deadline, f"it never happened that {what}"
+            await asyncio.sleep(0.001)
 
     def settled(self) -> bool:
         assert self.agent is not None

@@ -241,3 +241,21 @@ def test_a_manager_that_hangs_in_the_tls_handshake_is_not_blamed_on_the_certific
         managers = Caller((endpoint,), ControlStub, Policy(failover_timeout=0.0))
         with closing(managers), pytest.raises(Unavailable, match="manager m1 cannot be reached"):
             create(managers)
+
+
+@pytest.mark.slow
+def test_closing_ends_after_an_interrupt_at_the_start_of_a_call(
+    script: Script, serve: Serve, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(_: object) -> None:
+        raise KeyboardInterrupt
+
+    client = caller(serve(script).control_socket)
+    # gRPC has registered the call, but has not started the thread that would see its end.
+    monkeypatch.setattr("grpc._channel._run_channel_spin_thread", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        client.call(lambda stub: stub.CreateService.future, control.CreateServiceRequest())
+    closer = threading.Thread(target=client.close, daemon=True)
+    closer.start()
+    closer.join(60)
+    assert not closer.is_alive()

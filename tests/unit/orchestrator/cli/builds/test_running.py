@@ -335,7 +335,10 @@ def test_ctrl_c_cancels_the_build_on_the_node(build: Run, builder: Builder, tmp_
     )
     words = [sys.executable, "-c", program, "--host", f"unix://{tmp_path}/m/control.sock", "image", "build", "."]
     with subprocess.Popen(words, stderr=subprocess.PIPE) as command:
-        began.wait(60)
-        command.send_signal(signal.SIGINT)
-        assert (command.communicate(timeout=60)[1].strip(), command.returncode) == (b"The build was cancelled", 130)
+        try:
+            assert began.wait(60)
+            command.send_signal(signal.SIGINT)
+            assert (command.communicate(timeout=60)[1].strip(), command.returncode) == (b"The build was cancelled", 130)
+        finally:
+            command.kill()
     assert ended.wait(60)
