@@ -34,7 +34,7 @@ from agent.containers.backends import Backends, Networks
 from agent.containers.engine import Engine
 from agent.containers.events import EventFeed
 from agent.exec.sessions import Sessions
-from agent.host import mounting
+from agent.host import mounting, systemd
 from agent.host.layout import Directories, Owner
 from agent.images.build.interface import BuildingStore
 from agent.images.interface import StoredImage
@@ -44,7 +44,7 @@ from agent.network import drift
 from agent.network.bridge.networks import StandaloneNetworks
 from agent.network.kernel.notifications import Change
 from agent.network.plane import LinuxDataPlane
-from agent.node import children
+from agent.node import children, shutdown
 from agent.node.docker_socket import DockerSocket
 from agent.node.member import Member
 from agent.node.membership import Membership
@@ -146,8 +146,10 @@ class Daemon:
     def stop(self) -> None:
         self._stopped.set()
 
-    async def run(self) -> None:
-        """Raises SwarmError if the local socket cannot be opened, or if the node's record cannot be read."""
+    async def run(self) -> bool:
+        """Returns whether it stopped with its host, and so stopped all containers.
+
+        Raises SwarmError if the local socket cannot be opened, or if the node's record cannot be read."""
         abandoned = [path for name in _TEMPORARY for path in (self._options.state / name).glob("*")]
         server = RpcServer()
         self._add_services(server)
@@ -165,10 +167,15 @@ class Daemon:
         docker = asyncio.create_task(DockerSocket(self._options).run())
         healing = asyncio.create_task(drift.watch_host(self._keepers, self._repaired, self._engine.backends.clock))
         log.info("swarmd listens on %s; state in %s", self._options.node_socket, self._options.state)
+        with_host = False
         try:
-            await self._stopped.wait()
+            if not self._options.shut_down:
+                await self._stopped.wait()
+            with_host = self._options.shut_down or await systemd.is_shutting_down()
+            if with_host:
+                await shutdown.stop_containers(self.membership.member, self._standalone)
         finally:
-            log.info("swarmd stops; containers and their networks keep running")
+            log.info("swarmd stops%s", "" if with_host else "; containers and their networks keep running")
             reaping.cancel()
             docker.cancel()
             await cancelled(adopting, healing)
@@ -177,7 +184,10 @@ class Daemon:
                 await endpoint.stop()
             await server.stop()
             await self.membership.close()
+            if with_host:
+                await shutdown.stop_helpers(self._options, self.membership.member, self._data_plane)
             await self._data_plane.stop()
+        return with_host
 
     def _add_services(self, server: RpcServer) -> None:
         """Adds the services that both the local socket and the agent port offer."""

@@ -8,6 +8,7 @@ import os
 import random
 import sys
 from collections.abc import Sequence
+from contextlib import nullcontext
 
 from swarm.host import footprint, logs
 
@@ -21,24 +22,42 @@ def main(arguments: Sequence[str] | None = None) -> None:
     # Children start through vfork and exec, so gRPC's fork handlers would only slow them down and log about it.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-    logs.set_up(options.log_level.upper(), options.log_file)
+    from agent.host import systemd
+
+    unit = systemd.own_unit()
+    if unit:
+        os.environ[logs.UNIT] = systemd.MAIN_UNIT if options.shut_down else unit
+    logs.set_up(options.log_level.upper(), options.log_file, name="swarmd")
     from swarm.errors import SwarmError
     from swarm.rpc import loop
 
+    from agent.node import shutdown
     from agent.node.children import become_subreaper, lock_state, raise_open_files
+    from agent.node.docker_socket import DockerSocket
+    from agent.runtime.helpers import kept_in_unit
 
     try:
+        if options.shut_down:
+            if (left := loop.run(shutdown.left_to_do())) is None:
+                return
+            options = left
         lock = lock_state(options.state)
+        if unit == systemd.MAIN_UNIT:
+            shutdown.expect(sys.argv[1:] if arguments is None else arguments)
         become_subreaper()
         raise_open_files()
-        with lock:
-            loop.run(_run(options))
+        with lock, kept_in_unit(options.cgroup_parent) if unit else nullcontext():
+            with_host = loop.run(_run(options))
+            if with_host and unit == systemd.MAIN_UNIT:
+                shutdown.NOTE.unlink(missing_ok=True)
+            elif unit and not with_host:
+                DockerSocket(options).leave_stand_in()
     except SwarmError as error:
         print(f"swarmd: {logs.one_line(str(error))}", file=sys.stderr)  # noqa: T201 – also if the log is a file
         raise SystemExit(error.exit_code) from error
 
 
-async def _run(options: Options) -> None:
+async def _run(options: Options) -> bool:
     from swarm.clock import SystemClock
     from swarm.host import stalls
     from swarm.identity.peers import TlsFiles
@@ -81,7 +100,7 @@ async def _run(options: Options) -> None:
     room = asyncio.create_task(evict_when_full(images, options.image_high_threshold, options.image_low_threshold))
     try:
         with stalls.reported(asyncio.get_running_loop()):
-            await daemon.run()
+            return await daemon.run()
     finally:
         room.cancel()
 

@@ -16,6 +16,7 @@ from agent.runtime.interface import ContainerState
 class Engine:
     def __init__(self, backends: Backends) -> None:
         self.backends = backends
+        self.is_shutting_down = False  # the host is, so no standalone container may start
         self._table: dict[str, Container] = {}
         self._controllers: dict[Container, Controller] = {}
 

@@ -5,16 +5,15 @@ from __future__ import annotations
 import errno
 import os
 import re
-import struct
 from collections.abc import Mapping, Sequence
 
 from swarm.clock import rfc3339
+from swarm.host.logs import JOURNAL_SOCKET, journal_entry
 
 from agent.logs.connections import Datagrams
 from agent.logs.origin import SHORT_ID, Origin
 from agent.logs.reading import LogLine
 
-SOCKET = "/run/systemd/journal/socket"
 ERROR, INFORMATION = "3", "6"  # priorities for stderr and stdout
 
 
@@ -36,19 +35,13 @@ def entry(line: LogLine, origin: Origin) -> bytes:
     fields = {name: text.encode() for name, text in attributes.items()}
     fields["MESSAGE"] = line.line
     fields |= {name: text.encode() for name, text in own.items()}
-    return b"".join(_field(name, value) for name, value in fields.items())
-
-
-def _field(name: str, value: bytes) -> bytes:
-    if b"\n" in value:  # a value with line breaks needs its length in front
-        return name.encode() + b"\n" + struct.pack("<Q", len(value)) + value + b"\n"
-    return name.encode() + b"=" + value + b"\n"
+    return journal_entry(fields)
 
 
 class Journald:
     """A `Destination`."""
 
-    def __init__(self, options: Mapping[str, str], origin: Origin, path: str = SOCKET) -> None:
+    def __init__(self, options: Mapping[str, str], origin: Origin, path: str = JOURNAL_SOCKET) -> None:
         self._datagrams = Datagrams(path, 0)
         self._origin = origin
 

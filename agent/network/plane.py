@@ -159,6 +159,11 @@ class LinuxDataPlane:
             await asyncio.to_thread(self._tools.contexts.close)
             self._threads.close()
 
+    async def stop_resolver(self) -> None:
+        """Stops the resolver's process, because the host shuts down."""
+        await self._stop_watching()
+        await self._resolver.stop(remove=True)
+
     async def _stop_watching(self) -> None:
         if self._watch is not None:
             self._watch.cancel()

@@ -13,7 +13,7 @@ def main() -> None:
     options = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=True))
     ready_fd = int(options["--ready-fd"]) if "--ready-fd" in options else None
     footprint.bound_heaps()
-    logs.set_up()
+    logs.set_up(name="swarm-resolver")
     sys.exit(asyncio.run(serve(Path(options["--run-dir"]), Path(options["--resolv-conf"]), ready_fd)))
 
 

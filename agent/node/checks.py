@@ -60,16 +60,9 @@ def missing_programs() -> Iterator[Finding]:
 
 
 def missing_controllers() -> Iterator[Finding]:
-    host = cgroups.hierarchies()
-    for name in ("cpu", "memory", "pids"):
-        root = host.controller(name)
-        if host.version_2_only and root is not None:
-            enabled = name in (root / "cgroup.controllers").read_text().split()
-        else:
-            enabled = root is not None
-        if not enabled:
-            advice = f"boot the kernel with cgroup_enable={name}"
-            yield finding("cgroups", f"the cgroup controller {name} is off, so its limits have no effect", advice)
+    for name in cgroups.missing_controllers(cgroups.hierarchies()):
+        problem = f"the cgroup controller {name} is off, so containers with a {name} limit cannot start"
+        yield finding("cgroups", problem, f"boot the kernel with cgroup_enable={name}")
 
 
 def old_kernel(release: str) -> Iterator[Finding]:

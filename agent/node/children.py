@@ -18,10 +18,13 @@ from typing import IO
 
 from swarm.errors import FailedPrecondition
 
+from agent.host import processes
+
 log = logging.getLogger(__name__)
 
 _PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
 OPEN_FILES = 1 << 20  # same as in the unit file of docs/operating.md; some programs loop over all allowed descriptors
+LOCK = "swarmd.lock"  # in the state directory; holds the daemon's process id
 REAP_DELAY = 5.0  # seconds that a zombie may wait for the code that started it
 
 
@@ -78,6 +81,19 @@ def _is_zombie(pid: int) -> bool:
     return found is not None and found.si_pid == pid
 
 
+def running_daemon(state: Path) -> processes.Handle | None:
+    """The daemon that uses the state directory, if one does. Unlike `lock_state`, this never keeps one from starting."""
+    lock = state / LOCK
+
+    def has_lock(pid: int) -> bool:
+        return any(os.path.realpath(file) == str(lock.resolve()) for file in Path(f"/proc/{pid}/fd").glob("*"))
+
+    try:
+        return processes.find(processes.read_pid(lock), has_lock)
+    except (FileNotFoundError, ProcessLookupError):  # it has just exited
+        return None
+
+
 def lock_state(state: Path) -> IO[str]:
     """Locks the state directory for this daemon until the returned file is closed.
 
@@ -86,7 +102,7 @@ def lock_state(state: Path) -> IO[str]:
     try:
         state.mkdir(parents=True, exist_ok=True, mode=0o700)
         state.chmod(0o700)  # it holds output and volumes of containers, so only root may read it
-        lock = (state / "swarmd.lock").open("a+")
+        lock = (state / LOCK).open("a+")
     except OSError as error:
         raise FailedPrecondition(f"the state directory {state} cannot be used: {error.strerror}") from error
     try:

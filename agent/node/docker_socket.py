@@ -38,6 +38,7 @@ log = logging.getLogger(__name__)
 GROUP = "docker"  # may use the socket, which means to be root on this host
 BACKLOG = 1024  # clients that may wait for the process
 START_TIMEOUT = 120.0  # seconds, on a slow host
+STOP_TIMEOUT = 5.0
 KEEPER, SERVER = "docker-socket.pid", "docker-api.pid"  # in the run directory
 KEEPER_CHECK_INTERVAL = 2.0  # seconds
 _KEEP = ("sleep", "infinity")
@@ -60,6 +61,8 @@ class DockerSocket:
         except (SwarmError, OSError) as error:
             log.warning("Docker's API is off: %s", error)
             return
+        with suppress(LookupError, OSError):  # also for a kept socket, which may be older than the group
+            shutil.chown(path, group=GROUP)
         log.info("Docker's clients find this host at %s", path)
         over_tls = self._choose_tcp_socket(self._open_tcp())
         with listening, over_tls or nullcontext():
@@ -69,10 +72,29 @@ class DockerSocket:
             finally:
                 await cancelled(keeping)
 
+    def leave_stand_in(self) -> None:
+        """Starts the process that responds to clients if no `swarmd` follows this one (`stand_in`)."""
+        path, options = self._options.docker_socket, self._options
+        try:
+            listening = self._inherit(path) if path is not None else None
+            if listening is not None:
+                with listening:
+                    words = str(options.state), str(options.run), str(listening.fileno())
+                    _detach(python("-m", "agent.node.stand_in", *words), listening)
+        except (SwarmError, OSError) as error:
+            log.warning("Docker's clients will wait until swarmd runs again: %s", error)
+
+    async def stop(self) -> None:
+        """Stops the processes that outlive `run`."""
+        for process in (self.server(), self.keeper()[0]):
+            if process is not None:
+                with process:
+                    await process.terminate(STOP_TIMEOUT)
+
     async def _serve(self, listening: socket.socket, over_tls: socket.socket | None) -> None:
         delays = _BACKOFF.delays(random.Random())
         while True:
-            process = self._running()
+            process = self.server()
             if process is None:
                 await _first_client(listening, over_tls)
                 try:
@@ -110,7 +132,7 @@ class DockerSocket:
 
         If that process serves the same address with the same certificate, its socket replaces `opened`. Otherwise it only
         finishes its requests, and a new process gets the next clients."""
-        process = self._running()
+        process = self.server()
         if process is None:
             return opened
         with process:
@@ -128,7 +150,7 @@ class DockerSocket:
         (self._options.run / SERVER).unlink(missing_ok=True)
         return opened
 
-    def _running(self) -> processes.Handle | None:
+    def server(self) -> processes.Handle | None:
         """The process that an earlier `swarmd` started."""
         return processes.find(
             processes.read_pid(self._options.run / SERVER),
@@ -147,11 +169,9 @@ class DockerSocket:
                     raise FailedPrecondition(f"another program, such as Docker's own daemon, serves {path}")
             path.unlink()
         listening = socket.socket(socket.AF_UNIX)
-        before = os.umask(0o177)  # closed to others until it has its group
+        before = os.umask(0o177)  # closed to others from the start
         try:
             listening.bind(str(path))
-            with suppress(LookupError, PermissionError):
-                shutil.chown(path, group=GROUP)
             path.chmod(0o660)
             listening.listen(BACKLOG)
             self._keep(listening)
@@ -180,25 +200,14 @@ class DockerSocket:
 
     def _keep(self, listening: socket.socket) -> None:
         """Starts the process that keeps the socket."""
-        descriptor = listening.fileno()
-        keeper = subprocess.Popen(
-            _KEEP,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            start_new_session=True,
-            pass_fds=(descriptor,),
-            cwd="/",
-        )
-        keeper.returncode = 0  # it outlives us; without this, Popen warns
-        (self._options.run / KEEPER).write_text(f"{keeper.pid} {descriptor}")
+        (self._options.run / KEEPER).write_text(f"{_detach(_KEEP, listening)} {listening.fileno()}")
 
     async def _replace_keepers(self, listening: socket.socket) -> None:
         """Starts another keeper if the last one was killed."""
         while True:
             await asyncio.sleep(KEEPER_CHECK_INTERVAL)
             try:
-                keeper, _ = self._keeper()
+                keeper, _ = self.keeper()
                 if keeper is not None:
                     with keeper:
                         await keeper.exited()
@@ -207,7 +216,7 @@ class DockerSocket:
             except OSError as error:
                 log.warning("nothing keeps Docker's socket for the next swarmd: %s", error)
 
-    def _keeper(self) -> tuple[processes.Handle | None, int]:
+    def keeper(self) -> tuple[processes.Handle | None, int]:
         """The process that keeps the socket, and its descriptor there."""
         try:
             pid, descriptor = map(int, (self._options.run / KEEPER).read_text().split())
@@ -217,7 +226,7 @@ class DockerSocket:
 
     def _inherit(self, path: Path) -> socket.socket | None:
         """The socket that an earlier `swarmd` opened at this path. Closes one at another path."""
-        keeper, descriptor = self._keeper()
+        keeper, descriptor = self.keeper()
         if keeper is None:
             return None
         with keeper:
@@ -228,7 +237,7 @@ class DockerSocket:
 
     def _inherit_from_server(self, path: Path) -> socket.socket | None:
         """The socket of a running API process, in case the keeper was killed together with `swarmd`."""
-        process = self._running()
+        process = self.server()
         if process is None:
             return None
         with process:
@@ -237,6 +246,21 @@ class DockerSocket:
         if found is not None:
             self._keep(found)
         return found
+
+
+def _detach(command: Sequence[str], listening: socket.socket) -> int:
+    """Starts a process that has the socket and outlives us. Returns its pid."""
+    process = subprocess.Popen(
+        command,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+        pass_fds=(listening.fileno(),),
+        cwd="/",
+    )
+    process.returncode = 0  # without this, Popen warns
+    return process.pid
 
 
 async def _first_client(*sockets: socket.socket | None) -> None:

@@ -134,7 +134,7 @@ async def stop_tasks(member: Member, timeouts: LeaveTimeouts, *, force: bool) ->
             if not force:
                 raise
             log.warning("leaving although not all tasks have stopped")
-        await _report(member)
+        await report(member)
     except BaseException:
         member.assigned.refusing = False
         member.role.hold_manager(False)
@@ -154,7 +154,7 @@ async def _drain(member: Member, request_timeout: float) -> None:
         await asyncio.sleep(0.05)
 
 
-async def _report(member: Member) -> None:
+async def report(member: Member) -> None:
     """Waits until the managers have confirmed the last statuses."""
     try:
         async with asyncio.timeout(REPORT_TIMEOUT):

@@ -141,6 +141,9 @@ class Member:
         )
 
         self.problem = ""
+        self.recovered = asyncio.Event()  # the tasks of an earlier agent process are adopted
+        self.is_shutting_down = False
+        self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
         self._port_conflicts: dict[PortKey, str] = {}
         self._host_problems = HostProblems()
         self._repair: types.NetworkRepair | None = None
@@ -206,6 +209,7 @@ class Member:
         self.data_plane.attachments.begin(self.session.describe, self.assigned.networks.holds)
         await self.tasks.prepare_recovery()
         await self.assigned.load()
+        self.recovered.set()
 
     def _listen(self) -> RpcServer | None:
         """Opens the agent port. A node also works without it, but others cannot reach its logs and images."""
@@ -237,6 +241,7 @@ class Member:
     def described(self) -> types.NodeDescription:
         description = self.description()
         self.role.describe(description)
+        description.shutting_down = self.is_shutting_down
         description.attachments.extend(self.data_plane.attachments.requests())
         description.volumes.extend(self.primaries.held())
         description.used_volumes.extend(self.primaries.used)
@@ -328,6 +333,7 @@ class Member:
             self._parts.use_registry(self.record.default_registry)
         self._parts.images.logins.use(settings.logins)
         self.role.settings(settings)
+        self.is_shutdown_confirmed = settings.node.description.shutting_down
         self.data_plane.attachments.answered(settings.node.attachments)
 
     async def assignments(self, message: dispatcher.Assignments) -> None:

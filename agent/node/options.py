@@ -43,6 +43,7 @@ class Options:
     image_high_threshold: int = 85  # percent of the disk; 100: never remove images automatically
     image_low_threshold: int = 80
     build_cache_bytes: int = 0  # 0: a share of the disk
+    shut_down: bool = False  # only do what the host's shutdown needs, and exit
 
     @property
     def node_socket(self) -> Path:
@@ -112,6 +113,10 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
     parser.add_argument(
         "--docker-tls", type=Path, metavar="DIR", help="key and certificate for --docker-address (the node's own)"
     )
+    parser.add_argument(
+        "--shut-down", action="store_true",
+        help="for systemd: if the host is shutting down, stop all containers, also if no swarmd runs; then exit",
+    )  # fmt: skip
     chosen = parser.parse_args(arguments)
     host = "127.0.0.1" if chosen.metrics_token is None else "0.0.0.0"
     metrics = f"{host}:{AGENT_METRICS_PORT}" if chosen.metrics is None else chosen.metrics
@@ -152,6 +157,7 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
         chosen.image_gc_high_threshold,
         chosen.image_gc_low_threshold,
         chosen.build_cache_size,
+        chosen.shut_down,
     )
 
 

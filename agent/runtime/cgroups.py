@@ -213,6 +213,15 @@ def _has_other_groups(group: Path) -> bool:
     return any(path.is_dir() and path.name != MONITORS for path in group.iterdir())
 
 
+def missing_controllers(host: Hierarchies) -> tuple[str, ...]:
+    """The controllers that limits need, and that the kernel was built or booted without."""
+    if host.version_2_only and host.unified is not None:
+        present = (host.unified / "cgroup.controllers").read_text().split()
+    else:
+        present = [name for name, _ in host.controllers]
+    return tuple(name for name in ("cpu", "memory", "pids") if name not in present)
+
+
 def counts_swap(host: Hierarchies) -> bool:
     """Whether the kernel can limit swap. Some kernels are built or booted without this.
 

@@ -38,6 +38,7 @@ def facts(apparmor_profile: str = "") -> HostFacts:
     init = next((found for name in _INIT_PROGRAMS if (found := shutil.which(name))), None)
     return HostFacts(
         cgroup_version_2=cgroups.hierarchies().version_2_only,
+        missing_controllers=cgroups.missing_controllers(cgroups.hierarchies()),
         counts_swap=cgroups.counts_swap(cgroups.hierarchies()),
         may_raise_limits="CAP_SYS_RESOURCE" in held,
         capabilities=held,

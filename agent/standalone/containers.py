@@ -113,6 +113,18 @@ class StandaloneContainers:
         except (SwarmError, OSError) as error:
             log.warning("some of container %s stays: %s", container_id, error)
 
+    async def stop_with_host(self) -> None:
+        """Stops all containers because the host shuts down. If one fails, the others still stop."""
+
+        async def stop(controller: StandaloneController) -> None:
+            try:
+                await controller.stop_with_host()
+            except SwarmError as error:
+                log.warning("%s cannot be stopped: %s", controller.container, error)
+
+        self._engine.is_shutting_down = True
+        await asyncio.gather(*map(stop, self.controllers()))
+
     async def close(self) -> None:
         await asyncio.gather(*(controller.close() for controller in self.controllers()))
 

@@ -60,7 +60,7 @@ class StandaloneController:
         self.container = engine.add(record.id, Owner.STANDALONE, self)
         self.clients = AttachClients(self.container)
         self.supervising: asyncio.Task[None] | None = None
-        self._records = records
+        self._engine, self._records = engine, records
         self._lock = asyncio.Lock()  # held while the container is started, cleaned up or removed
         self._health: asyncio.Task[None] | None = None
         self._saving: asyncio.Task[None] | None = None
@@ -115,6 +115,8 @@ class StandaloneController:
             self._check_present()
             if self.container.is_running:
                 return
+            if self._engine.is_shutting_down:
+                raise FailedPrecondition(f"container {self.record.name} cannot start: the host is shutting down")
             self._cancel_restart()
             self.save(stopped=False, restart_count=0)
             try:
@@ -213,7 +215,7 @@ class StandaloneController:
                 self.save(state=RESTARTING, restart_count=0 if exited.before_boot else self.record.restart_count + 1)
             await self.backends.sleep(delay)
             async with self._lock:
-                if self.record.state != RESTARTING:
+                if self.record.state != RESTARTING or self._engine.is_shutting_down:  # the next boot restarts it
                     return
                 try:
                     await self._run()
@@ -277,6 +279,15 @@ class StandaloneController:
             await self._unpause()
         grace_period = settings.grace_period(self.record.spec.task.container)
         await self.container.stop(signal_number or self._stop_signal, grace_period if timeout is None else timeout)
+
+    async def stop_with_host(self) -> None:
+        """Stops the container because the host shuts down. No user stopped it, so its policy applies after the boot."""
+        async with self._lock:
+            await self._unpause()
+        if self.container.is_running:
+            await self.container.stop(self._stop_signal, settings.grace_period(self.record.spec.task.container))
+        async with self._lock:  # waits until the exit is recorded
+            pass
 
     @property
     def _stop_signal(self) -> int:

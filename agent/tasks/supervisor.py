@@ -44,6 +44,7 @@ class TaskSupervisor:
         self._recovered: dict[str, TaskRecord] | None = {}
         self._found: dict[str, ContainerState] = {}
         self._sweep: asyncio.Task[None] | None = None
+        self._takes_tasks = True
         self._emptied = asyncio.Event()
         self._emptied.set()
 
@@ -63,9 +64,9 @@ class TaskSupervisor:
             self._add(task_id, record, mirror)
         for task_id, task in mirror.tasks.items():
             worker = self.workers.get(task_id)
-            if worker is None:
+            if worker is None and self._takes_tasks:
                 self._add(task_id, None, mirror)
-            elif worker.task != task:
+            elif worker is not None and worker.task != task:
                 worker.assign(task, mirror)
         for task_id, worker in self.workers.items():
             if task_id not in mirror.tasks:
@@ -169,9 +170,7 @@ class TaskSupervisor:
     async def remove_all(self, timeout: float) -> None:
         """Stops and removes every task because the node leaves. Raises DeadlineExceeded if some are left after
         `timeout` seconds."""
-        for task_id, record in (self._recovered or {}).items():
-            self._add(task_id, record, Mirror())
-        self._recovered = None
+        self._adopt_unassigned()
         for worker in list(self.workers.values()):
             worker.unassign()
         try:
@@ -183,6 +182,26 @@ class TaskSupervisor:
                 f"{len(self.workers)} tasks have not stopped within {timeout:g} s, among them {names}"
             ) from error
         await self._remove_leftovers()
+
+    async def stop_with_host(self) -> None:
+        """Stops every task because the host shuts down, and starts no other. Their records stay, so the managers learn
+        of it after the boot at the latest."""
+
+        async def stop(worker: TaskWorker) -> None:
+            try:
+                await asyncio.wait_for(worker.stop_with_host(), 2 * worker.grace_period + CLEAN_UP_TIMEOUT)
+            except TimeoutError:
+                log.warning("task %s has not stopped in time", worker.task_id)
+
+        self._takes_tasks = False
+        self._adopt_unassigned()
+        await asyncio.gather(*map(stop, self.workers.values()))
+
+    def _adopt_unassigned(self) -> None:
+        """Adopts the recorded tasks if no assignments have come, which stops them."""
+        for task_id, record in (self._recovered or {}).items():
+            self._add(task_id, record, Mirror())
+        self._recovered = None
 
     # ------------------------------------------------------------------------------------------------------- views
 

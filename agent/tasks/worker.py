@@ -32,6 +32,7 @@ from agent.exec.files import ProcessView
 from agent.host.disk import disk_error
 from agent.host.layout import Owner
 from agent.runtime.interface import ContainerState
+from agent.runtime.observation import KILLED
 from agent.session.mirror import Mirror
 from agent.tasks import events, sidecars
 from agent.tasks.events import Command, Event
@@ -39,11 +40,13 @@ from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop
 from agent.tasks.records import TaskRecord, next_status
+from agent.volumes import guard
 
 log = logging.getLogger(__name__)
 
 WITHDRAWAL_TIMEOUT = 2.0  # seconds that a stop waits until all nodes have removed the task from DNS and virtual IPs
 DRAIN_POLLS = Backoff(first=0.05, maximum=0.5)
+LEASE_EXPIRED = "killed because the lease of its volume expired: the node did not reach the managers in time"
 _EXITED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_SHUTDOWN)
 
 
@@ -70,6 +73,7 @@ class TaskWorker:
         self.is_assigned = True
         self.finished = asyncio.Event()  # the task has a final state, and has released its volumes
         self._networks: dict[str, types.Network] = {}
+        self._stops_with_host = False
         self._stop_index = 0  # the index at which the managers decided to stop the task
         self._host, self._backends, self._others, self._rng = host, host.backends, others, rng
         self._events: asyncio.Queue[Event] = asyncio.Queue()
@@ -86,8 +90,14 @@ class TaskWorker:
         self.task, self.spec = task, mirror.spec_of(task) or self.spec
         attached = (attachment.network_id for attachment in task.attachments)
         self._networks |= {id_: mirror.networks[id_] for id_ in attached if id_ in mirror.networks}
-        if desired_before != task.desired_state and desired_before:
+        if desired_before != task.desired_state and desired_before and not self._stops_with_host:
             self._post(events.DesiredChanged(task.desired_state))
+
+    async def stop_with_host(self) -> None:
+        """Stops the task as if the managers had asked for it, and waits until it has finished."""
+        self._stops_with_host = True
+        self._post(events.DesiredChanged(types.TASK_STATE_SHUTDOWN))
+        await self.finished.wait()
 
     def unassign(self) -> None:
         """Stops and forgets the task, because the managers no longer know it or the node leaves."""
@@ -229,7 +239,9 @@ class TaskWorker:
         self._host.counters.oom_kills[self.service] += state.out_of_memory
         last_line = await self._last_line() if state.exit_code else ""
         exit_code = state.exit_code if state.exit_code is not None else -1
-        self._post(events.Exited(exit_code, last_line, state.out_of_memory, state.reason, state.before_boot))
+        is_guarded = exit_code == KILLED and guard.has_expired(self._backends.directories.run, self.task_id)
+        reason = LEASE_EXPIRED if is_guarded else state.reason
+        self._post(events.Exited(exit_code, last_line, state.out_of_memory, reason, state.before_boot))
 
     async def _watch_partner(self) -> None:
         if self.spec is not None and (name := partner_of(self.spec.task)):

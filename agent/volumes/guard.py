@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import json
+import logging
 import os
 import signal
 import sys
@@ -25,7 +26,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm.host import logs
+
 from agent.runtime import cgroups
+
+log = logging.getLogger("agent.volumes.guard")
 
 FILE, LOCK = "leases", "leases.lock"
 PERIOD = 0.5  # seconds between two reads of the file
@@ -57,6 +62,12 @@ def read(run: Path) -> dict[str, Entry]:
         return {}
 
 
+def has_expired(run: Path, container_id: str) -> bool:
+    """Whether the guard kills this container."""
+    entry = read(run).get(container_id)
+    return entry is not None and entry.until <= now()
+
+
 def write(run: Path, entries: Mapping[str, Entry]) -> None:
     """Replaces the file in one step. Raises OSError."""
     new = run / f"{FILE}.new"
@@ -84,6 +95,7 @@ async def guard(run: Path, is_asked_to_stop: Callable[[], bool] = lambda: False)
                 is_needed = True
             elif cgroups.processes(host, entry.cgroup_parent, id_):
                 is_needed = True
+                log.warning("killing container %s, because the lease of its volume has expired", id_)
                 cgroups.kill(host, entry.cgroup_parent, id_)
                 await cgroups.freeze(host, entry.cgroup_parent, id_, frozen=False)  # frozen processes do not exit
         if is_asked_to_stop() and not is_needed:
@@ -104,6 +116,8 @@ def main() -> None:
             signal.signal(number, lambda number, _: caught.add(number))
         with suppress(OSError):  # the host may forbid it
             Path("/proc/self/oom_score_adj").write_text("-1000")
+        logs.set_up(name="swarm-guard")
+        log.info("the lease guard runs as process %d", os.getpid())
         os.write(ready, b"ready\n")
         os.close(ready)
         asyncio.run(guard(run, lambda: bool(caught)))

@@ -36,7 +36,7 @@ class ContainerHost:
 
     @property
     def _is_here(self) -> bool:
-        return not self.node and self.session.has_daemon
+        return not self.node and (self.session.has_daemon or not self.session.is_remote)
 
     @cached_property
     def containers(self) -> Caller[NodeContainersStub]:

@@ -137,6 +137,11 @@ class Session:
         return any(not daemon.name.startswith("ssh://") for daemon in self._endpoints.daemons)
 
     @property
+    def is_remote(self) -> bool:
+        """Whether the command reaches managers through their network port, and not through the sockets of a host."""
+        return self._endpoints.remote
+
+    @property
     def has_managers(self) -> bool:
         return bool(self._endpoints.control)
 

@@ -348,6 +348,7 @@ def _traits(obj: object) -> Sequence[object] | None:
         obj.status.state,
         obj.status.epoch,
         obj.spec.availability,
+        description.shutting_down,
         obj.role,
         dict(obj.spec.labels),
         dict(description.engine_labels),

@@ -48,7 +48,7 @@ class NodeCondition(enum.Enum):
     """The condition of a task's node."""
 
     OK = enum.auto()  # also if the task has no node yet
-    DRAINING = enum.auto()
+    DRAINING = enum.auto()  # the node is drained, or its host is shutting down
     LOST = enum.auto()  # the node is down; the task may still run there
     GONE = enum.auto()  # the node was removed from the swarm
     DATA_MOVING = enum.auto()  # the tasks have to stop: a volume leaves the node, or has newer contents elsewhere
@@ -130,12 +130,17 @@ class ServiceState:
         if found is None:
             found = self._conditions[key] = self._condition_of(*key)
         if task.status.state < TASK_STATE_ASSIGNED:  # it holds no data yet, and the scheduler checks its volumes
-            return NodeCondition.OK if found is NodeCondition.DATA_MOVING else found
+            waits_for_boot = found is NodeCondition.DRAINING and self.is_shutting_down(task)
+            return NodeCondition.OK if found is NodeCondition.DATA_MOVING or waits_for_boot else found
         return (
             NodeCondition.DATA_MOVING
             if found in (NodeCondition.OK, NodeCondition.DRAINING) and self._is_outdated(task)
             else found
         )
+
+    def is_shutting_down(self, task: Task) -> bool:
+        """Whether the host of the task's node is shutting down. The node must exist."""
+        return self.snapshot.nodes[task.node_id].description.shutting_down
 
     def _is_outdated(self, task: Task) -> bool:
         """Whether the task uses a volume that has newer or diverged contents elsewhere."""
@@ -160,6 +165,8 @@ class ServiceState:
         if node.status.state == NODE_STATE_DOWN:
             return NodeCondition.LOST
         moving = self._moving(slot)
+        if node.description.shutting_down and not moving.get(node_id):
+            return NodeCondition.DRAINING
         if node_id in moving:  # on a drained node the tasks keep running until their volume has a copy elsewhere
             return NodeCondition.DATA_MOVING if moving[node_id] else NodeCondition.OK
         return NodeCondition.DRAINING if node.spec.availability == AVAILABILITY_DRAIN else NodeCondition.OK

@@ -144,7 +144,18 @@ def _replace_draining(view: ServiceView, slot: Slot, newest: Task, older: list[T
     elif newest.status.state < TASK_STATE_RUNNING:
         plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
     else:
-        plan.changes += _prepared(view, slot, _revision_for(view, newest), config_of(view.service).order)
+        plan.changes += _prepared(view, slot, _revision_for(view, newest), _drain_order(view, newest))
+
+
+def _drain_order(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
+    """The service's order. If it names none and the host shuts down, the successor starts first, so that a single replica
+    keeps serving. But two tasks of a slot must not write to the same files, or do the work of a job twice."""
+    order = config_of(view.service).order
+    if order or not view.is_shutting_down(task) or is_job(view.service.spec):
+        return order
+    mounts = (view.snapshot.revisions.get(task.revision_id) or view.revision).spec.task.container.mounts
+    writes = any(mount.source and not mount.read_only for mount in mounts)
+    return order if writes else UPDATE_ORDER_START_FIRST
 
 
 def _hand_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:

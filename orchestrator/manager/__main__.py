@@ -30,7 +30,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command; returns the process's exit code."""
     footprint.bound_heaps()
     options = parse(arguments)
-    logs.set_up()
+    logs.set_up(name="swarm-manager")
     try:
         if isinstance(options, InitOptions):
             _init(options)

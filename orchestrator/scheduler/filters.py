@@ -36,6 +36,7 @@ class Reason(enum.Enum):
     DOWN = ("is not ready", "are not ready")
     DRAINED = ("is drained", "are drained")
     PAUSED = ("is paused", "are paused")
+    SHUTTING_DOWN = ("is shutting down", "are shutting down")
     DISK = ("has a full disk", "have full disks")
     CONSTRAINT = ("does not meet the constraint", "do not meet the constraints")
     PLATFORM = ("has another platform", "have another platform")
@@ -80,8 +81,8 @@ class Demand:
         `has_data`: the task's data is on this node. A full disk is better for the task than an empty volume elsewhere."""
         if node.status.state != NODE_STATE_READY:
             return Reason.DOWN
-        if node.spec.availability in _UNAVAILABLE:
-            return _UNAVAILABLE[node.spec.availability]
+        if node.spec.availability in _UNAVAILABLE or node.description.shutting_down:
+            return _UNAVAILABLE.get(node.spec.availability, Reason.SHUTTING_DOWN)
         if not has_data and any(problem.kind == DISK_FULL for problem in node.description.problems):
             return Reason.DISK
         for constraint in self.constraints:

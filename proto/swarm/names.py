@@ -40,6 +40,7 @@ NODE_METADATA_KEY = "swarm-node-bin"  # of calls that managers forward: the name
 
 SNAPSHOT_IMAGES_SUFFIX = ".images"  # after the name of a snapshot: the file with the swarm's own images
 
+HOST_SHUT_DOWN = "its host was shut down"  # status message of a node that announced this before it went down
 NODE_LEFT = "the node left the swarm"  # status message of a node that is down because it left
 DISK_FULL = "disk-full"  # kind of the `HostProblem` that keeps new tasks away from a node
 

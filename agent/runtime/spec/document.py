@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import InvalidArgument
+from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import ALL_CAPABILITIES, capability_name, is_capability, is_container_sysctl
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
@@ -64,6 +64,7 @@ class HostFacts:
     may_raise_limits: bool  # CAP_SYS_RESOURCE
     capabilities: frozenset[str]  # that this process has and can grant
     hard_limits: dict[str, int] = field(default_factory=dict)  # rlimit name → our own hard limit, or UNLIMITED
+    missing_controllers: tuple[str, ...] = ()  # of the cgroups `cpu`, `memory` and `pids`
     counts_swap: bool = False  # whether the kernel can limit swap
     oom_score: int = 0  # our own; containers cannot get a lower one without CAP_SYS_RESOURCE
     init_program: Path | None = None  # a statically linked init, for example tini
@@ -240,6 +241,7 @@ def _rlimits(settings: ContainerSettings, host: HostFacts, warnings: list[str]) 
 
 def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[str]) -> dict[str, Any]:
     """Returns `linux.resources`: the limits, and which devices may be used."""
+    _check_controllers(settings, host)
     devices: list[dict[str, Any]] = [{"allow": False, "access": "rwm"}]
     for kind, major, minor in _DEVICES:
         rule = {"allow": True, "type": kind, "major": major, "access": "rwm"}
@@ -278,6 +280,19 @@ def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[st
     if settings.pids:
         resources["pids"] = {"limit": settings.pids}
     return resources
+
+
+def _check_controllers(settings: ContainerSettings, host: HostFacts) -> None:
+    limits = {
+        "cpu": settings.nano_cpus or settings.cpu_shares_nano,
+        "memory": settings.memory_bytes,
+        "pids": settings.pids,
+    }
+    if name := next(filter(limits.get, host.missing_controllers), ""):
+        raise FailedPrecondition(
+            f"this host cannot enforce a {name} limit, because its cgroup controller {name} is off; remove the limit, or "
+            f"boot the kernel with cgroup_enable={name}"
+        )
 
 
 def _sysctls(settings: ContainerSettings) -> dict[str, str]:

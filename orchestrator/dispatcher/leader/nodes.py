@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from swarm.clock import timestamp
-from swarm.names import NODE_LEFT
+from swarm.names import HOST_SHUT_DOWN, NODE_LEFT
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.store import Snapshot, Update, copy_of
@@ -90,7 +90,7 @@ class NodeIntents:
                 if message == NODE_LEFT:  # its standalone containers are detached from the swarm's networks
                     wanted.description.ClearField("attachments")
                 wanted.status.state = types.NODE_STATE_DOWN
-                wanted.status.message = message
+                wanted.status.message = HOST_SHUT_DOWN if node.description.shutting_down else message
         if node.id in self._clones:
             wanted.status.message = self._clones[node.id].message
         if wanted.status.state != node.status.state:

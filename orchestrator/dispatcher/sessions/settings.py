@@ -55,6 +55,8 @@ class SettingsSource:
             settings.node.ClearField("description")
             settings.node.ClearField("status")
             settings.node.ClearField("meta")
+            if node.description.shutting_down:  # confirms that the managers will replace its tasks
+                settings.node.description.shutting_down = True
         return settings
 
 

@@ -7,7 +7,10 @@ users, containers and other hosts cannot look like an entry of its own.
 from __future__ import annotations
 
 import logging
+import os
+import socket
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +18,9 @@ from swarm.escaping import visible
 
 FORMAT = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
 INDENT = "    "
+JOURNAL_SOCKET = "/run/systemd/journal/socket"
+UNIT = "SWARM_SYSTEMD_UNIT"  # the variable in which `swarmd` names its unit, for itself and its children
+_PRIORITIES = ((logging.CRITICAL, b"2"), (logging.ERROR, b"3"), (logging.WARNING, b"4"), (logging.INFO, b"6"))
 
 
 def one_line(text: str) -> str:
@@ -23,8 +29,8 @@ def one_line(text: str) -> str:
 
 
 class OneLineFormatter(logging.Formatter):
-    def __init__(self) -> None:
-        super().__init__(FORMAT)
+    def __init__(self, layout: str = FORMAT) -> None:
+        super().__init__(layout)
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         return one_line(super().formatMessage(record))
@@ -40,8 +46,42 @@ def _indented(text: str) -> str:
     return "\n".join(INDENT + one_line(line) for line in text.split("\n"))
 
 
-def set_up(level: str = "INFO", file: Path | None = None) -> None:
-    """Sends the log of this process to `file`, which may be rotated, or else to standard error."""
+class JournalHandler(logging.Handler):
+    """Sends entries to systemd's journal. If it does not take one at once, `fallback` gets it."""
+
+    def __init__(self, name: str, unit: str, fallback: logging.Handler | None, path: str = JOURNAL_SOCKET) -> None:
+        super().__init__()
+        self.setFormatter(OneLineFormatter("%(name)s: %(message)s"))
+        # `journalctl -u` finds this field also if the process is outside of the unit's cgroup.
+        self._fields = {"SYSLOG_IDENTIFIER": name.encode(), "OBJECT_SYSTEMD_UNIT": unit.encode()}
+        self._fallback, self._path = fallback, path
+
+    def emit(self, record: logging.LogRecord) -> None:
+        priority = next((number for level, number in _PRIORITIES if record.levelno >= level), b"7")
+        try:
+            message = self.format(record).encode(errors="backslashreplace")
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as journal:
+                journal.sendto(journal_entry({"MESSAGE": message, "PRIORITY": priority, **self._fields}), self._path)
+        except OSError:
+            if self._fallback is not None:
+                self._fallback.handle(record)
+        except Exception:  # noqa: BLE001 – as in every handler, a bad entry must not fail its caller
+            self.handleError(record)
+
+
+def journal_entry(fields: Mapping[str, bytes]) -> bytes:
+    """An entry in the journal's native protocol (systemd.io/JOURNAL_NATIVE_PROTOCOL)."""
+    return b"".join(
+        # A value with line breaks needs its length in front.
+        name.encode() + (b"\n" + len(value).to_bytes(8, "little") if b"\n" in value else b"=") + value + b"\n"
+        for name, value in fields.items()
+    )
+
+
+def set_up(level: str = "INFO", file: Path | None = None, *, name: str = "") -> None:
+    """Sends the log of this process to `file`, which may be rotated, or else to standard error.
+
+    Below a systemd unit it also goes to the journal, with `name` as its identifier."""
     handler: logging.Handler
     if file is not None:
         from logging.handlers import WatchedFileHandler
@@ -51,5 +91,17 @@ def set_up(level: str = "INFO", file: Path | None = None) -> None:
     else:
         handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(OneLineFormatter())
-    logging.basicConfig(level=level, handlers=[handler])
+    handlers = [handler]
+    if name and (unit := os.environ.get(UNIT)):
+        would_repeat = file is None and _is_journal(sys.stderr.fileno())
+        handlers = (
+            [JournalHandler(name, unit, handler)] if would_repeat else [handler, JournalHandler(name, unit, None)]
+        )
+    logging.basicConfig(level=level, handlers=handlers)
     logging.getLogger("grpc").setLevel(logging.WARNING)  # otherwise it logs a line for each call
+
+
+def _is_journal(descriptor: int) -> bool:
+    """Whether systemd has connected the descriptor to the journal (systemd.exec(5))."""
+    found = os.fstat(descriptor)
+    return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"

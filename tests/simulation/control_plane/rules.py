@@ -197,8 +197,9 @@ class Rules:
             and world.snapshot.nodes[other.node_id].status.state == NODE_STATE_READY
             and world.recently_back(other.node_id) is False
         ]
+        is_shutdown = any(world.snapshot.nodes[other.node_id].description.shutting_down for other in others)
         may_overlap = service.spec.update.order == UPDATE_ORDER_START_FIRST or (
-            service.spec.rebalance == REBALANCE_AUTO and not service.spec.update.order
+            (service.spec.rebalance == REBALANCE_AUTO or is_shutdown) and not service.spec.update.order
         )
         allowed = 1 if may_overlap else 0
         assert len(others) <= allowed, (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 from collections.abc import AsyncIterator
 from pathlib import Path
 from unittest.mock import AsyncMock
@@ -30,6 +31,7 @@ from agent.containers.events import CREATED, EXITED, PAUSED, RUNNING
 from agent.host.layout import Owner
 from agent.standalone import changes, launch
 from agent.standalone.containers import StandaloneContainers
+from tests.support.waiting import until
 from tests.unit.agent.standalone.support import Host, records, request, volume
 
 
@@ -278,6 +280,31 @@ async def test_after_a_reboot_policies_decide(host: Host) -> None:
     controller = agent.find("n1")
     await controller.container.until(lambda: controller.record.state == EXITED)
     assert agent.find("u1").record.state == EXITED
+
+
+async def test_a_shutdown_stops_all_containers_and_their_policies_apply_after_the_boot(host: Host) -> None:
+    """As in Docker, `on-failure` starts only a container that did not exit with 0."""
+    before, host.runtime.obeys = await host.agent(), False
+    policies = {"always": "always", "paused": "unless-stopped", "no": "no", "bad": "on-failure", "good": "on-failure"}
+    ids = {name: await started(before, name, restart=RestartRule(name=rule)) for name, rule in policies.items()}
+    await before.find("paused").pause()
+    stopping = asyncio.create_task(before.stop_with_host())
+    await until(lambda: all(host.runtime.held[id_].signals == [signal.SIGTERM] for id_ in ids.values()))
+    for name, id_ in ids.items():
+        host.runtime.end(id_, 143 if name == "bad" else 0)
+    await stopping
+    await asyncio.gather(*(controller.supervising for controller in before.controllers()))
+    assert not host.runtime.held
+    with pytest.raises(FailedPrecondition, match="the host is shutting down"):
+        await before.find("no").start()
+    await before.close()
+
+    (host.directories.run_of(Owner.STANDALONE) / "booted").unlink()
+    agent = await host.agent()
+    await until(lambda: all(agent.find(name).container.is_running for name in ("always", "paused", "bad")))
+    await asyncio.gather(*(agent.find(name).supervising for name in ("no", "good")))
+    assert [agent.find(name).record.state for name in ("no", "good")] == [EXITED, EXITED]
+    assert not any(record.restart_count for record in records(agent).values())
 
 
 async def test_reboots_use_up_no_restart_attempts(host: Host) -> None:

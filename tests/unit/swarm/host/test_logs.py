@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import logging
+import socket
 
 import pytest
 from swarm.host import logs
@@ -38,3 +39,19 @@ def test_tracebacks_are_indented(written) -> None:
     assert first.endswith("ERROR   some.module: a call failed")
     assert f"    {FORGED}\\rmore" in others
     assert all(line.startswith("    ") for line in others)
+
+
+def test_the_journal_gets_identifier_and_priority_and_the_fallback_what_it_does_not_take(tmp_path) -> None:
+    path, rest, logger = str(tmp_path / "journal"), io.StringIO(), logging.Logger("some.module")
+    logger.addHandler(logs.JournalHandler("swarm-manager", "swarmd.service", logging.StreamHandler(rest), path))
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
+        journal.bind(path)
+        logger.warning("a\nPRIORITY=0")
+        assert journal.recv(4096).decode().splitlines() == [
+            r"MESSAGE=some.module: a\nPRIORITY=0",
+            "PRIORITY=4",
+            "SYSLOG_IDENTIFIER=swarm-manager",
+            "OBJECT_SYSTEMD_UNIT=swarmd.service",
+        ]
+    logger.info("the journal is gone")
+    assert rest.getvalue() == "the journal is gone\n"

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import ALL_CAPABILITIES
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
@@ -78,6 +78,13 @@ def test_swap_is_limited_with_memory_where_the_kernel_counts_it() -> None:
         "swap": 128 << 20,
     }
     assert "memory" not in document(counting)["linux"]["resources"]
+
+
+def test_a_limit_without_its_controller_is_refused() -> None:
+    host = replace(HOST, missing_controllers=("cpu", "memory"))
+    with pytest.raises(FailedPrecondition, match=r"cannot enforce a memory limit.*cgroup_enable=memory"):
+        document(host, memory_bytes=64 << 20)
+    assert set(document(host, pids=9)["linux"]["resources"]) == {"devices", "pids"}
 
 
 def test_limits() -> None:
