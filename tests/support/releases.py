@@ -31,6 +31,15 @@ def unpack(commit: str, target: Path, *paths: str) -> Path:
     return target
 
 
+def source(level: int, directory: Path, *paths: str) -> Path:
+    """Unpacks the release with this feature level, and patches it so that it runs on today's kernels."""
+    root = unpack(RELEASES[level], directory, *paths)
+    # New kernels refuse what nftables 1.0.6 makes of this rule, so the release could not start. The meaning is the same.
+    rules = root / "agent/network/host_rules.py"
+    rules.write_text(rules.read_text().replace("meta l4proto . th dport . ip", "ip protocol . th dport . ip"))
+    return root
+
+
 class Program:
     """One version of the program: this one, or a release. Older sources run with the packages of this environment."""
 
@@ -43,10 +52,7 @@ class Program:
     @classmethod
     def of(cls, level: int, directory: Path) -> Program:
         """The release with this feature level, written to `directory`."""
-        root = unpack(RELEASES[level], directory, "proto", "orchestrator", "agent")
-        # New kernels refuse what nftables 1.0.6 makes of this rule, so the release could not start. The meaning is the same.
-        rules = root / "agent/network/host_rules.py"
-        rules.write_text(rules.read_text().replace("meta l4proto . th dport . ip", "ip protocol . th dport . ip"))
+        root = source(level, directory, "proto", "orchestrator", "agent")
         version = root / "proto/swarm/version.py"
         if not version.exists():  # the installation writes it
             version.write_text(f'VERSION = "0.{level}.0"\n')

@@ -1,0 +1,171 @@
+"""The root filesystems of test servers, built once from Debian's packages and kept in the user's cache directory.
+
+An image is a list of overlay layers, the topmost first. A layer's name holds a hash of its recipe, so checkouts with
+different recipes share the cache safely. `python -m tests.support.servers.images` builds all layers ahead of the tests.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import importlib.metadata
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from packaging.requirements import Requirement
+
+PROJECT = Path(__file__).parents[3]
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "swarmctl-tests" / "servers"
+PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
+BUILD_TIMEOUT = 1800
+
+# What a provider's image has.
+SYSTEM = "systemd-sysv dbus openssh-server sudo ufw iproute2 procps curl ca-certificates netbase"
+DEPENDENCIES = (
+    "crun runc conmon buildah netavark nftables conntrack tini rsync restic git openssh-client python3-venv"
+    " busybox-static"
+)
+OPTIONAL = "firewalld docker.io"
+# What pip needs, beside our dependencies, to install this checkout or a release from its source.
+FOR_RELEASES = ("hatchling", "grpcio-tools", "mypy-protobuf", "types-protobuf", "pynacl", "backports-tarfile")
+
+# The package index of a server is a directory, because servers have no route to a mirror.
+BARE = r"""
+mmdebstrap --quiet --mode=root --variant=apt --include="$SYSTEM" --skip=cleanup/apt \
+    --aptopt='Acquire::Retries "3"' --aptopt='Acquire::Languages "none"' --dpkgopt=force-unsafe-io \
+    --dpkgopt='path-exclude=/usr/share/locale/*' \
+    --customize-hook="chroot \$1 apt-get -qq clean" \
+    --customize-hook="chroot \$1 apt-get -qq install --download-only --no-install-recommends $MORE" \
+    $SUITE . "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian $SUITE main"
+mkdir -p srv/packages srv/wheels
+mv var/cache/apt/archives/*.deb srv/packages
+(cd srv/packages && for name in *%3a*; do mv "$name" "${name%%%3a*}${name#*%3a}"; done && apt-ftparchive packages . >Packages)
+rm -rf var/lib/apt/lists/* var/cache/apt/*.bin etc/apt/sources.list.d/* etc/apt/apt.conf.d/00mmdebstrap
+echo 'deb [trusted=yes] file:/srv/packages ./' >etc/apt/sources.list
+printf '[global]\nno-index = true\nfind-links = /srv/wheels\ndisable-pip-version-check = true\n' >etc/pip.conf
+chroot . apt-get -qq update
+chroot . useradd --create-home --shell /bin/bash --groups sudo ann
+echo 'ann ALL=(ALL) NOPASSWD: ALL' >etc/sudoers.d/ann
+"""
+
+# Runs the script $2 in the image $1, and leaves what it changed in the working directory.
+ON_TOP = r"""
+mkdir ../work ../root
+mount -t overlay -o "lowerdir=$1,upperdir=$PWD,workdir=$PWD/../work" overlay ../root
+mount -t proc proc ../root/proc
+mount --rbind /dev ../root/dev
+printf '#!/bin/sh\nexit 101\n' >../root/usr/sbin/policy-rc.d
+chmod +x ../root/usr/sbin/policy-rc.d
+env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive chroot ../root sh -ec "$2"
+rm ../root/usr/sbin/policy-rc.d
+"""
+
+UNPACK_RELEASE = "import pathlib, tests.support.releases as releases; releases.source(4, pathlib.Path('srv/release'))"
+INSTALL_RELEASE = r"""
+cd /srv/release
+python3 -m venv /opt/swarmctl
+/opt/swarmctl/bin/pip install -q .
+ln -s /opt/swarmctl/bin/swarmctl /usr/local/bin/
+sed -n '/^# .etc.systemd.system.swarmd.service/,/^WantedBy=/p' docs/operating.md >/etc/systemd/system/swarmd.service
+systemctl enable swarmd
+"""
+
+
+def bare(suite: str) -> list[Path]:
+    """A server as a provider delivers it. apt can install our dependencies, firewalld and Docker."""
+    script = f"SUITE={suite} SYSTEM='{SYSTEM}' MORE='{DEPENDENCIES} {OPTIONAL}'\n{BARE}"
+    return [_layer(f"{suite}-bare", script)]
+
+
+def prepared(suite: str) -> list[Path]:
+    """A server that already has the programs on which our package depends."""
+    return _on_top(f"{suite}-prepared", bare(suite), f"apt-get -qq install --no-install-recommends {DEPENDENCIES}")
+
+
+def released(suite: str) -> list[Path]:
+    """A server with the last release that had no package, installed with pip as its manual says."""
+    source = _layer("release", 'PYTHONPATH="$PROJECT" "$PYTHON" -c "$1"', UNPACK_RELEASE)
+    return _on_top(f"{suite}-released", [source, *wheels(), *prepared(suite)], INSTALL_RELEASE)
+
+
+def laptop() -> list[Path]:
+    """Debian 12 with the client's dependencies in the virtual environment /opt/client."""
+    script = (
+        "apt-get -qq install --no-install-recommends python3-venv busybox-static git; python3 -m venv /opt/client; "
+        f"/opt/client/bin/pip install -q {_pinned(_dependencies(), '3.11')}"
+    )
+    return _on_top("laptop", wheels() + bare("bookworm"), script)
+
+
+def wheels() -> list[Path]:
+    """A layer with /srv/wheels, which stands in for PyPI: this environment's versions, for both Pythons."""
+    wanted = [*_dependencies(), *FOR_RELEASES]
+    # `pip wheel` comes first, because PyPI has only the source of some pure Python packages.
+    script = f'"$PYTHON" -m pip wheel -q --no-deps --wheel-dir srv/wheels {_pinned(wanted, "3.11")}\n'
+    for python in PYTHONS.values():
+        script += (
+            '"$PYTHON" -m pip download -q --no-deps --only-binary :all: --find-links srv/wheels --dest srv/wheels '
+            f"--python-version {python} {_pinned(wanted, python)}\n"
+        )
+    return [_layer("wheels", script)]
+
+
+def _dependencies() -> list[str]:
+    return tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["dependencies"]
+
+
+def _pinned(requirements: list[str], python: str) -> str:
+    """`NAME==VERSION` of the requirements and of all that they require, as this environment has them."""
+    found = {}
+    waiting = [Requirement(text) for text in requirements]
+    while waiting:
+        wanted = waiting.pop()
+        try:
+            installed = importlib.metadata.distribution(wanted.name)
+        except importlib.metadata.PackageNotFoundError:  # only another Python needs it
+            found[wanted.name] = wanted.name
+            continue
+        found[installed.name] = f"{installed.name}=={installed.version}"
+        for required in map(Requirement, installed.requires or ()):
+            cases = [{"extra": extra, "python_version": python} for extra in ("", *wanted.extras)]
+            if required.marker is None or any(map(required.marker.evaluate, cases)):
+                waiting.append(required)
+    return " ".join(sorted(found.values()))
+
+
+def _on_top(name: str, image: list[Path], script: str) -> list[Path]:
+    return [_layer(name, ON_TOP, ":".join(map(str, image)), script), *image]
+
+
+def _layer(name: str, script: str, *arguments: str) -> Path:
+    """The directory that the shell script fills. It runs once, in namespaces of its own, while other callers wait."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    layer = CACHE / f"{name}-{hashlib.sha256(repr((script, arguments)).encode()).hexdigest()[:12]}"
+    with layer.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not layer.exists():
+            scratch = layer.with_suffix(".partial")
+            shutil.rmtree(scratch, ignore_errors=True)  # of a build that was killed
+            (scratch / "layer").mkdir(parents=True)
+            done = subprocess.run(
+                ["unshare", "--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", script, "sh", *arguments],
+                cwd=scratch / "layer", env={**os.environ, "PYTHON": sys.executable, "PROJECT": str(PROJECT)},
+                umask=0o022, pass_fds=[lock.fileno()],
+                stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=BUILD_TIMEOUT, check=False,
+            )  # fmt: skip
+            assert done.returncode == 0, f"{layer} cannot be built:\n{done.stdout[-3000:]}{done.stderr[-3000:]}"
+            (scratch / "layer").chmod(0o755)
+            (scratch / "layer").rename(layer)
+            shutil.rmtree(scratch)
+    return layer
+
+
+if __name__ == "__main__":
+    with ThreadPoolExecutor(3) as pool:
+        for build in [pool.submit(laptop), *(pool.submit(released, suite) for suite in PYTHONS)]:
+            build.result()

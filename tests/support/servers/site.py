@@ -1,0 +1,199 @@
+"""A site: servers and a laptop on one network, which has no route to anywhere else.
+
+One process holds the site's namespaces and exits when its standard input closes, so also if the tests are killed. All
+processes, mounts and links of the site vanish with it, and so does the site's disk, which is a deleted file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.metadata
+import subprocess
+import uuid
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.support.lab import eventually
+from tests.support.servers import images
+from tests.support.servers.host import BOOT_TIMEOUT, DISK, Host, last_descendant
+
+HOLD = """
+unshare --mount --net --pid --fork --mount-proc tini -- sh -ec '
+    disk=$(mktemp -p "$1") && exec 3<>"$disk" && rm "$disk"
+    truncate --size 64G /proc/self/fd/3
+    mkfs.ext4 -q -O ^has_journal -E nodiscard /proc/self/fd/3
+    mount --no-canonicalize -o loop,nobarrier,noinit_itable /proc/self/fd/3 "$1"
+    ip link add lan up type bridge
+    echo ready
+    exec cat' sh "$1"
+[ ! -e "$2" ] || find "$2" -depth -type d -delete
+"""
+
+NFTABLES = """flush ruleset
+table inet filter {
+    chain input {
+        type filter hook input priority filter; policy drop;
+        ct state established,related accept
+        iif lo accept
+        tcp dport 22 accept
+    }
+    chain forward {
+        type filter hook forward priority filter; policy drop;
+    }
+}
+"""
+
+# The image `web`: port 80 answers with the container's host name.
+WEB = """
+mkdir -p web/bin web/www web/tmp && cp /bin/busybox web/bin
+for name in $(busybox --list); do [ -e web/bin/$name ] || ln -s busybox web/bin/$name; done
+printf '#!/bin/sh\\ntrap exit TERM\\nhostname >/www/index.html\\nhttpd -f -h /www &\\nwait\\n' >web/bin/serve
+chmod +x web/bin/serve
+tar -c -C web . | swarmctl image import --quiet --change 'CMD ["/bin/serve"]' - web
+rm -r web
+"""
+
+
+@dataclass(frozen=True)
+class Site:
+    hosts: list[Host]
+    laptop: Host
+
+    def each(self, work: Callable[[Host], object], hosts: Sequence[Host] | None = None) -> list:
+        """The results of `work` on all servers, or on `hosts`, in parallel."""
+        with ThreadPoolExecutor(len(self.hosts) + 1) as pool:
+            return list(pool.map(work, self.hosts if hosts is None else hosts))
+
+    def journals(self) -> dict[str, str]:
+        return {f"journal of {host.name}": host.journal() for host in self.hosts}
+
+    def form_swarm(self, managers: int = 1) -> None:
+        """Makes a swarm of the installed servers, the managers first, and imports the image `web`."""
+        first, *others = self.hosts
+        allowed = [f"--allow-from={host.address}" for host in others]
+        first.swarmctl("swarm", "init", "--advertise-addr", first.address, "--firewall", *allowed)
+        for number, host in enumerate(others, 1):
+            role = "manager" if number < managers else "worker"
+            token = first.swarmctl("swarm", "join-token", "--quiet", role).stdout.strip()
+            host.swarmctl("swarm", "join", "--advertise-addr", host.address, "--token", token, f"{first.address}:2377")
+        first.swarmctl("swarm", "update", *(f"--allow-from-rm={host.address}" for host in others))
+        self.wait_ready()
+        first.run(WEB)
+
+    def wait_ready(self) -> None:
+        """Until the first server, a manager, sees all servers as ready nodes."""
+
+        def ready() -> bool:
+            states = self.hosts[0].swarmctl("node", "ls", "--format", "{{.Status}}").stdout.split()
+            assert states == ["Ready"] * len(self.hosts)
+            return True
+
+        eventually(ready, timeout=BOOT_TIMEOUT, period=0.5)
+
+
+@contextlib.contextmanager
+def servers(
+    suites: Sequence[str], *, installed=False, bare=False, released=False, firewall: str | None = "ufw"
+) -> Iterator[Site]:
+    """Boots a server for each of `suites` ("bookworm", "trixie"), and a laptop with the client.
+
+    The servers have the programs that our package depends on, unless they are `bare`. With `installed`, they have the
+    package too; with `released`, the last release that had no package, in /opt/swarmctl.
+    `firewall` is "ufw", "firewalld", "nftables" or None; it lets only ssh in.
+    """
+    image = images.bare if bare else images.released if released or installed else images.prepared
+    roots = [*map(image, suites), images.laptop()]
+    with _namespaces() as (in_site, cgroup):
+        hosts = [Host(f"server{n}", 10 + n, suite, in_site, cgroup) for n, suite in enumerate(suites, 1)]
+        site = Site(hosts, Host("laptop", 2, "bookworm", in_site, cgroup, user="ann"))
+        everyone = [*hosts, site.laptop]
+        names = "127.0.0.1 localhost\n" + "".join(f"{host.address} {host.name}\n" for host in everyone)
+
+        def start(host: Host) -> None:
+            host.make_disk(list(dict.fromkeys(roots[everyone.index(host)] + images.wheels())))
+            host.boot()
+            host.put("/etc/hosts", names, user="root")
+            if host is site.laptop:
+                _install_client(host)
+                return
+            _enable_firewall(host, firewall)
+            if installed:
+                _install_package(host)
+            if installed or released:
+                eventually(lambda: host.swarmctl("ps"), timeout=BOOT_TIMEOUT)
+
+        try:
+            site.each(start, everyone)
+            _exchange_keys(site)
+            yield site
+        except Exception as error:
+            for title, lines in site.journals().items():
+                error.add_note(f"\n{title}:\n{lines}")
+            raise
+        finally:
+            site.each(Host.kill, everyone)
+
+
+@contextlib.contextmanager
+def _namespaces() -> Iterator[tuple[list[str], Path]]:
+    """Yields the start of a command that enters the site's namespaces, and the site's cgroup."""
+    mounts = map(str.split, Path("/proc/mounts").read_text().splitlines())
+    cgroup = next(Path(fields[1]) for fields in mounts if fields[2] == "cgroup2") / f"servers-{uuid.uuid4().hex[:8]}"
+    DISK.mkdir(exist_ok=True)
+    with subprocess.Popen(
+        ["sh", "-c", HOLD, "sh", DISK, cgroup], stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+    ) as holder:
+        assert holder.stdout and holder.stdout.readline() == b"ready\n", "the site's namespaces cannot be made"
+        yield ["nsenter", f"--target={last_descendant(holder.pid, 2)}", "--mount", "--net", "--pid"], cgroup
+    assert not cgroup.exists()
+
+
+def _enable_firewall(host: Host, firewall: str | None) -> None:
+    if firewall == "ufw":
+        host.run("ufw allow 22/tcp; ufw --force enable")
+    elif firewall == "firewalld":
+        host.install("firewalld")
+        host.run("systemctl enable --now firewalld; firewall-cmd --state")
+    elif firewall == "nftables":
+        host.install("nftables")
+        host.put("/etc/nftables.conf", NFTABLES)
+        host.run("systemctl enable --now nftables")
+    else:
+        assert firewall is None, f"unknown firewall {firewall}"
+
+
+def _install_client(laptop: Host) -> None:
+    """Puts this checkout into /opt/client, where pip would put it. Building a wheel would take longer than a boot."""
+    packages = f"/opt/client/lib/python{laptop.python}/site-packages"
+    for source in ("proto/swarm", "orchestrator", "agent"):
+        laptop.put(f"{packages}/{Path(source).name}", images.PROJECT / source, user="root")
+    ours = importlib.metadata.distribution("swarmctl")
+    for name in ("METADATA", "WHEEL", "entry_points.txt"):
+        laptop.put(f"{packages}/swarmctl-{ours.version}.dist-info/{name}", ours.read_text(name) or "", user="root")
+    script = "#!/opt/client/bin/python\nfrom orchestrator.swarmctl import main\nmain()\n"
+    laptop.put("/usr/local/bin/swarmctl", script, 0o755, user="root")
+    laptop.run(f"rm /etc/sudoers.d/ann; python3 -m compileall -q {packages}/swarm {packages}/orchestrator", user="root")
+
+
+def _install_package(host: Host) -> None:
+    wanted = images._pinned(images._dependencies(), host.python)
+    host.run(f"/opt/swarmctl/bin/pip install -q --no-compile {wanted}; systemctl stop swarmd", timeout=600)
+    packages = f"/opt/swarmctl/lib/python{host.python}/site-packages"
+    host.run(f"cd {packages}; rm -r swarm orchestrator agent")
+    for source in ("proto/swarm", "orchestrator", "agent"):
+        host.put(f"{packages}/{Path(source).name}", images.PROJECT / source)
+    host.run("systemctl enable --now swarmd")
+
+
+def _exchange_keys(site: Site) -> None:
+    key = site.laptop.run(
+        "mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub"
+    ).stdout
+    known = ""
+    for host in site.hosts:
+        for user in ("root", "ann"):
+            host.put(".ssh/authorized_keys", key, user=user)
+        known += f"{host.name},{host.address} {host.run('cat /etc/ssh/ssh_host_ed25519_key.pub').stdout}"
+    site.laptop.put(".ssh/known_hosts", known)
