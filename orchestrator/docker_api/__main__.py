@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import os
 import signal
 import socket
@@ -54,6 +55,7 @@ async def serve() -> None:
         await over_tls.start(_socket("--tls-fd"))
     os.write(ready, b"ready\n")
     os.close(ready)
+    logging.getLogger(__package__).info("Docker's API runs as process %d", os.getpid())
     waiting = asyncio.create_task(server.unused(IDLE))
     signal.signal(signal.SIGTERM, lambda *_: waiting.get_loop().call_soon_threadsafe(waiting.cancel))
     gc.freeze()

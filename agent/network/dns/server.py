@@ -372,6 +372,7 @@ async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -
             with contextlib.suppress(BrokenPipeError):  # the parent process has gone
                 os.write(ready_fd, b"ready\n")
             os.close(ready_fd)
+        log.info("the resolver runs as process %d", os.getpid())
         await resolver.stopping.wait()
         signal.set_wakeup_fd(-1)  # the agent's SIGTERM may follow its `stop`, when the loop has closed this socket
         listener.close()
