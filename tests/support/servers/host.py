@@ -41,6 +41,11 @@ chroot root sh -ec '
     : >/etc/resolv.conf
     rm /etc/ssh/ssh_host_*
     touch /etc/.updated /var/.updated
+    # The crun of Debian 12 needs CAP_SYS_RESOURCE, which this machine may lack. So Debian 12 tests runc, and 13 crun.
+    if grep -q bookworm /etc/os-release; then
+        rm -f /usr/bin/crun
+        echo path-exclude=/usr/bin/crun >/etc/dpkg/dpkg.cfg.d/no-crun
+    fi
     echo Defaults !log_allowed >/etc/sudoers.d/quiet  # sudo would warn that it cannot write to the audit log
 ' sh "$3" "$(tr -d - </proc/sys/kernel/random/uuid)"
 ssh-keygen -q -t ed25519 -N '' -f root/etc/ssh/ssh_host_ed25519_key

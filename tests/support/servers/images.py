@@ -1,7 +1,7 @@
 """The root filesystems of test servers, built once from Debian's packages and kept in the user's cache directory.
 
 An image is a list of overlay layers, the topmost first. A layer's name holds a hash of its recipe, so checkouts with
-different recipes share the cache safely. `python -m tests.support.servers.images` builds all layers ahead of the tests.
+different recipes share the cache safely. `python -m tests.support.servers` builds all layers ahead of the tests.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import shutil
 import subprocess
 import sys
 import tomllib
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from packaging.requirements import Requirement
@@ -163,9 +162,3 @@ def _layer(name: str, script: str, *arguments: str) -> Path:
             (scratch / "layer").rename(layer)
             shutil.rmtree(scratch)
     return layer
-
-
-if __name__ == "__main__":
-    with ThreadPoolExecutor(3) as pool:
-        for build in [pool.submit(laptop), *(pool.submit(released, suite) for suite in PYTHONS)]:
-            build.result()

@@ -53,6 +53,7 @@ printf '#!/bin/sh\\ntrap exit TERM\\nhostname >/www/index.html\\nhttpd -f -h /ww
 chmod +x web/bin/serve
 tar -c -C web . | swarmctl image import --quiet --change 'CMD ["/bin/serve"]' - web
 rm -r web
+swarmctl image pull --quiet web
 """
 
 
