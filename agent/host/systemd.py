@@ -16,15 +16,15 @@ TIMEOUT = 10.0  # seconds for systemd to respond
 
 
 def own_group() -> str:
-    """The cgroup by which systemd tracks this process, for example `/system.slice/swarmd.service`."""
+    """The cgroup of the service that this process is in, for example `/system.slice/swarmd.service`. Else empty."""
     groups = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
-    return groups.get("name=systemd", groups.get("", ""))
+    tracked = (groups.get(hierarchy, "") for hierarchy in ("", "name=systemd"))  # version 2, version 1
+    return next((group for group in tracked if group.endswith(".service")), "")
 
 
 def own_unit() -> str:
     """The service for which systemd started this very process. Empty if another program started it."""
-    name = own_group().rpartition("/")[2]
-    return name if os.getppid() == 1 and "INVOCATION_ID" in os.environ and name.endswith(".service") else ""
+    return own_group().rpartition("/")[2] if os.getppid() == 1 and "INVOCATION_ID" in os.environ else ""
 
 
 async def is_shutting_down() -> bool:
