@@ -7,6 +7,7 @@ trace or signal processes outside.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from pathlib import Path
 
@@ -57,6 +58,7 @@ profile {PROFILE_NAME} flags=(attach_disconnected, mediate_deleted) {{
 """
 
 _ENABLED = Path("/sys/module/apparmor/parameters/enabled")
+_REMOVE = Path("/sys/kernel/security/apparmor/.remove")
 
 log = logging.getLogger(__name__)
 
@@ -76,3 +78,8 @@ async def load_profile(enabled: Path = _ENABLED) -> str:
         log.warning("containers run without AppArmor, because its profile cannot be loaded: %s", error)
         return ""
     return PROFILE_NAME
+
+
+def unload_profile() -> None:
+    with contextlib.suppress(OSError):  # it is not loaded
+        _REMOVE.write_text(PROFILE_NAME)

@@ -187,7 +187,7 @@ GROUPS: dict[str, Group] = {
         },
     ),
     "system": Group(
-        "Show and free the disk space of the swarm's hosts",
+        "Show and free disk space; install and uninstall swarmd",
         {
             "df": Entry(".system.disk:df", "Show what takes disk space on the nodes"),
             "prune": Entry(".system.disk:prune", "Remove what no task uses from all nodes"),
@@ -195,6 +195,7 @@ GROUPS: dict[str, Group] = {
             "events": Entry(".system.events:events", "Show what happened in the swarm"),
             "dial-stdio": Entry(".system.dial_stdio:dial_stdio", "Serve `docker -H ssh://…` on this host", hidden=True),
             "install": Entry(".system.installation:install", "Run swarmd as a systemd service of this host"),
+            "uninstall": Entry(".system.installation:uninstall", "Remove swarmd and its containers from this host"),
         },
     ),
     "context": Group(

@@ -12,17 +12,27 @@ import os
 import shutil
 import socket
 import sysconfig
+from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, PermissionDenied
 from swarm.host.process import run
 from swarm.identity.peers import link_atomically, write_atomically
-from swarm.names import NODE_SOCKET, RUN_DIRECTORY, SOCKET_GROUP
+from swarm.names import NODE_SOCKET, RUN_DIRECTORY, SOCKET_GROUP, STATE_DIRECTORY
 
 from orchestrator.servers.installation import layout, units
 
 GROUPS = (SOCKET_GROUP, "docker")
 START_TIMEOUT = 300.0  # seconds for systemctl, and then for swarmd
+
+
+@dataclass(frozen=True)
+class Places:
+    """Where `swarmd` keeps things on this host."""
+
+    state_dir: Path
+    run_dir: Path
+    options: tuple[str, ...]  # all its options that name a place
 
 
 def own_directory() -> Path:
@@ -75,13 +85,21 @@ async def install(directory: Path, *, restart: bool) -> bool:
     return True
 
 
-def swarmd_options() -> list[str]:
-    """The options with which the unit starts `swarmd`."""
+def places() -> Places:
+    """As the unit starts `swarmd`. Its other options are not checked, because they may be why it does not start."""
     files = [layout.OWN_UNIT if layout.OWN_UNIT.is_file() else layout.UNIT, *sorted(layout.DROP_INS.glob("*.conf"))]
+    parser = argparse.ArgumentParser(add_help=False, exit_on_error=False)
+    parser.add_argument("--state-dir", default=STATE_DIRECTORY)
+    parser.add_argument("--run-dir", default=RUN_DIRECTORY)
+    parser.add_argument("--cgroup-parent")
+    parser.add_argument("--docker-socket")
     try:
-        return units.swarmd_options("\n".join(map(_read, files)), _read(layout.DEFAULTS))
-    except ValueError as error:
-        raise FailedPrecondition(f"{layout.DEFAULTS} or the unit of swarmd has an unclosed quote; mend it") from error
+        found, _ = parser.parse_known_args(units.swarmd_options("\n".join(map(_read, files)), _read(layout.DEFAULTS)))
+    except (ValueError, argparse.ArgumentError) as error:
+        raise FailedPrecondition(f"the options of swarmd are invalid ({error}); correct {layout.DEFAULTS}") from error
+    found.state_dir, found.run_dir = Path("/", found.state_dir), Path("/", found.run_dir)  # the unit runs in /
+    options = tuple(f"--{name.replace('_', '-')}={value}" for name, value in vars(found).items() if value is not None)
+    return Places(found.state_dir, found.run_dir, options)
 
 
 def _read(path: Path) -> str:
@@ -139,14 +157,12 @@ def _remove_unused_versions() -> None:
 
 
 async def _until_listening() -> None:
-    parser = argparse.ArgumentParser(add_help=False, exit_on_error=False)
-    parser.add_argument("--run-dir", type=Path, nargs="?", default=RUN_DIRECTORY, const=RUN_DIRECTORY)
-    path = parser.parse_known_args(swarmd_options())[0].run_dir / NODE_SOCKET
+    path = places().run_dir / NODE_SOCKET
     advice = "`journalctl -u swarmd` says why"
     first = await systemctl("show", "--value", "--property=MainPID", layout.UNIT.name)
     try:
         async with asyncio.timeout(START_TIMEOUT):
-            while not _accepts(path):
+            while not accepts(path):
                 if not Path("/proc", first).exists():
                     raise FailedPrecondition(f"swarmd is installed, but exits when it starts; {advice}")
                 await asyncio.sleep(0.05)
@@ -154,7 +170,7 @@ async def _until_listening() -> None:
         raise DeadlineExceeded(f"swarmd is installed, but did not start in {START_TIMEOUT:g} s; {advice}") from error
 
 
-def _accepts(path: Path) -> bool:
+def accepts(path: Path) -> bool:
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)
         return probe.connect_ex(str(path)) == 0

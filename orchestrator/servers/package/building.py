@@ -121,12 +121,7 @@ def _metadata(version: str, requirements: list[str]) -> dict[str, bytes]:
     """What an installed package needs to build packages itself."""
     lines = ["Metadata-Version: 2.1", "Name: swarmctl", f"Version: {version}"]
     lines += [f"Requires-Dist: {line}" for line in requirements]
-    directory = f"swarmctl-{version}.dist-info"
-    return {
-        f"{directory}/METADATA": "".join(f"{line}\n" for line in lines).encode(),
-        f"{directory}/LICENSE": contents.own_licence(),
-        f"{directory}/RECORD": f"{directory}/LICENSE,,\n".encode(),
-    }
+    return {f"swarmctl-{version}.dist-info/METADATA": "".join(f"{line}\n" for line in lines).encode()}
 
 
 def _manual() -> dict[str, bytes]:

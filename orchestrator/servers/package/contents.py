@@ -54,10 +54,6 @@ def own_requirements() -> list[str]:
     return [line for line in metadata.requires("swarmctl") or () if "extra ==" not in line]
 
 
-def own_licence() -> bytes:
-    return next(data for name, data in files_of(metadata.distribution("swarmctl")).items() if name.endswith("/LICENSE"))
-
-
 def dependencies(requirements: list[str], target: Target) -> list[metadata.Distribution]:
     """All that `requirements` need on the target, by name. Raises FailedPrecondition if one cannot be fetched."""
     found: dict[str, metadata.Distribution] = {}

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import sys
 from pathlib import Path
 from typing import Annotated
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.errors import FailedPrecondition, InvalidArgument
 
 from orchestrator.cli.formatting import output
 from orchestrator.servers.installation import installing, layout
@@ -32,8 +34,42 @@ def install(
     output.line(f"swarmd runs from {directory}" if started else f"swarmd will run from {directory} at its next start")
 
 
+def uninstall(
+    context: typer.Context,
+    *,
+    volumes: Annotated[bool, typer.Option("--volumes", help="Also remove the volumes of this host")] = False,
+    force: Annotated[
+        bool,
+        typer.Option("--force", "-f", help="Do not ask, and continue even if the swarm loses its quorum or its state"),
+    ] = False,
+    for_dpkg: Annotated[bool, typer.Option("--for-dpkg", hidden=True)] = False,  # apt has asked, and removes the files
+) -> None:
+    """Take this host out of its swarm, and remove swarmd with its containers, images and networks.
+
+    Containers get their stop signal. Volumes stay. The Debian package is removed too.
+    """
+    from orchestrator.servers.installation import uninstalling
+
+    _only_here(context)
+    installing.require_root("uninstall swarmd")
+    if not (force or for_dpkg):
+        what = "containers, images, networks and VOLUMES" if volumes else "containers, images and networks"
+        typer.confirm(
+            f"This removes swarmd from {socket.gethostname()}, with all {what}. Continue?", abort=True, err=True
+        )
+    asyncio.run(uninstalling.remove_daemon(force=force, volumes=volumes, say=output.line))
+    if not for_dpkg:
+        sys.stdout.flush()
+        asyncio.run(uninstalling.remove_installation())
+        output.line("swarmd is uninstalled.")
+        if (directory := installing.own_directory()).exists():
+            output.line(f"The files that pip installed stay in {directory}.")
+
+
 def _only_here(context: typer.Context) -> None:
     """The user must not believe that the command acts on another host."""
+    if sys.platform != "linux":
+        raise FailedPrecondition(f"`system {context.info_name}` needs Linux; run it on the server")
     target = context.obj
     if target.host or target.lab or target.node or target.context:
         raise InvalidArgument(

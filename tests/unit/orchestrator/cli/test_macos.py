@@ -36,7 +36,7 @@ def test_every_module_of_the_client_loads() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", ["lab ls"])
+@pytest.mark.parametrize("command", ["lab ls", "system install", "system uninstall"])
 def test_a_command_for_linux_says_so(command: str) -> None:
     done = run(*command.split())
     assert done.returncode == 10
