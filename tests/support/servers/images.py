@@ -6,6 +6,7 @@ different recipes share the cache safely. `python -m tests.support.servers` buil
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import hashlib
 import importlib.metadata
@@ -13,15 +14,20 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 import tomllib
 from pathlib import Path
 
 from packaging.requirements import Requirement
 
+from orchestrator.servers import package
+
 PROJECT = Path(__file__).parents[3]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "swarmctl-tests" / "servers"
+NOTHING = Path(os.devnull)
 PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
 BUILD_TIMEOUT = 1800
+INSTALLED_LIFETIME = 3 * 3600  # seconds after the last use
 
 # What a provider's image has.
 SYSTEM = "systemd-sysv dbus openssh-server sudo ufw iproute2 procps curl ca-certificates netbase"
@@ -86,6 +92,23 @@ def prepared(suite: str) -> list[Path]:
     return _on_top(f"{suite}-prepared", bare(suite), f"apt-get -qq install --no-install-recommends {DEPENDENCIES}")
 
 
+def installed(suite: str) -> list[Path]:
+    """A server with the package of this checkout."""
+    for layer in CACHE.glob("*-installed-????????????"):  # each change of the code makes a new one
+        with contextlib.suppress(FileNotFoundError):
+            if layer.stat().st_mtime < time.time() - INSTALLED_LIFETIME:
+                shutil.rmtree(layer.rename(layer.with_suffix(".partial")))
+    file = package_file(suite)
+    script = f"cat >/tmp/{file.name}; dpkg --install /tmp/{file.name}; rm /tmp/{file.name}"
+    return _on_top(f"{suite}-installed", prepared(suite), script, stdin=file)
+
+
+def package_file(suite: str) -> Path:
+    """The package of this checkout, for this machine's processor."""
+    architecture = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
+    return package.build(package.Target(PYTHONS[suite], architecture))
+
+
 def released(suite: str) -> list[Path]:
     """A server with the last release that had no package, installed with pip as its manual says."""
     source = _layer("release", 'PYTHONPATH="$PROJECT" "$PYTHON" -c "$1"', UNPACK_RELEASE)
@@ -96,14 +119,14 @@ def laptop() -> list[Path]:
     """Debian 12 with the client's dependencies in the virtual environment /opt/client."""
     script = (
         "apt-get -qq install --no-install-recommends python3-venv busybox-static git; python3 -m venv /opt/client; "
-        f"/opt/client/bin/pip install -q {_pinned(_dependencies(), '3.11')}"
+        f"/opt/client/bin/pip install -q {_pinned(requirements(), '3.11')}"
     )
     return _on_top("laptop", wheels() + bare("bookworm"), script)
 
 
 def wheels() -> list[Path]:
     """A layer with /srv/wheels, which stands in for PyPI: this environment's versions, for both Pythons."""
-    wanted = [*_dependencies(), *FOR_RELEASES]
+    wanted = [*requirements(), *FOR_RELEASES]
     # `pip wheel` comes first, because PyPI has only the source of some pure Python packages.
     script = f'"$PYTHON" -m pip wheel -q --no-deps --wheel-dir srv/wheels {_pinned(wanted, "3.11")}\n'
     for python in PYTHONS.values():
@@ -114,14 +137,14 @@ def wheels() -> list[Path]:
     return [_layer("wheels", script)]
 
 
-def _dependencies() -> list[str]:
+def requirements() -> list[str]:
     return tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["dependencies"]
 
 
-def _pinned(requirements: list[str], python: str) -> str:
+def _pinned(lines: list[str], python: str) -> str:
     """`NAME==VERSION` of the requirements and of all that they require, as this environment has them."""
     found = {}
-    waiting = [Requirement(text) for text in requirements]
+    waiting = [Requirement(text) for text in lines]
     while waiting:
         wanted = waiting.pop()
         try:
@@ -137,15 +160,15 @@ def _pinned(requirements: list[str], python: str) -> str:
     return " ".join(sorted(found.values()))
 
 
-def _on_top(name: str, image: list[Path], script: str) -> list[Path]:
-    return [_layer(name, ON_TOP, ":".join(map(str, image)), script), *image]
+def _on_top(name: str, image: list[Path], script: str, stdin: Path = NOTHING) -> list[Path]:
+    return [_layer(name, ON_TOP, ":".join(map(str, image)), script, stdin=stdin), *image]
 
 
-def _layer(name: str, script: str, *arguments: str) -> Path:
+def _layer(name: str, script: str, *arguments: str, stdin: Path = NOTHING) -> Path:
     """The directory that the shell script fills. It runs once, in namespaces of its own, while other callers wait."""
     CACHE.mkdir(parents=True, exist_ok=True)
     layer = CACHE / f"{name}-{hashlib.sha256(repr((script, arguments)).encode()).hexdigest()[:12]}"
-    with layer.with_suffix(".lock").open("w") as lock:
+    with layer.with_suffix(".lock").open("w") as lock, stdin.open("rb") as given:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not layer.exists():
             scratch = layer.with_suffix(".partial")
@@ -155,10 +178,11 @@ def _layer(name: str, script: str, *arguments: str) -> Path:
                 ["unshare", "--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", script, "sh", *arguments],
                 cwd=scratch / "layer", env={**os.environ, "PYTHON": sys.executable, "PROJECT": str(PROJECT)},
                 umask=0o022, pass_fds=[lock.fileno()],
-                stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=BUILD_TIMEOUT, check=False,
+                stdin=given, capture_output=True, text=True, timeout=BUILD_TIMEOUT, check=False,
             )  # fmt: skip
             assert done.returncode == 0, f"{layer} cannot be built:\n{done.stdout[-3000:]}{done.stderr[-3000:]}"
             (scratch / "layer").chmod(0o755)
             (scratch / "layer").rename(layer)
             shutil.rmtree(scratch)
+        os.utime(layer)
     return layer

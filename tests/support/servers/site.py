@@ -7,13 +7,14 @@ processes, mounts and links of the site vanish with it, and so does the site's d
 from __future__ import annotations
 
 import contextlib
-import importlib.metadata
 import subprocess
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+
+from swarm.version import VERSION
 
 from tests.support.lab import eventually
 from tests.support.servers import images
@@ -53,7 +54,7 @@ printf '#!/bin/sh\\ntrap exit TERM\\nhostname >/www/index.html\\nhttpd -f -h /ww
 chmod +x web/bin/serve
 tar -c -C web . | swarmctl image import --quiet --change 'CMD ["/bin/serve"]' - web
 rm -r web
-swarmctl image pull --quiet web
+for node in $(swarmctl node ls -q); do swarmctl image pull --quiet --node $node web; done
 """
 
 
@@ -73,13 +74,15 @@ class Site:
     def form_swarm(self, managers: int = 1) -> None:
         """Makes a swarm of the installed servers, the managers first, and imports the image `web`."""
         first, *others = self.hosts
-        allowed = [f"--allow-from={host.address}" for host in others]
-        first.swarmctl("swarm", "init", "--advertise-addr", first.address, "--firewall", *allowed)
+        firewall = "--firewall" in first.swarmctl("swarm", "init", "--help").stdout  # a release may lack it
+        flags = ["--firewall", *(f"--allow-from={host.address}" for host in others)] if firewall else []
+        first.swarmctl("swarm", "init", "--advertise-addr", first.address, *flags)
         for number, host in enumerate(others, 1):
             role = "manager" if number < managers else "worker"
             token = first.swarmctl("swarm", "join-token", "--quiet", role).stdout.strip()
             host.swarmctl("swarm", "join", "--advertise-addr", host.address, "--token", token, f"{first.address}:2377")
-        first.swarmctl("swarm", "update", *(f"--allow-from-rm={host.address}" for host in others))
+        if firewall and others:
+            first.swarmctl("swarm", "update", *(f"--allow-from-rm={host.address}" for host in others))
         self.wait_ready()
         first.run(WEB)
 
@@ -104,7 +107,7 @@ def servers(
     package too; with `released`, the last release that had no package, in /opt/swarmctl.
     `firewall` is "ufw", "firewalld", "nftables" or None; it lets only ssh in.
     """
-    image = images.bare if bare else images.released if released or installed else images.prepared
+    image = images.bare if bare else images.released if released else images.installed if installed else images.prepared
     roots = [*map(image, suites), images.laptop()]
     with _namespaces() as (in_site, cgroup):
         hosts = [Host(f"server{n}", 10 + n, suite, in_site, cgroup) for n, suite in enumerate(suites, 1)]
@@ -120,8 +123,6 @@ def servers(
                 _install_client(host)
                 return
             _enable_firewall(host, firewall)
-            if installed:
-                _install_package(host)
             if installed or released:
                 eventually(lambda: host.swarmctl("ps"), timeout=BOOT_TIMEOUT)
 
@@ -170,22 +171,15 @@ def _install_client(laptop: Host) -> None:
     packages = f"/opt/client/lib/python{laptop.python}/site-packages"
     for source in ("proto/swarm", "orchestrator", "agent"):
         laptop.put(f"{packages}/{Path(source).name}", images.PROJECT / source, user="root")
-    ours = importlib.metadata.distribution("swarmctl")
-    for name in ("METADATA", "WHEEL", "entry_points.txt"):
-        laptop.put(f"{packages}/swarmctl-{ours.version}.dist-info/{name}", ours.read_text(name) or "", user="root")
+    record = f"swarmctl-{VERSION}.dist-info"
+    fields = ["Metadata-Version: 2.1", "Name: swarmctl", f"Version: {VERSION}"]
+    fields += [f"Requires-Dist: {line}" for line in images.requirements()]
+    laptop.put(f"{packages}/{record}/METADATA", "\n".join(fields), user="root")
+    laptop.put(f"{packages}/{record}/LICENSE", images.PROJECT / "LICENSE", user="root")
+    laptop.put(f"{packages}/{record}/RECORD", f"{record}/LICENSE,,\n", user="root")
     script = "#!/opt/client/bin/python\nfrom orchestrator.swarmctl import main\nmain()\n"
     laptop.put("/usr/local/bin/swarmctl", script, 0o755, user="root")
     laptop.run(f"rm /etc/sudoers.d/ann; python3 -m compileall -q {packages}/swarm {packages}/orchestrator", user="root")
-
-
-def _install_package(host: Host) -> None:
-    wanted = images._pinned(images._dependencies(), host.python)
-    host.run(f"/opt/swarmctl/bin/pip install -q --no-compile {wanted}; systemctl stop swarmd", timeout=600)
-    packages = f"/opt/swarmctl/lib/python{host.python}/site-packages"
-    host.run(f"cd {packages}; rm -r swarm orchestrator agent")
-    for source in ("proto/swarm", "orchestrator", "agent"):
-        host.put(f"{packages}/{Path(source).name}", images.PROJECT / source)
-    host.run("systemctl enable --now swarmd")
 
 
 def _exchange_keys(site: Site) -> None:
