@@ -50,6 +50,7 @@ from agent.node.member import Member
 from agent.node.membership import Membership
 from agent.node.options import Options
 from agent.node.parts import NodeParts
+from agent.node.paths import PathProbes
 from agent.runtime.interface import Runtime
 from agent.services.containers import NodeContainersService
 from agent.services.image_peers import ImagePeersService
@@ -112,6 +113,7 @@ class Daemon:
             rng=rng,
             use_registry=use_registry,
             peers=peers,
+            probes=PathProbes(data_plane.overlays),
             counters=self._metrics.tasks,
             freezer=freezer,
             until_serving=self._may_serve.wait,
@@ -139,7 +141,7 @@ class Daemon:
         self._logs = NodeAgentService(self._engine)
         self._volumes = NodeVolumesService(volumes, freezer, clock, self._volume_users)
         self._inside = InsideService(self._engine, Sessions(options.run, runtime.move_out_of_agent), freezer)
-        self._system = SystemService(self._engine, self._member)
+        self._system = SystemService(self._engine, self._member, options)
         self._local = LocalNodeService(self.membership, parts.images)
         self._stopped = asyncio.Event()
 

@@ -39,6 +39,7 @@ from agent.node.host_problems import (
     memory_problems,
 )
 from agent.node.parts import NodeParts
+from agent.node.paths import PathWatch, Port, neighbour_ports
 from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
 from agent.node.role import NodeRole
 from agent.session.assigned import Assigned
@@ -123,6 +124,7 @@ class Member:
                 with_default_port(peer.address, peer.agent_port or AGENT_PORT), self.tls.read(), peer.node_id
             ),
             report=self.session.describe,
+            host_name=self._options.hostname,
             is_leased=lambda volume_id: self._leases.holds(volume_id),  # noqa: PLW0108 – the leases are created next
         )
         self.kept_images = ImageKeeper(
@@ -146,6 +148,7 @@ class Member:
         self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
         self._port_conflicts: dict[PortKey, str] = {}
         self._host_problems = HostProblems()
+        self._paths = PathWatch(self.session.describe)
         self._repair: types.NetworkRepair | None = None
 
     # ------------------------------------------------------------------------------------------------------- running
@@ -179,6 +182,8 @@ class Member:
                 group.create_task(self._leases.run())
                 group.create_task(self._watch_ports())
                 group.create_task(self._watch_host())
+                if self._parts.probes is not None:
+                    group.create_task(self._parts.probes.run(self._paths, self._neighbours))
         finally:
             await self.tasks.close()
             await self._leases.tidy()
@@ -247,6 +252,7 @@ class Member:
         description.used_volumes.extend(self.primaries.used)
         description.missing_volumes.extend(self.primaries.missing)
         description.images.extend(self.kept_images.reports)
+        description.closed_paths.extend(self._paths.closed.values())
         if self._repair is not None:
             description.last_repair.CopyFrom(self._repair)
         add_contents(description, self.volumes.contents())
@@ -301,6 +307,11 @@ class Member:
                     log.warning("this host %s", problem.problem)
                 self.session.reopen()
             await self._parts.sleep(HOST_CHECK_INTERVAL)
+
+    def _neighbours(self, tunnel_port: int) -> list[list[Port]]:
+        """None without a session: the node is then cut off itself, and forgets what failed."""
+        peers = self.assigned.mirror.peers.values() if self.session.connected_to else ()
+        return neighbour_ports(self.record.node_id, peers, self.record.managers, tunnel_port)
 
     def _compare_clocks(self) -> Iterable[types.HostProblem]:
         """Opens a new session now and then while the clocks differ, because only its start compares them."""

@@ -7,7 +7,9 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from swarm.addresses import split_address
 from swarm.clock import seconds_of, timestamp
+from swarm.errors import InvalidArgument
 from swarm.names import VXLAN_PORT
 from swarm.specs.fields import label_matches
 from swarm.specs.ports import conflict_messages, port_key
@@ -26,12 +28,17 @@ from agent.logs import files as log_files
 from agent.network.host.devices import underlay
 from agent.network.layout import DEFAULT_MTU
 from agent.node.member import Member
+from agent.node.options import Options
+from agent.node.paths import connection_error
+
+MAX_CONNECTIONS = 1000  # of one request
 
 
 class SystemService(NodeSystemServicer):
     """`member` returns this node's membership. It raises FailedPrecondition if the host is not in a swarm."""
 
-    def __init__(self, engine: Engine, member: Callable[[], Member]) -> None:
+    def __init__(self, engine: Engine, member: Callable[[], Member], options: Options) -> None:
+        self._options = options
         self._engine = engine
         self._images = engine.backends.images
         self._member = member
@@ -47,7 +54,7 @@ class SystemService(NodeSystemServicer):
 
         member = self._member()
         asked_at = timestamp(member.clock.wall())
-        findings = await check_host(member.record.managers)
+        findings = await check_host(() if request.without_managers else member.record.managers)
         for problem in await asyncio.to_thread(member.check_host_health):
             findings.append(finding(problem.kind.partition("-")[0], problem.problem, problem.advice))
         if member.problem:
@@ -78,6 +85,17 @@ class SystemService(NodeSystemServicer):
                 for id_, peer in exchange.peers.items()
             ]
         )
+
+    async def TryConnections(self, request: system.ConnectionsRequest, context: Any) -> system.ConnectionsResponse:
+        if len(request.addresses) > MAX_CONNECTIONS:
+            raise InvalidArgument(f"a node tries at most {MAX_CONNECTIONS} connections at once")
+        attempts = [connection_error(*address) for address in list(map(split_address, request.addresses))]
+        return system.ConnectionsResponse(errors=await asyncio.gather(*attempts))
+
+    async def GetReport(self, request: system.ReportRequest, context: Any) -> system.NodeReport:
+        from swarm.host import report
+
+        return system.NodeReport(files=await report.collect(self._options.state, self._options.log_file))
 
     async def GetDiskUsage(self, request: system.DiskUsageRequest, context: Any) -> system.DiskUsageResponse:
         images, build_cache = await self._images.disk_usage()

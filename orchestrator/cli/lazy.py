@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 CONTEXT_SETTINGS: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
 # Docker's aliases.
 ALIASES = {"list": "ls", "remove": "rm", "up": "deploy", "down": "rm"}
+OPTIONAL_FILE = "[FILE]"
 # All words after IMAGE belong to the container's command, even flags: `service create alpine ls -l`.
 REST_IS_COMMAND: dict[str, Any] = {"allow_interspersed_args": False}
 
@@ -103,11 +104,16 @@ def _customize(command: Any) -> Any:
 
 
 def _with_boolean_values(parser: Any) -> Any:
-    """Lets flags without a value also accept one, as Docker does: `--read-only=false`."""
+    """Lets flags without a value also accept one, as Docker does: `--read-only=false`.
+
+    A flag with the metavar OPTIONAL_FILE gets "" if no value follows."""
     match = parser._match_long_opt
 
     def match_with_value(name: str, value: str | None, state: Any) -> None:
         option = parser._long_opt.get(name) or parser._short_opt.get(name)
+        is_optional = option is not None and option.obj.metavar == OPTIONAL_FILE
+        if is_optional and value is None and (not state.rargs or state.rargs[0].startswith("-")):
+            value = ""
         if value is None or option is None or option.takes_value or option.action != "store_const":
             match(name, value, state)
             return

@@ -12,7 +12,7 @@ from swarm.errors import FailedPrecondition, SwarmError, Unavailable
 from orchestrator.client import labs
 from orchestrator.client.caller import Caller, StubT
 from orchestrator.client.failover import FAILOVER_TIMEOUT, Effects, Policy
-from orchestrator.client.target import Endpoint, Endpoints
+from orchestrator.client.target import THIS_HOST, Endpoint, Endpoints
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub
@@ -140,6 +140,12 @@ class Session:
     def is_remote(self) -> bool:
         """Whether the command reaches managers through their network port, and not through the sockets of a host."""
         return self._endpoints.remote
+
+    @property
+    def is_this_host(self) -> bool:
+        """Whether the command is meant for this host's own swarmd, even if that is down."""
+        endpoints = self._endpoints
+        return not endpoints.lab and all(one.name == THIS_HOST for one in (*endpoints.control, *endpoints.daemons))
 
     @property
     def has_managers(self) -> bool:

@@ -1,8 +1,8 @@
 """All problems of the swarm: the one list for `swarmctl status`, the dashboard, metrics and notifications.
 
 Each finding says what is wrong, where, since when, how urgent it is, and what to do. Pure functions of a snapshot and of
-what the leading manager observes (`Observed`). One module for each subject: managers, nodes, services, images, volumes, and
-the swarm itself. May import `controllers`, `identity` and the layers below them.
+what the leading manager observes (`Observed`). One module for each subject: managers, nodes, paths, services, images, volumes,
+and the swarm itself. May import `controllers`, `identity` and the layers below them.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from orchestrator.findings.finding import SEVERITIES, Observed
 from orchestrator.findings.images import image_findings
 from orchestrator.findings.managers import manager_findings
 from orchestrator.findings.nodes import node_findings
+from orchestrator.findings.paths import path_findings, reported_paths
 from orchestrator.findings.services import service_findings
 from orchestrator.findings.swarm import swarm_findings
 from orchestrator.findings.volumes import volume_findings
@@ -27,6 +28,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
     found = [
         *manager_findings(snapshot, observed.consensus, now),
         *node_findings(snapshot, observed, now),
+        *path_findings(snapshot, reported_paths(snapshot, now)),
         *service_findings(snapshot, now),
         *image_findings(snapshot, now),
         *volume_findings(snapshot, now),

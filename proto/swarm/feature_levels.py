@@ -20,6 +20,7 @@ UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; th
 HEARTBEAT_LABEL = "swarm.upgrade.heartbeat"  # while hosts restart: the heartbeat period to restore, such as `0s`
 
 FINISH_UPGRADE = "upgrade every manager, run `swarmctl swarm upgrade --finish`, and repeat"  # advice in refusals
+TUNNEL_ECHO = 5  # agents answer the probes that other agents send through the tunnels
 
 
 class Need(NamedTuple):

@@ -15,8 +15,10 @@ from functools import partial
 
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.addresses import with_default_port
 from swarm.clock import Clock, duration, seconds_of
 from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
+from swarm.names import AGENT_PORT
 from swarm.pulse import Pulse
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -90,6 +92,7 @@ class PrimaryVolumes:
     connect: Callable[[dispatcher.NodePeer], grpc.aio.Channel]
     report: Callable[[], None]
     is_leased: Callable[[str], bool]
+    host_name: str = "this node"
 
     def __post_init__(self) -> None:
         self._progress: dict[str, ReplicationState] = {}  # by volume id
@@ -256,7 +259,7 @@ class PrimaryVolumes:
             progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0
         paces = {} if is_leaving else {primary.next_node_id: partial(self._pace, volume, progress)}
         targets = {
-            id_: Target(f"node {peers[id_].name}", partial(self.connect, peers[id_]), paces.get(id_))
+            id_: Target(_route(self.host_name, peers[id_]), partial(self.connect, peers[id_]), paces.get(id_))
             for id_ in copied_to(volume)
             if id_ in peers
         }
@@ -380,3 +383,8 @@ def _without_times(held: types.HeldVolume) -> types.HeldVolume:
     if held.HasField("froze"):  # report only that there was a freeze
         rest.froze.FromSeconds(0)
     return rest
+
+
+def _route(sender: str, peer: dispatcher.NodePeer) -> str:
+    """What errors call the receiver of a copy: `node w1 (w2 → 10.0.0.1:7946)`."""
+    return f"node {peer.name} ({sender} → {with_default_port(peer.address, peer.agent_port or AGENT_PORT)})"

@@ -42,9 +42,13 @@ def clock_findings(diagnosis: system.NodeDiagnosis, asked: float, answered: floa
 
 
 def tunnel_findings(
-    received: Iterable[system.ReceivedProbes], names: Mapping[str, str], answered: Mapping[str, bool], port: int = 0
+    received: Iterable[system.ReceivedProbes],
+    names: Mapping[str, str],
+    answered: Mapping[str, bool],
+    port: int,
+    address: str,
 ) -> Iterator[Finding]:
-    """Evaluates the probes that one node received. `answered`: whether each other node took part in the exchange."""
+    """Evaluates the probes that the node at `address` received. `answered`: whether each other node took part."""
     silent, cut = [], {}
     for probes in received:
         if not answered.get(probes.node_id):
@@ -54,10 +58,11 @@ def tunnel_findings(
         elif not probes.large:
             cut[names[probes.node_id]] = probes.size
     if silent:
+        port = port or VXLAN_PORT
         yield Finding(
             type="tunnels",
-            problem=f"packets of overlay networks do not arrive from {', '.join(sorted(silent))}",
-            advice=f"open UDP port {port or VXLAN_PORT} between the hosts",
+            problem=f"packets of overlay networks do not arrive from {', '.join(sorted(silent))} at {address}:{port}",
+            advice=f"open UDP port {port} between the hosts",
         )
     if cut:
         yield Finding(

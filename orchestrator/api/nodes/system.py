@@ -6,7 +6,7 @@ Every manager serves it from its own replica, even if there is no leader.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from swarm.clock import Clock
@@ -19,8 +19,10 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.system_pb2_grpc import NodeSystemStub, SystemServicer
 
 from orchestrator.api.lookup import find_node
-from orchestrator.api.nodes.agents import AgentChannel, call_agents, map_limited
+from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents, map_limited
 from orchestrator.api.nodes.diagnosis import clock_findings, partners, tunnel_findings
+from orchestrator.api.nodes.paths import closed_paths
+from orchestrator.findings.paths import path_findings
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.tables import node_name
 
@@ -69,19 +71,30 @@ class SystemService(SystemServicer):
         chosen = {find_node(snapshot, reference).id for reference in request.nodes} or set(snapshot.nodes.ids())
         response = system.DiagnoseResponse(nodes=sorted(node_name(snapshot.nodes[id_]) for id_ in chosen))
         diagnoses = map_limited(sorted(chosen), lambda id_: self._diagnose(snapshot.nodes[id_], fix=request.fix))
-        of_tunnels, of_nodes = await asyncio.gather(self._exchange(snapshot, chosen), diagnoses)
-        for findings in (of_tunnels, *of_nodes):
+        ready = sorted(node.id for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY)
+        peers = partners(ready, chosen)  # ids are random, so each group has nodes of all racks
+        of_tunnels, of_ports, of_nodes = await asyncio.gather(
+            self._exchange(snapshot, peers), self._connect(snapshot, chosen, peers), diagnoses
+        )
+        for findings in (of_tunnels, of_ports, *of_nodes):
             response.findings.extend(findings)
         response.findings.sort(key=lambda finding: (finding.name, finding.type, finding.problem))
         return response
 
+    async def GetReport(self, request: system.ReportRequest, context: Any) -> system.NodeReport:
+        return await call_agent(
+            find_node(self._store.snapshot(), request.node),
+            lambda node: NodeSystemStub(self._agent_channel(node)).GetReport(request, timeout=DIAGNOSIS_TIMEOUT),
+        )
+
     async def _diagnose(self, node: types_pb2.Node, *, fix: bool) -> list[Finding]:
         asked = self._clock.wall()
-        request = system.DiagnoseRequest(fix=fix)
+        request = system.DiagnoseRequest(fix=fix, without_managers=True)
         responses, missing = await self._call(
             [node.id], lambda agent: agent.Diagnose(request, timeout=DIAGNOSIS_TIMEOUT)
         )
-        advice = f"start swarmd there, or open TCP port {node.description.agent_port or AGENT_PORT} for the managers"
+        address = f"{node.description.address}:{node.description.agent_port or AGENT_PORT}"
+        advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
         findings = [Finding(type="swarmd", problem=each, advice=advice) for each in missing]
         for _, diagnosis in responses:
             findings += [*diagnosis.findings, *clock_findings(diagnosis, asked, self._clock.wall())]
@@ -89,12 +102,21 @@ class SystemService(SystemServicer):
             finding.name = node_name(node)
         return findings
 
-    async def _exchange(self, snapshot: Snapshot, chosen: Collection[str]) -> list[Finding]:
-        """Makes each chosen node exchange probes with its `partners`."""
-        ready = [node for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY]
-        addresses = {node.id: node.description.address for node in ready}
-        names = {node.id: node_name(node) for node in ready}
-        peers = partners(sorted(names), chosen)  # ids are random, so each group has nodes of all racks
+    async def _connect(
+        self, snapshot: Snapshot, chosen: Collection[str], peers: Mapping[str, Sequence[str]]
+    ) -> list[Finding]:
+        def connect(node: types_pb2.Node, request: system.ConnectionsRequest) -> Awaitable[system.ConnectionsResponse]:
+            return NodeSystemStub(self._agent_channel(node)).TryConnections(request, timeout=PROBES_TIMEOUT)
+
+        findings = list(path_findings(snapshot, await closed_paths(snapshot, chosen, peers, connect)))
+        for finding in findings:
+            finding.type = "connections"
+        return findings
+
+    async def _exchange(self, snapshot: Snapshot, peers: Mapping[str, Sequence[str]]) -> list[Finding]:
+        """Makes each node exchange probes with its `partners`."""
+        addresses = {id_: snapshot.nodes[id_].description.address for id_ in peers}
+        names = {id_: node_name(snapshot.nodes[id_]) for id_ in peers}
         exchange_id = self._ids()
         port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
 
@@ -107,9 +129,9 @@ class SystemService(SystemServicer):
         answered = {node.id: not isinstance(response, SwarmError) for node, response in responses}
         findings = []
         for node, response in responses:
-            for finding in (
-                () if isinstance(response, SwarmError) else tunnel_findings(response.received, names, answered, port)
-            ):
+            if isinstance(response, SwarmError):
+                continue
+            for finding in tunnel_findings(response.received, names, answered, port, addresses[node.id]):
                 finding.name = names[node.id]
                 findings.append(finding)
         return findings

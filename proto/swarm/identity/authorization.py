@@ -147,10 +147,12 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.Inside/Look": _READ,
     **{"/swarm.v1.NodeInside/" + method: _MANAGER_OR_LOCAL for method in ("Connect", "Look")},
     "/swarm.v1.System/GetDiskUsage": _READ,
-    **{"/swarm.v1.System/" + method: _WRITE for method in ("Prune", "Diagnose")},
+    **{"/swarm.v1.System/" + method: _WRITE for method in ("Prune", "Diagnose", "GetReport")},
     **{
         "/swarm.v1.NodeSystem/" + method: _MANAGER_OR_LOCAL
-        for method in ("FindPortConflicts", "GetDiskUsage", "Prune", "Diagnose", "ExchangeProbes")
+        for method in (
+            "FindPortConflicts", "GetDiskUsage", "Prune", "Diagnose", "ExchangeProbes", "TryConnections", "GetReport",
+        )
     },
     **{_IMAGES + method: _MANAGER_OR_LOCAL for method in (*_IMAGE_CALLS, "CheckLogin", "ListBuildCache", "PruneBuildCache")},
     **{_LOCAL_NODE + method: _LOCAL for method in ("GetState", "ListTasks", "Init", "Join", "Leave", "Recover", "Restore")},

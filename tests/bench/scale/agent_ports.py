@@ -36,6 +36,9 @@ class Agents(node_pb2_grpc.NodeAgentServicer):
         received = [system_pb2.ReceivedProbes(node_id=id_, small=True, large=True) for id_ in request.peers]
         return system_pb2.ProbesResponse(received=received)
 
+    async def TryConnections(self, request, context):
+        return system_pb2.ConnectionsResponse(errors=[""] * len(request.addresses))
+
     async def TaskLogs(self, request, context):
         """Each task has written one line."""
         if not request.HasField("since"):

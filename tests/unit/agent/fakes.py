@@ -348,6 +348,9 @@ class FakeDataPlane:
     async def port_conflicts(self, ports: Collection[PortKey] | None = None) -> dict[PortKey, str]:
         return {port: program for port, program in self.programs.items() if ports is None or port in ports}
 
+    def overlays(self) -> tuple[()]:
+        return ()
+
     async def port_users(self, ports: Collection[object]) -> dict[object, str]:
         return {}
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -13,6 +15,7 @@ from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, t
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
 from orchestrator.cli.invocation import NodesOrAll, session
+from orchestrator.cli.lazy import OPTIONAL_FILE
 
 TIMEOUT = 90.0  # seconds
 COLUMNS = ("NODE", "CHECK", "PROBLEM", "ADVICE")
@@ -23,15 +26,24 @@ def doctor(
     nodes: NodesOrAll = None,
     *,
     fix: Annotated[bool, typer.Option("--fix", help="Repair networks that differ from their desired state")] = False,
+    report: Annotated[
+        str | None,
+        typer.Option("--report", metavar=OPTIONAL_FILE, help="Write an archive without secrets for a bug report"),
+    ] = None,
     form: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="Output format")] = "table",
 ) -> None:
     """Check the hosts for problems: kernel, binaries, cgroups, disk, clock, firewall, the ports and packets between
     hosts, and networks that were changed externally.
 
-    Exits with code 1 if problems are left.
+    Exits with code 1 if problems are left. With --report it prints only the name of the archive, and exits with 0.
     """
     how = ListOptions(format=form)
     request = system.DiagnoseRequest(nodes=nodes, fix=fix)
+    if report is not None:
+        if not how.is_table:
+            raise typer.BadParameter("the archive has its own format; leave --format out", param_hint="'--report'")
+        _write_report(context, request, Path(report or time.strftime("swarm-report-%Y%m%d-%H%M%S.tar.gz")))
+        return
     response = session(context).system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)
     problems = sum(not finding.note for finding in response.findings)
     if how.is_table:
@@ -51,6 +63,14 @@ def doctor(
         )  # fmt: skip
     if problems:
         raise typer.Exit(EXIT_PROBLEMS)
+
+
+def _write_report(context: typer.Context, request: system.DiagnoseRequest, path: Path) -> None:
+    from orchestrator.cli.report.archive import write_report
+
+    for line in write_report(session(context), request, path):
+        output.note(f"Left out: {line}")
+    output.line(str(path))
 
 
 def _shown(finding: Finding) -> Finding:

@@ -19,6 +19,7 @@ from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 
 from agent.host.layout import Directories, Owner
 from agent.node import checks
+from agent.node.options import Options
 from agent.services import system as services
 from orchestrator.api.nodes.diagnosis import GROUP, partners, tunnel_findings
 from orchestrator.cli import main
@@ -65,7 +66,7 @@ class Node:
                 types.HostProblem(kind="disk-full", problem="has a full disk", advice="free some")
             ],
         )
-        serving = services.SystemService(self.engine, lambda: member)
+        serving = services.SystemService(self.engine, lambda: member, Options(state=self.directories.state))
         self._server = RpcServer()
         add_NodeSystemServicer_to_server(serving, self._server.server)
         self._server.listen_unix(socket)
@@ -207,8 +208,8 @@ def test_packets_that_do_not_arrive_between_nodes_are_reported() -> None:
         system.ReceivedProbes(node_id="c", small=True, large=True, size=1500),
         system.ReceivedProbes(node_id="d"),  # its agent took no part
     ]
-    silent, cut = tunnel_findings(received, names, {"a": True, "b": True, "c": True})
-    assert "do not arrive from m1" in silent.problem and "4789" in silent.advice
+    silent, cut = tunnel_findings(received, names, {"a": True, "b": True, "c": True}, 0, "10.0.0.9")
+    assert "do not arrive from m1 at 10.0.0.9:4789" in silent.problem and "4789" in silent.advice
     assert "packets of 9000 bytes do not arrive from w1" in cut.problem
 
 

@@ -1,0 +1,63 @@
+"""Checks from one side whether tunnel packets pass to another host and back.
+
+The agent sends a frame through the ingress network to the other host's bridge, and that host's agent sends one back. The
+frames have an EtherType of their own, so the socket sees no other traffic. It is read only once a second, so a container
+that sends such frames cannot keep the agent busy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable
+
+from swarm.pulse import Pulse
+
+ETHER_TYPE = 0x88B5  # reserved for local use by IEEE 802
+INTERVAL = 1.0  # seconds
+TIMEOUT = 4.0
+MAX_FRAMES = 200  # in one interval
+_REQUEST, _REPLY = b"?", b"!"
+
+
+class TunnelEcho:
+    """`bridge` returns the name of the ingress network's bridge, or "" if there is none."""
+
+    def __init__(self, bridge: Callable[[], str]) -> None:
+        self._bridge = bridge
+        self._socket: socket.socket | None = None
+        self._unanswered: set[bytes] = set()  # MACs
+        self._received = Pulse()
+
+    async def serve(self) -> None:
+        """Answers other hosts and takes their answers until it is cancelled. Raises OSError."""
+        kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+        with socket.socket(socket.AF_PACKET, kind, socket.htons(ETHER_TYPE)) as self._socket:
+            while True:
+                await asyncio.sleep(INTERVAL)
+                with contextlib.suppress(OSError):  # all is read, or the bridge is gone
+                    self._read(self._socket)
+                self._received.beat()
+
+    def _read(self, frames: socket.socket) -> None:
+        bridge = self._bridge()
+        for _ in range(MAX_FRAMES):
+            data, (interface, _, kind, _, mac) = frames.recvfrom(1)
+            if interface != bridge or kind != socket.PACKET_HOST:
+                continue
+            if data == _REQUEST:
+                frames.sendto(_REPLY, (bridge, ETHER_TYPE, 0, 0, mac))
+            else:
+                self._unanswered.discard(mac)
+
+    async def is_lost(self, mac: bytes) -> bool:
+        """Whether a frame to the bridge with this MAC gets no answer. False if none can be sent."""
+        if self._socket is None:
+            return False
+        try:
+            self._socket.sendto(_REQUEST, (self._bridge(), ETHER_TYPE, 0, 0, mac))
+        except OSError:
+            return False
+        self._unanswered.add(mac)
+        return not await self._received.wait_until(lambda: mac not in self._unanswered, TIMEOUT)

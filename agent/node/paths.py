@@ -1,0 +1,135 @@
+"""Checks in the background whether this node reaches the ports of other nodes, for `swarmctl status`.
+
+A node checks only its neighbours: the next few nodes in the order of their ids. So its work is constant, and only a few nodes
+report one that is down. Each round tries one neighbour and the paths that failed before. The managers leave out the reports
+about nodes that are down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import heapq
+import itertools
+import logging
+import os
+import socket
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from typing import NamedTuple
+
+from swarm import names
+from swarm.addresses import split_address
+from swarm.v1 import types_pb2 as types
+from swarm.v1.dispatcher_pb2 import NodePeer
+
+from agent.network.kernel.rtnetlink import mac_bytes
+from agent.network.overlay.echo import TunnelEcho
+from agent.network.overlay_plan import Overlay
+
+log = logging.getLogger(__name__)
+
+NEIGHBOURS = 8
+INTERVAL = 5.0  # seconds between two rounds
+FAILURES = 4  # in a row, before a path counts as closed
+CONNECT_TIMEOUT = 3.5  # seconds, in which TCP sends three packets
+REFUSED = os.strerror(errno.ECONNREFUSED).lower()
+
+
+class Port(NamedTuple):
+    """A port of another node. Only that of the tunnels has the MAC of the node's bridges."""
+
+    node_id: str
+    address: str
+    number: int
+    mac: str = ""
+    may_refuse: bool = False  # a manager that is stopped or locked has a finding of its own
+
+
+async def connection_error(host: str, port: int) -> str:
+    """Why no TCP connection to the IP address can be made; empty if it can."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as connection:
+            connection.setblocking(False)
+            async with asyncio.timeout(CONNECT_TIMEOUT):
+                await asyncio.get_running_loop().sock_connect(connection, (host, port))
+    except OSError as error:
+        return os.strerror(error.errno).lower() if error.errno else "timed out"
+    return ""
+
+
+def neighbour_ports(
+    node_id: str, peers: Iterable[NodePeer], managers: Collection[str], tunnel: int
+) -> list[list[Port]]:
+    """The ports of each neighbour. `managers`: HOST:PORT of their cluster ports. `tunnel`: the data path port, or 0."""
+
+    def ports(peer: NodePeer) -> Iterator[Port]:
+        yield Port(peer.node_id, peer.address, peer.agent_port or names.AGENT_PORT)
+        if tunnel and peer.number and ":" not in peer.address:
+            yield Port(peer.node_id, peer.address, tunnel, names.bridge_mac(peer.number))
+        for host, port in map(split_address, managers):
+            if host == peer.address:
+                yield from (Port(peer.node_id, host, one, may_refuse=True) for one in (names.ENROLMENT_PORT, port))
+
+    others = (peer for peer in peers if peer.node_id != node_id)
+    nearest = heapq.nsmallest(NEIGHBOURS, others, key=lambda peer: (peer.node_id < node_id, peer.node_id))
+    return [list(ports(peer)) for peer in nearest]
+
+
+class PathWatch:
+    """Remembers what failed. `report` is called when `closed` has changed."""
+
+    def __init__(self, report: Callable[[], None]) -> None:
+        self._report = report
+        self._rounds = itertools.count()
+        self._failures: dict[Port, int] = {}
+        self.closed: dict[Port, types.ClosedPath] = {}
+
+    async def check(self, neighbours: list[list[Port]], attempt: Callable[[Port], Awaitable[str]]) -> None:
+        """One round. `attempt` returns the error of a port, or ""."""
+        ports = {port for ports in neighbours for port in ports if port in self._failures}
+        ports.update(neighbours[next(self._rounds) % len(neighbours)] if neighbours else ())
+        errors = dict(zip(ports, await asyncio.gather(*map(attempt, ports)), strict=True))
+        self._failures = {
+            port: self._failures.get(port, 0) + 1
+            for port, error in errors.items()
+            if error and not (port.may_refuse and error == REFUSED)
+        }
+        closed = {
+            port: _message(port, errors[port]) for port, count in sorted(self._failures.items()) if count >= FAILURES
+        }
+        if closed.keys() != self.closed.keys():
+            self.closed = closed
+            self._report()
+
+
+def _message(port: Port, error: str) -> types.ClosedPath:
+    protocol = types.PORT_PROTOCOL_UDP if port.mac else types.PORT_PROTOCOL_TCP
+    return types.ClosedPath(node_id=port.node_id, port=port.number, protocol=protocol, error=error)
+
+
+class PathProbes:
+    """Sends the packets of a `PathWatch`. `overlays` returns the networks that are set up on this host."""
+
+    def __init__(self, overlays: Callable[[], Iterable[Overlay]]) -> None:
+        self._overlays = overlays
+        self._echo = TunnelEcho(lambda: next((one.bridge for one in overlays() if one.ingress), ""))
+
+    async def _attempt(self, port: Port) -> str:
+        if port.mac:
+            return "no answer" if await self._echo.is_lost(mac_bytes(port.mac)) else ""
+        return await connection_error(port.address, port.number)
+
+    async def run(self, watch: PathWatch, neighbours: Callable[[int], list[list[Port]]]) -> None:
+        """`neighbours` gets the port of the tunnels, or 0 without an ingress network, which their probes need."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._serve())
+            while True:
+                await asyncio.sleep(INTERVAL)
+                tunnel_port = next((one.port for one in self._overlays() if one.ingress), 0)
+                await watch.check(neighbours(tunnel_port), self._attempt)
+
+    async def _serve(self) -> None:
+        try:
+            await self._echo.serve()
+        except OSError as error:
+            log.warning("this node cannot answer the probes of its tunnels: %s", error)

@@ -1,0 +1,91 @@
+"""Ports that nodes cannot reach at other nodes, for `status` and `doctor`. One cause gives one finding."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from swarm.addresses import with_default_port
+from swarm.clock import seconds_of
+from swarm.feature_levels import TUNNEL_ECHO, level_of_node
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.findings.finding import finding
+from orchestrator.store import Snapshot
+from orchestrator.store.tables import node_name
+
+SETTLED = 30.0  # seconds after a node's return in which all agents have tried it again
+MAX_NAMED = 5  # nodes in one sentence
+TCP, TUNNEL, PUBLISHED = "tcp", "tunnel", "published"
+_OPEN = "open {} between all hosts, also in the provider's firewall; `swarmctl swarm update --firewall` does it on the hosts"
+_ADVICE = {
+    TCP: _OPEN.format("TCP port {}"),
+    TUNNEL: _OPEN.format("UDP port {}"),
+    PUBLISHED: "the port works on that host itself, so let its firewall forward port {} to the containers; "
+    "`swarmctl swarm update --firewall` does it",
+}
+
+
+class Path(NamedTuple):
+    """The way from one node to a port of another. Both are ids."""
+
+    sender: str
+    target: str
+    port: int
+    use: str = TCP
+
+    def address(self, snapshot: Snapshot) -> str:
+        return with_default_port(snapshot.nodes[self.target].description.address, self.port)
+
+
+def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
+    """The closed paths that agents report, with their errors. Leaves out nodes that are down or have just returned."""
+
+    def is_settled(node: types.Node) -> bool:
+        return node.status.state == types.NODE_STATE_READY and now - seconds_of(node.status.since) >= SETTLED
+
+    found = {}
+    for node in snapshot.nodes:
+        for closed in node.description.closed_paths:
+            target = snapshot.nodes.get(closed.node_id)
+            use = TUNNEL if closed.protocol == types.PORT_PROTOCOL_UDP else TCP
+            if target is None or not (is_settled(node) and is_settled(target)):
+                continue
+            if use == TCP or level_of_node(target.description) >= TUNNEL_ECHO:
+                found[Path(node.id, target.id, closed.port, use)] = closed.error
+    return found
+
+
+def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
+    """`closed` has the error of each path. A path counts against that end which fails with more nodes."""
+    pairs = {(path.sender, path.target) for path in closed}
+    sent, received = Counter(sender for sender, _ in pairs), Counter(target for _, target in pairs)
+    by_port: dict[tuple[str, bool, str, int], list[Path]] = defaultdict(list)
+    for path in sorted(closed):
+        outgoing = sent[path.sender] > received[path.target]
+        by_port[path.sender if outgoing else path.target, outgoing, path.use, path.port].append(path)
+    causes: dict[tuple[str, bool, str, frozenset[str]], list[Path]] = defaultdict(list)
+    for (blamed, outgoing, use, _), paths in sorted(by_port.items()):
+        causes[blamed, outgoing, use, frozenset(() if outgoing else (path.sender for path in paths))] += paths
+    for (blamed, outgoing, use, senders), paths in causes.items():
+        addresses = {path.address(snapshot) + ("/udp" if use == TUNNEL else ""): path.target for path in paths}
+        if outgoing:
+            targets = [f"{snapshot.nodes.name_of(id_)} at {address}" for address, id_ in addresses.items()]
+            problem = f"cannot reach {_listed(targets)}"
+        else:
+            problem = f"cannot be reached at {_listed(addresses)} from {_listed(map(snapshot.nodes.name_of, senders))}"
+        ports = sorted({path.port for path in paths})
+        yield finding(
+            "node",
+            node_name(snapshot.nodes[blamed]),
+            f"{'blocked' if outgoing else 'closed'}-{use}-{min(ports)}",
+            f"{problem} ({_listed({closed[path] for path in paths})})",
+            _ADVICE[use].format(", ".join(map(str, ports))),
+        )
+
+
+def _listed(words: Iterable[str]) -> str:
+    ordered = sorted(words)
+    return ", ".join(ordered[:MAX_NAMED]) + (f" and {len(ordered) - MAX_NAMED} more" if ordered[MAX_NAMED:] else "")
