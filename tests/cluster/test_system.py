@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
+from pathlib import Path
 from typing import Any
 
+from tests.support import commands
 from tests.support.lab import TestLab, eventually
+from tests.unit.orchestrator.cli.report.test_report import files_of
 
 
 def usage(lab: TestLab, node: str) -> dict[str, dict[str, Any]]:
@@ -68,21 +72,76 @@ def test_a_port_that_a_program_of_one_host_uses_is_refused(lab: TestLab) -> None
     assert eventually(lambda: lab.who("w1", 8089))
 
 
-def test_the_doctor_finds_a_closed_tunnel_port_and_repairs_a_changed_table(lab: TestLab) -> None:
-    def nft(commands: str) -> None:
-        enter = ["nsenter", f"--net={lab.host('w1').namespace_path}", "nft", commands]
-        subprocess.run(enter, check=True, timeout=10)
+def nft(lab: TestLab, host: str, commands: str) -> None:
+    subprocess.run(["nsenter", f"--net={lab.host(host).namespace_path}", "nft", commands], check=True, timeout=60)
 
-    def problems(*options: str) -> dict[str, str]:
-        """What is wrong with the node's networks. The machine itself may have further problems."""
-        lines = lab.run("doctor", "w1", "--format", "{{.Check}}={{.Problem}}", *options).stdout.splitlines()
-        found = dict(line.split("=", 1) for line in lines)
-        return {check: problem for check, problem in found.items() if check in ("tunnels", "networks", "kernel")}
 
-    nft("add table ip closed { chain in { type filter hook input priority -5; udp dport 4789 drop; }; }")
-    nft("flush chain ip swarm source_nat")
-    found = problems("--fix")
-    nft("delete table ip closed")
-    assert found.keys() == {"tunnels", "networks"}
-    assert "do not arrive from m1, m2, m3, w2" in found["tunnels"] and "source_nat" in found["networks"]
-    eventually(lambda: not problems())
+def network_problems(lab: TestLab, *options: str) -> str:
+    """What `doctor` says about the networks of w1. The machine itself may have further problems."""
+    lines = lab.run("doctor", "w1", "--format", "{{.Check}} {{.Node}} {{.Problem}}", *options).stdout.splitlines()
+    return "\n".join(line for line in lines if line.startswith(("tunnels", "connections", "networks", "kernel")))
+
+
+def test_a_flushed_ruleset_heals_with_one_event_and_the_doctor_repairs_the_table_of_a_container(lab: TestLab) -> None:
+    def repairs() -> list[str]:
+        return lab.swarmctl("events", "--filter", "event=repair", "--filter", "node=w1").splitlines()
+
+    before = len(repairs())
+    lab.swarmctl(
+        "service", "create", "--name", "web", "--publish", "8080:80", "--constraint", "node.hostname==w1", "web"
+    )
+    nft(lab, "w1", "flush ruleset")
+    eventually(lambda: repairs()[before:])
+    assert lab.who("w1", 8080)
+    (task,) = lab.wait_running("web", 1)
+    _, pid = lab.task_pid(task.id)
+    subprocess.run(["nsenter", f"--net=/proc/{pid}/ns/net", "nft", "delete table ip swarm"], check=True, timeout=60)
+    assert f"of task {task.id} was changed" in network_problems(lab, "--fix")
+    eventually(lambda: not network_problems(lab))
+    (event,) = repairs()[before:]
+    assert event.count("table ip swarm is gone") == 1
+
+
+def test_doctor_and_status_name_closed_ports_but_no_service_that_does_not_listen(lab: TestLab) -> None:
+    def status() -> str:
+        return " ".join(lab.run("status").stdout.split())
+
+    lab.swarmctl("service", "create", "--name", "web", "--publish", "8080:80", "--publish", "8081:81", "web")
+    w1, w2 = lab.host("w1").address, lab.host("w2").address
+    closed = (
+        f"chain in {{ type filter hook input priority -5; ip saddr {w2} tcp dport 7946 drop; udp dport 4789 drop; }}"
+    )
+    forward = "chain through { type filter hook forward priority -5; ct status dnat drop; }"
+    nft(lab, "w1", f"add table ip closed {{ {closed}; {forward}; }}")
+    try:
+        found = network_problems(lab)
+        assert f"do not arrive from m1, m2, m3, w2 at {w1}:4789" in found
+        assert f"w1 cannot be reached at {w1}:7946 from w2 (timed out)" in found
+        eventually(lambda: f"{w1}:7946" in (said := status()) and "4789/udp" in said, timeout=180)
+        nft(lab, "w1", "flush chain ip closed in")
+        found = network_problems(lab)
+        assert f"w1 cannot be reached at {w1}:8080 from " in found and "8081" not in found
+    finally:
+        nft(lab, "w1", "delete table ip closed")
+        eventually(lambda: "reach" not in status(), timeout=120)
+
+
+def test_a_report_has_every_node_and_no_secret_and_a_viewer_gets_no_logs(lab: TestLab, tmp_path: Path) -> None:
+    settings = "--env", "KEY=planted-1", "--label", "key=planted-2", "--container-label", "key=planted-3"
+    lab.swarmctl(
+        "service", "create", "--detach", "--name", "fails", *settings, "web", "sh", "-c", "echo planted-4; exit 3"
+    )
+    eventually(lambda: "planted-4" in lab.swarmctl("service", "ps", "--no-trunc", "fails"))
+    assert lab.swarmctl("doctor", "--report", str(tmp_path / "all")) == f"{tmp_path / 'all'}\n"
+    files = files_of(tmp_path / "all")
+    assert not files["missing.log"] and "exit code 3" in files["tasks.json"] and "fails" in files["events.json"]
+    assert "table ip swarm" in files["w2/ruleset.txt"] and files["m1/manager.log"] and files["w1/swarmd.log"]
+    assert [name for name, text in files.items() if "planted" in text or "SWMTKN" in text] == []
+
+    lab.swarmctl("cert", "issue", "reporter", "--role", "viewer", "--output", str(tmp_path / "viewer"))
+    viewer = "--host", lab.host("m1").address, "--tls", str(tmp_path / "viewer")
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
+    commands.swarmctl((*viewer, "doctor", "--report", str(tmp_path / "less")), environment, "", 120)
+    files = files_of(tmp_path / "less")
+    assert "fails" in files["services.json"] and "viewer" in files["missing.log"]
+    assert not any("/" in name for name in files)

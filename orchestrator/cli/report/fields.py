@@ -66,7 +66,8 @@ class Censor:
         return [self._document(message, as_json(message)) for message in messages]
 
     def _document(self, message: Any, whole: dict[str, Any]) -> dict[str, Any]:
-        kind, kept = message.DESCRIPTOR.name, {}
+        kind = message.DESCRIPTOR.name
+        kept: dict[str, Any] = {}
         for field, value in message.ListFields():
             name, shown = field.name, whole[field.name]
             values = shown if isinstance(shown, list) else [shown]

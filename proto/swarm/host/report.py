@@ -13,6 +13,7 @@ import os
 import re
 from pathlib import Path
 
+from swarm.clock import rfc3339
 from swarm.errors import SwarmError
 from swarm.host.process import run
 from swarm.version import VERSION
@@ -81,8 +82,9 @@ def _tail(path: Path) -> str:
 
 def _journal(entries: bytes) -> str:
     """The newest messages. Those of containers are in the same unit, because `swarmd` sends them."""
-    lines = [
-        f"{entry.get('MESSAGE')}\n" for entry in map(json.loads, entries.splitlines()) if "CONTAINER_ID" not in entry
-    ]
-    text = "".join(lines)
+    text = "".join(
+        f"{rfc3339(int(entry['__REALTIME_TIMESTAMP']) // 10**6, 0)} {entry.get('MESSAGE')}\n"
+        for entry in map(json.loads, entries.splitlines())
+        if "CONTAINER_ID" not in entry
+    )
     return text if len(text) <= MAX_BYTES else text[-MAX_BYTES:].partition("\n")[2]

@@ -71,6 +71,15 @@ async def test_a_node_says_what_changed(bench: Bench) -> None:
     ]
 
 
+async def test_each_repair_of_a_host_is_one_event(bench: Bench) -> None:
+    await bench.commit([Create(node("n1", "w1"))])
+    for at, reason in ((1, "gone"), (1, "gone"), (2, "gone"), (0, "")):  # a new agent has repaired nothing
+        changed = copy_of(bench.store.snapshot().nodes["n1"])
+        changed.description.last_repair.at.seconds, changed.description.last_repair.reason = at, reason
+        await bench.commit([Update(changed)])
+    assert bench.emitted(after=1) == ["node repair w1 reason=gone"] * 2
+
+
 async def test_a_task_starts_fails_and_runs_out_of_memory(bench: Bench) -> None:
     made = task("t1", slot=2, node_id="n1", state=types.TASK_STATE_ASSIGNED)
     made.service_name = "web"
