@@ -31,16 +31,18 @@ LOG_LINES = 40  # for each daemon of each host
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     """Marks the tests in tests/cluster, and arranges them for several workers.
 
-    A worker gets whole files, and all tests that need the slow fixture `examples`. Files that do not use the shared lab
-    come first: the longest tests are among them, and one that started last would keep the other worker idle.
+    A worker gets whole files, and all tests that need one of the slow fixtures `examples` and `shared_site`. Files that
+    do not use the shared lab come first: the longest tests are among them, and one that started last would keep the
+    other worker idle. The tests on servers are the last of these, because `./dev test` builds their images meanwhile.
     """
     here = Path(__file__).parent
     ours = [item for item in items if item.path.is_relative_to(here)]
     for item in ours:
         item.add_marker(pytest.mark.cluster)
-        item.add_marker(pytest.mark.xdist_group("examples" if "examples" in item.fixturenames else item.path.stem))
+        slow = [name for name in ("examples", "shared_site") if name in item.fixturenames]
+        item.add_marker(pytest.mark.xdist_group(slow[0] if slow else item.path.stem))
     sharing = {item.path for item in ours if "session_lab" in item.fixturenames}
-    items.sort(key=lambda item: item.path in sharing)
+    items.sort(key=lambda item: (item.path in sharing, item.path.parent == here / "servers"))
 
 
 @pytest.hookimpl(wrapper=True)

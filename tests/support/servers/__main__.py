@@ -5,5 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from tests.support.servers import images
 
 with ThreadPoolExecutor(3) as pool:
-    for build in [pool.submit(images.laptop), *(pool.submit(images.released, suite) for suite in images.PYTHONS)]:
+    builds = [pool.submit(images.laptop)]
+    builds += [pool.submit(image, suite) for image in (images.installed, images.released) for suite in images.PYTHONS]
+    for build in builds:
         build.result()

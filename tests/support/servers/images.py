@@ -26,6 +26,7 @@ PROJECT = Path(__file__).parents[3]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "swarmctl-tests" / "servers"
 NOTHING = Path(os.devnull)
 PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
+ISOLATED = ("setpriv", "--pdeathsig=KILL", "unshare", "--mount", "--pid", "--kill-child", "--mount-proc")
 BUILD_TIMEOUT = 1800
 INSTALLED_LIFETIME = 3 * 3600  # seconds after the last use
 
@@ -84,23 +85,27 @@ systemctl enable swarmd
 def bare(suite: str) -> list[Path]:
     """A server as a provider delivers it. apt can install our dependencies, firewalld and Docker."""
     script = f"SUITE={suite} SYSTEM='{SYSTEM}' MORE='{DEPENDENCIES} {OPTIONAL}'\n{BARE}"
-    return [_layer(f"{suite}-bare", script)]
+    return [layer(f"{suite}-bare", script)]
 
 
 def prepared(suite: str) -> list[Path]:
     """A server that already has the programs on which our package depends."""
-    return _on_top(f"{suite}-prepared", bare(suite), f"apt-get -qq install --no-install-recommends {DEPENDENCIES}")
+    return on_top(f"{suite}-prepared", bare(suite), f"apt-get -qq install --no-install-recommends {DEPENDENCIES}")
 
 
 def installed(suite: str) -> list[Path]:
     """A server with the package of this checkout."""
-    for layer in CACHE.glob("*-installed-????????????"):  # each change of the code makes a new one
+    return with_package(suite, prepared(suite))
+
+
+def with_package(suite: str, image: list[Path]) -> list[Path]:
+    for old in CACHE.glob("*-installed-????????????"):  # each change of the code makes a new one
         with contextlib.suppress(FileNotFoundError):
-            if layer.stat().st_mtime < time.time() - INSTALLED_LIFETIME:
-                shutil.rmtree(layer.rename(layer.with_suffix(".partial")))
+            if old.stat().st_mtime < time.time() - INSTALLED_LIFETIME:
+                shutil.rmtree(old.rename(old.with_suffix(".partial")))
     file = package_file(suite)
     script = f"cat >/tmp/{file.name}; dpkg --install /tmp/{file.name}; rm /tmp/{file.name}"
-    return _on_top(f"{suite}-installed", prepared(suite), script, stdin=file)
+    return on_top(f"{suite}-installed", image, script, stdin=file)
 
 
 def package_file(suite: str) -> Path:
@@ -111,8 +116,8 @@ def package_file(suite: str) -> Path:
 
 def released(suite: str) -> list[Path]:
     """A server with the last release that had no package, installed with pip as its manual says."""
-    source = _layer("release", 'PYTHONPATH="$PROJECT" "$PYTHON" -c "$1"', UNPACK_RELEASE)
-    return _on_top(f"{suite}-released", [source, *wheels(), *prepared(suite)], INSTALL_RELEASE)
+    source = layer("release", 'PYTHONPATH="$PROJECT" "$PYTHON" -c "$1"', UNPACK_RELEASE)
+    return on_top(f"{suite}-released", [source, *wheels(), *prepared(suite)], INSTALL_RELEASE)
 
 
 def laptop() -> list[Path]:
@@ -121,7 +126,7 @@ def laptop() -> list[Path]:
         "apt-get -qq install --no-install-recommends python3-venv busybox-static git; python3 -m venv /opt/client; "
         f"/opt/client/bin/pip install -q {_pinned(requirements(), '3.11')}"
     )
-    return _on_top("laptop", wheels() + bare("bookworm"), script)
+    return on_top("laptop", wheels() + bare("bookworm"), script)
 
 
 def wheels() -> list[Path]:
@@ -134,7 +139,7 @@ def wheels() -> list[Path]:
             '"$PYTHON" -m pip download -q --no-deps --only-binary :all: --find-links srv/wheels --dest srv/wheels '
             f"--python-version {python} {_pinned(wanted, python)}\n"
         )
-    return [_layer("wheels", script)]
+    return [layer("wheels", script)]
 
 
 def requirements() -> list[str]:
@@ -160,29 +165,30 @@ def _pinned(lines: list[str], python: str) -> str:
     return " ".join(sorted(found.values()))
 
 
-def _on_top(name: str, image: list[Path], script: str, stdin: Path = NOTHING) -> list[Path]:
-    return [_layer(name, ON_TOP, ":".join(map(str, image)), script, stdin=stdin), *image]
+def on_top(name: str, image: list[Path], script: str, stdin: Path = NOTHING) -> list[Path]:
+    """The image with one more layer: the changes that the shell script makes in it."""
+    return [layer(name, ON_TOP, ":".join(map(str, image)), script, stdin=stdin), *image]
 
 
-def _layer(name: str, script: str, *arguments: str, stdin: Path = NOTHING) -> Path:
+def layer(name: str, script: str, *arguments: str, stdin: Path = NOTHING) -> Path:
     """The directory that the shell script fills. It runs once, in namespaces of its own, while other callers wait."""
     CACHE.mkdir(parents=True, exist_ok=True)
-    layer = CACHE / f"{name}-{hashlib.sha256(repr((script, arguments)).encode()).hexdigest()[:12]}"
-    with layer.with_suffix(".lock").open("w") as lock, stdin.open("rb") as given:
+    path = CACHE / f"{name}-{hashlib.sha256(repr((script, arguments)).encode()).hexdigest()[:12]}"
+    with path.with_suffix(".lock").open("w") as lock, stdin.open("rb") as given:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not layer.exists():
-            scratch = layer.with_suffix(".partial")
+        if not path.exists():
+            scratch = path.with_suffix(".partial")
             shutil.rmtree(scratch, ignore_errors=True)  # of a build that was killed
             (scratch / "layer").mkdir(parents=True)
             done = subprocess.run(
-                ["unshare", "--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", script, "sh", *arguments],
+                [*ISOLATED, "sh", "-ec", script, "sh", *arguments],
                 cwd=scratch / "layer", env={**os.environ, "PYTHON": sys.executable, "PROJECT": str(PROJECT)},
                 umask=0o022, pass_fds=[lock.fileno()],
                 stdin=given, capture_output=True, text=True, timeout=BUILD_TIMEOUT, check=False,
             )  # fmt: skip
-            assert done.returncode == 0, f"{layer} cannot be built:\n{done.stdout[-3000:]}{done.stderr[-3000:]}"
+            assert done.returncode == 0, f"{path} cannot be built:\n{done.stdout[-3000:]}{done.stderr[-3000:]}"
             (scratch / "layer").chmod(0o755)
-            (scratch / "layer").rename(layer)
+            (scratch / "layer").rename(path)
             shutil.rmtree(scratch)
-        os.utime(layer)
-    return layer
+        os.utime(path)
+    return path
