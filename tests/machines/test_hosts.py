@@ -1,8 +1,7 @@
-"""What a lab cannot show: systemd, cgroup v2, crun, AppArmor, memory pressure and a reboot."""
+"""What needs a kernel of its own: cgroup limits, memory pressure, AppArmor, crun on Debian 12, and a real reboot."""
 
 from __future__ import annotations
 
-from tests.machines.conftest import wait_ready
 from tests.machines.machine import Machine
 from tests.support.lab import eventually
 
@@ -25,17 +24,17 @@ def container_group(host: Machine, service: str) -> str:
 
 def test_a_service_answers_on_every_host(swarm: list[Machine]) -> None:
     first = swarm[0]
-    first.run("swarmctl service create --mode global --name web --publish 8080:80 web", timeout=900)
+    first.run("swarmctl service create --mode global --name web --publish 8080:80 web")
+    first.run(f"swarmctl image pull web --node {swarm[1].name}")  # for its standalone containers
     for host in swarm:
-        answers = {first.run(f"curl -sf http://{host.address}:8080/cgi-bin/whoami") for _ in range(6)}
-        assert len(answers) > 1, answers
+        answers = first.run(f"for n in $(seq 20); do curl -sf http://{host.address}:8080/cgi-bin/whoami || exit; done")
+        assert len(set(answers.splitlines())) > 1, answers
 
 
 def test_limits_hold_with_cgroup_v2(swarm: list[Machine]) -> None:
     first = swarm[0]
     first.run(
         "swarmctl service create --mode global --name limited --limit-memory 64m --limit-cpu 0.5 --limit-pids 50 web",
-        timeout=900,
     )
     group = container_group(first, "limited")
     limits = first.run(f"cat {group}/memory.max {group}/cpu.max {group}/pids.max").split()
@@ -50,7 +49,7 @@ def test_a_container_that_takes_too_much_memory_ends_alone(swarm: list[Machine])
     )
     eventually(lambda: "memory limit" in first.run("swarmctl service ps --no-trunc greedy"), timeout=600, period=5)
     first.run("swarmctl service rm greedy")
-    wait_replicas(first, "web", 3)
+    wait_replicas(first, "web", 2)
 
 
 def test_apparmor_confines_containers(swarm: list[Machine]) -> None:
@@ -58,24 +57,34 @@ def test_apparmor_confines_containers(swarm: list[Machine]) -> None:
     assert "swarm-default (enforce)" in swarm[0].run(f"cat /proc/$(head -1 {group}/cgroup.procs)/attr/current")
 
 
-def test_crun_runs_containers_if_runc_is_missing(swarm: list[Machine]) -> None:
-    last = swarm[2]
-    last.run("apt-get remove -y -qq runc && systemctl restart swarmd", timeout=900)
-    wait_ready(swarm[0], 3)
-    swarm[0].run("swarmctl service update --force --quiet web", timeout=900)
-    wait_replicas(swarm[0], "web", 3)
-    monitor = last.run(f"pgrep -af conmon.*$(basename {container_group(last, 'web')})")
-    assert "--runtime /usr/bin/crun" in monitor
+def test_processes_without_new_privileges_can_signal_each_other(swarm: list[Machine]) -> None:
+    """The crun of Debian 13 stacks our AppArmor profile on its own for these."""
+    script = "cat /proc/self/attr/current; sleep 100 & kill $! && wait $!; echo rc=$?"
+    for host in swarm:
+        said = host.run(f"swarmctl run --rm --security-opt no-new-privileges web sh -c '{script}'")
+        assert "swarm-default" in said and "rc=143" in said, said
 
 
-def test_a_host_that_reboots_takes_up_its_work_again(swarm: list[Machine]) -> None:
-    first, second = swarm[0], swarm[1]
-    boot = second.run("cat /proc/sys/kernel/random/boot_id")
-    second.run("systemd-run --on-active=1 systemctl reboot")
-    eventually(lambda: second.run("cat /proc/sys/kernel/random/boot_id", timeout=60) != boot, timeout=1200, period=5)
-    eventually(lambda: second.run("pgrep httpd"), timeout=1200, period=5)
-    wait_ready(first, 3)
-    wait_replicas(first, "web", 3)
+def test_crun_runs_containers_and_runc_does_if_crun_is_missing(swarm: list[Machine]) -> None:
+    first = swarm[0]
+    for host in swarm:
+        assert "--runtime /usr/bin/crun" in host.run("pgrep -a conmon")
+    first.run("rm /usr/bin/crun && systemctl restart swarmd")
+    first.wait("swarmctl ps")
+    first.run("swarmctl run --detach --memory 64m web")
+    assert "/runc " in first.run("pgrep -a conmon")
+
+
+def test_a_host_that_reboots_stops_its_containers_and_takes_up_its_work_again(swarm: list[Machine]) -> None:
+    first, second = swarm
+    script = 'trap "touch /out/stopped; exit" USR1; touch /out/started; sleep 9999 & wait'
+    second.run(f"mkdir out && swarmctl run --detach --stop-signal USR1 -v /root/out:/out web sh -c '{script}'")
+    second.wait("test -e out/started")
+    second.run("touch /run/before && systemd-run --on-active=1 systemctl reboot")
+    second.wait("test ! -e /run/before && pgrep httpd")
+    assert "stopped" in second.run("ls out")
+    wait_replicas(first, "web", 2)
+    first.wait(f"curl -sf -m 60 http://{second.address}:8080/")
 
 
 def test_apparmor_denied_nothing_in_all_of_this(swarm: list[Machine]) -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from tests.machines import machine
+from pathlib import Path
+
+from tests.machines import disks, machine
 
 
-def test_the_quickstart_succeeds_on_a_fresh_machine() -> None:
-    with machine.running(1, machine.fresh_image()) as [fresh]:
+def test_the_quickstart_succeeds_on_a_fresh_machine(tmp_path: Path) -> None:
+    with machine.running([disks.fresh()], tmp_path, online=True) as [fresh]:
         fresh.copy_project()
         said = fresh.run("cd project && ./dev quickstart", timeout=3600)
         assert said.count("asked ") == 3, said  # three answers from three containers
