@@ -256,7 +256,7 @@ class LinuxDataPlane:
 
     async def _differences(self) -> list[str]:
         async with self._applying:
-            found = await self._threads.run(lambda: list(self._forwarding.differences()))
+            found = await self._threads.run(self._forwarding.differences)
             if self._watch is not None:
                 found += await self._threads.run(lambda: list(verification.wrong_sysctls()))
             found += await self._overlay_plane.differences()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import shutil
 import socket
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -26,6 +27,7 @@ from agent.network.layout import BRIDGE_PREFIX, FORWARDING_TABLE, MARK_PREFIX
 IPV4, IPV6 = "ip", "ip6"  # families of nftables
 _SETTINGS = {IPV4: Path("/proc/sys/net/ipv4/conf"), IPV6: Path("/proc/sys/net/ipv6/conf")}
 _SYSCTLS = {IPV4: "net.ipv4.ip_forward", IPV6: "net.ipv6.conf.all.forwarding"}
+_switching = threading.Lock()  # a comparison must not see half of a change; builds have a `Forwarding` of their own
 _FOREIGN = f"{MARK_PREFIX:#x}"  # a packet mark that lasts from the forward hook to the postrouting hook
 
 
@@ -64,19 +66,21 @@ class Forwarding:
 
     def enable(self, family: str) -> None:
         """Turns forwarding on. A host that already routed keeps doing so."""
-        if not _routes(family):
-            self._records.mkdir(parents=True, exist_ok=True)
-            (self._records / family).touch()
-        self._enabled.add(family)
-        self._write_tables()
-        if not _is_on(_SETTINGS[family] / "all"):
-            if family == IPV6:
-                _keep_routers()
-            (_SETTINGS[family] / "all" / "forwarding").write_text("1")
+        with _switching:
+            if not _routes(family):
+                self._records.mkdir(parents=True, exist_ok=True)
+                (self._records / family).touch()
+            self._write_tables()
+            if not _is_on(_SETTINGS[family] / "all"):
+                if family == IPV6:
+                    _keep_routers()
+                (_SETTINGS[family] / "all" / "forwarding").write_text("1")
+            self._enabled.add(family)
 
     def repair(self) -> None:
         """Undoes the `differences`."""
-        self._write_tables()
+        with _switching:
+            self._write_tables()
         for family in sorted(self._enabled):
             self.enable(family)
 
@@ -90,19 +94,20 @@ class Forwarding:
         self._enabled.clear()
         families = self._guarded()
         if families:
-            with self._contexts.open() as nft:
+            with _switching, self._contexts.open() as nft:
                 for family in () if _is_needed(nft) else families:
                     (_SETTINGS[family] / "all" / "forwarding").write_text("0")
                     nft.run(removal(guard(family)))
-            shutil.rmtree(self._records)
+                shutil.rmtree(self._records)
 
-    def differences(self) -> Iterator[str]:
+    def differences(self) -> list[str]:
         """A sentence for each thing that another program changed."""
-        for family in sorted(self._enabled):
-            if not _is_on(_SETTINGS[family] / "all"):
-                yield f"the sysctl {_SYSCTLS[family]} is 0 instead of 1"
-        for table in self._missing_tables():
-            yield f"the nftables table {table.identity} is gone or was changed, so the host may route between its own networks"
+        with _switching:
+            off = [family for family in sorted(self._enabled) if not _is_on(_SETTINGS[family] / "all")]
+            return [f"the sysctl {_SYSCTLS[family]} is 0 instead of 1" for family in off] + [
+                f"the nftables table {table.identity} is gone or was changed, so the host may route between its own networks"
+                for table in self._missing_tables()
+            ]
 
     def _missing_tables(self) -> Iterator[Table]:
         for table in map(guard, self._guarded()):

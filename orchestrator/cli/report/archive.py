@@ -76,17 +76,16 @@ class _Gathering:
     def files(self, request: system.DiagnoseRequest) -> dict[str, Any]:
         """The content of each file: text, or a JSON document."""
         client = self._client
-        # Each further call would wait for managers that do not answer.
         nodes = self._objects("nodes", lambda: self._listed(lambda stub: stub.ListNodes, "nodes"))
-        asked: list[str] = []
-        if nodes:
+        has_all_logs = False
+        if nodes:  # otherwise each further call would wait for the managers too
             self._of_swarm()
             diagnosis = self._objects(
                 "findings", lambda: [client.system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)]
             )
             asked = [name for one in diagnosis for name in (*(each.name for each in one.findings), *one.nodes)]
-            self._of_nodes(list(dict.fromkeys(asked)))
-        if not asked and client.has_daemon:
+            has_all_logs = bool(asked) and self._of_nodes(list(dict.fromkeys(asked)))
+        if not has_all_logs and (client.has_daemon or client.is_this_host):
             self._of_this_host(request)
         self._files["missing.log"] = "".join(f"{line}\n" for line in self.missing)
         return self._censor.cleaned(self._files)
@@ -101,17 +100,18 @@ class _Gathering:
         stream = partial(client.overview().stream, lambda stub: stub.ListEvents, lambda: events, timeout=TIMEOUT)
         self._objects("events", lambda: self._first(stream(), "events"))
 
-    def _of_nodes(self, names: Sequence[str]) -> None:
-        """`names` begin with the nodes that have findings."""
+    def _of_nodes(self, names: Sequence[str]) -> bool:
+        """`names` begin with the nodes that have findings. Returns whether all answered."""
         if len(names) > MAX_NODES:
             self.missing.append(f"logs: a report has those of {MAX_NODES} nodes; name the nodes that you need")
 
-        def add(name: str) -> None:
+        def add(name: str) -> bool:
             managers, request = self._client.system(), system.ReportRequest(node=name)
-            self._host(name, lambda: managers.call(lambda stub: stub.GetReport, request, timeout=TIMEOUT))
+            return self._host(name, lambda: managers.call(lambda stub: stub.GetReport, request, timeout=TIMEOUT))
 
         with ThreadPoolExecutor(PARALLEL) as threads:
-            list(threads.map(add, names[:MAX_NODES]))
+            answered = list(threads.map(add, names[:MAX_NODES]))
+        return all(answered)
 
     def _of_this_host(self, request: system.DiagnoseRequest) -> None:
         client = self._client.without_retries()
