@@ -42,7 +42,7 @@ from agent.images.peers.peers import Peers
 from agent.metrics import AgentMetrics
 from agent.network import drift
 from agent.network.bridge.networks import StandaloneNetworks
-from agent.network.kernel.notifications import Change
+from agent.network.host.notifications import Change
 from agent.network.plane import LinuxDataPlane
 from agent.node import children, shutdown
 from agent.node.docker_socket import DockerSocket

@@ -19,7 +19,7 @@ from swarm.rpc.cancellation import raise_if_cancelled
 
 from agent.host.disk import text_or_empty
 from agent.network.host.devices import BRIDGE_FILTER
-from agent.network.kernel.notifications import Change, Notifications
+from agent.network.host.notifications import Change, Notifications
 
 log = logging.getLogger(__name__)
 

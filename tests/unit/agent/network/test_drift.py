@@ -8,7 +8,7 @@ import pytest
 from swarm.errors import InternalError
 
 from agent.network import drift
-from agent.network.kernel.notifications import Change
+from agent.network.host.notifications import Change
 from tests.support.clock import ManualClock
 
 
