@@ -6,6 +6,7 @@
     formatting/, progress/, task_table         output
     container_host, attach, exec_client        standalone containers, and terminals in containers
     dashboard/, watching/                      `swarmctl dashboard` and `swarmctl watch`
+    report/                                    the archive of `swarmctl doctor --report`
 
 The other modules hold what the commands of one subject share. The CLI reaches the daemons only through `orchestrator.client`.
 This package imports typer first, without the modules that typer rarely needs.
