@@ -42,6 +42,7 @@ from agent.images.peers.peers import Peers
 from agent.metrics import AgentMetrics
 from agent.network import drift
 from agent.network.bridge.networks import StandaloneNetworks
+from agent.network.firewall.keeper import Firewall
 from agent.network.host.notifications import Change
 from agent.network.plane import LinuxDataPlane
 from agent.node import children, shutdown
@@ -97,6 +98,8 @@ class Daemon:
         directories = Directories(options.state, options.run)
         volumes = VolumeStore(directories)
         freezer = Freezer(runtime, options.run / "frozen")
+        firewall = Firewall(options.state)
+        data_plane.keepers.append(firewall.restore)
         events = EventFeed(clock)
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
         by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
@@ -114,6 +117,7 @@ class Daemon:
             peers=peers,
             counters=self._metrics.tasks,
             freezer=freezer,
+            firewall=firewall,
             until_serving=self._may_serve.wait,
         )
         self.membership = Membership(parts, self._add_services)

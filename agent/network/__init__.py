@@ -6,6 +6,7 @@
 * `overlay`, `bridge`: the swarm's networks, and those of this host's standalone containers
 * `container`, `host`: what is programmed in a container's namespace, and in the host's
 * `dns`: the resolver
+* `firewall`: the rules in other programs' firewalls, and who reaches the cluster ports
 * `kernel`: namespaces, netlink and nftables
 
 Of the agent it may import only `agent.host`.

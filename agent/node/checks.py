@@ -6,7 +6,6 @@ import asyncio
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -15,8 +14,7 @@ from swarm.host.process import run
 from swarm.specs.ports import PortKey
 from swarm.v1.overview_pb2 import Finding
 
-from agent.network.kernel.nft import Nft
-from agent.network.layout import BRIDGE_PREFIX
+from agent.network.firewall.host import run_nft
 from agent.runtime import cgroups
 from agent.runtime.host import choose_runtime
 from agent.runtime.host import program as find_program
@@ -31,7 +29,6 @@ _DEVICES = {
     "VXLAN": "ip link add name vxlan0 type vxlan id 1 dstport 4789",
     "veth": "ip link add name veth0 type veth peer name veth1",
 }
-_FORWARDING_CHAIN = re.compile(r"type filter hook forward priority [^;]*; policy drop;")
 
 
 def finding(check: str, problem: str, advice: str) -> Finding:
@@ -42,7 +39,7 @@ async def check_host(managers: Iterable[str]) -> list[Finding]:
     """All checks of this host itself. `managers`: HOST:PORT of the managers' cluster ports."""
     found = [*missing_programs(), *missing_controllers()]
     found += old_kernel(os.uname().release)
-    results = await asyncio.gather(_devices(), _firewalls(), *(_manager_port(address) for address in managers))
+    results = await asyncio.gather(_devices(), _nftables(), *(_manager_port(address) for address in managers))
     return found + [each for result in results for each in result]
 
 
@@ -91,28 +88,12 @@ async def _devices() -> list[Finding]:
     return found
 
 
-async def _firewalls() -> list[Finding]:
+async def _nftables() -> list[Finding]:
     try:
-        return list(closed_firewalls(await asyncio.to_thread(_ruleset)))
+        await run_nft("list tables")
     except SwarmError as error:
         return [finding("kernel", f"nftables do not work: {error}", "load the module nf_tables")]
-
-
-def _ruleset() -> str:
-    with closing(Nft()) as nft:
-        return nft.run("list ruleset")
-
-
-def closed_firewalls(ruleset: str) -> Iterator[Finding]:
-    """Tables that drop forwarded packets and have no rule for our bridges. `ruleset`: as nft lists it."""
-    for text in re.split(r"^(?=table )", ruleset, flags=re.MULTILINE):
-        if _FORWARDING_CHAIN.search(text) and f'"{BRIDGE_PREFIX}' not in text:
-            name = text.partition("{")[0].strip()
-            yield finding(
-                "firewall",
-                f"the firewall ({name}) drops forwarded packets, also those between containers and the outside",
-                f"let packets from and to the interfaces {BRIDGE_PREFIX}* pass; docs/networking.md has examples",
-            )
+    return []
 
 
 async def _manager_port(address: str) -> list[Finding]:

@@ -18,6 +18,7 @@ from swarm.names import DISK_FULL
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.host.disk import reserve
+from agent.network.firewall.problems import FIREWALL
 from agent.node.manager_process import ManagerProcess
 
 DISK_FILLING = "disk-filling"
@@ -126,9 +127,10 @@ class HostProblems:
         return self._found.values()
 
     def replace(self, found: Iterable[HostProblem], now: float) -> bool:
-        """Returns whether other kinds of problems than before were found. Only then do the managers need an update."""
+        """Returns whether other problems than before were found. Only then do the managers need an update."""
         before, self._found = self._found, {}
         for problem in found:
             problem.since.CopyFrom(before[problem.kind].since if problem.kind in before else timestamp(now))
             self._found[problem.kind] = problem
-        return before.keys() != self._found.keys()
+        # The text of a firewall's problem says what is closed. Those of other problems only have new figures.
+        return before.keys() != self._found.keys() or before.get(FIREWALL) != self._found.get(FIREWALL)

@@ -6,6 +6,7 @@ A failed attempt is undone, so that the next one starts on a clean host.
 from __future__ import annotations
 
 import asyncio
+import errno
 import random
 import tempfile
 
@@ -85,15 +86,7 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
     description.check_listening(request.listen_address)
     async with membership.entering("joining a swarm"):
         async with membership.undone_on_failure():
-            joined = await joining.join(
-                request.token,
-                list(request.addresses),
-                files=membership.tls,
-                hostname=membership.options.hostname,
-                advertise_address=address,
-                request_id=id_source()(),
-                availability=request.availability or types.AVAILABILITY_ACTIVE,
-            )
+            joined = await _enrol(membership, request, address)
             member = membership.begin(
                 NodeRecord(
                     joined.node_id,
@@ -104,6 +97,7 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
                     availability=request.availability,
                 )
             )
+            member.firewall.use(joined.firewall)
         try:
             async with asyncio.timeout(READY_TIMEOUT):
                 if joined.role == types.NODE_ROLE_MANAGER:
@@ -116,6 +110,28 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
                 "it keeps trying"
             ) from error
     return membership.local_state()
+
+
+async def _enrol(membership: Membership, request: node.LocalJoinRequest, address: str) -> joining.Joined:
+    try:
+        return await joining.join(
+            request.token,
+            list(request.addresses),
+            files=membership.tls,
+            hostname=membership.options.hostname,
+            advertise_address=address,
+            request_id=id_source()(),
+            availability=request.availability or types.AVAILABILITY_ACTIVE,
+        )
+    except Unavailable as error:
+        cause = error.__cause__  # a firewall drops the packets, or responds with "host unreachable"
+        if not isinstance(cause, TimeoutError) and getattr(cause, "errno", None) != errno.EHOSTUNREACH:
+            raise
+        source = await asyncio.to_thread(description.towards, request.addresses[0]) or address
+        raise Unavailable(
+            f"{error}; if a firewall is in the way, run `swarmctl swarm update --firewall --allow-from {source}` on a "
+            "manager and repeat, or add this host with `swarmctl node add`"
+        ) from error
 
 
 async def _join_tokens(manager: ManagerProcess) -> control.GetJoinTokensResponse:

@@ -40,7 +40,8 @@ async def wipe(parts: NodeParts) -> None:
     async def image_holds() -> None:
         await parts.images.keep(used=(), published=())
 
-    for remove in (parts.data_plane.clear, image_holds, root_filesystems, parts.engine.backends.runtime.clear):
+    runtime = parts.engine.backends.runtime
+    for remove in (parts.data_plane.clear, parts.firewall.clear, image_holds, root_filesystems, runtime.clear):
         try:
             await remove()
         except SwarmError as error:

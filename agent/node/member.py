@@ -12,7 +12,7 @@ import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable
 
-from swarm.addresses import with_default_port
+from swarm.addresses import split_address, with_default_port
 from swarm.clock import timestamp
 from swarm.errors import ResourceExhausted, SwarmError
 from swarm.host.logs import one_line
@@ -29,6 +29,7 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.images.keeping import ImageKeeper
 from agent.logs.reading import last_line
+from agent.network.firewall.keeper import Members
 from agent.node.description import describe
 from agent.node.host_problems import (
     HostProblems,
@@ -88,6 +89,7 @@ class Member:
         )
         self.role = NodeRole(parts, self.tls, lambda: self.record, self.session)
         self.data_plane = parts.data_plane
+        self.firewall = parts.firewall
         self.assigned = Assigned(
             self._options.state / "assignments",
             self.data_plane,
@@ -172,6 +174,7 @@ class Member:
             async with self.volumes.in_swarm(hooks), exchanging, asyncio.TaskGroup() as group:
                 if server is not None:
                     group.create_task(self._serve(server))
+                group.create_task(self.firewall.run(self._members))
                 group.create_task(self.role.run())
                 await self._retry_step(self._recover, SwarmError, OSError)
                 group.create_task(self.assigned.networks.run())
@@ -325,7 +328,7 @@ class Member:
         """The host's current problems. Reads files."""
         known = self._host_problems.kinds
         found = [*disk_problems(self._options.state, known), *memory_problems(known=known)]
-        found += manager_problems(self.role.manager)
+        found += [*manager_problems(self.role.manager), *self.firewall.problems]
         if self.role.renewal.failed is not None:
             with contextlib.suppress(SwarmError):
                 found += certificate_problems(self.tls.read().peer, self.clock.wall())
@@ -342,6 +345,7 @@ class Member:
             self._parts.use_registry(self.record.default_registry)
         self._parts.images.logins.use(settings.logins)
         self.role.settings(settings)
+        self.firewall.use(settings.firewall)
         self.is_shutdown_confirmed = settings.node.description.shutting_down
         self.data_plane.attachments.answered(settings.node.attachments)
 
@@ -352,6 +356,13 @@ class Member:
         self.tasks.apply(mirror)
         self.primaries.assigned()
         self.kept_images.changed()
+        self.firewall.changed()
+
+    def _members(self) -> Members:
+        record, mirror = self.record, self.assigned.mirror
+        managers = {split_address(each)[0] for each in record.managers}
+        others = frozenset({*managers, *(peer.address for peer in mirror.peers.values())} - {record.address})
+        return Members(record.address, others, is_manager=record.address in managers, complete=mirror.index > 0)
 
     def watermark(self, index: int) -> None:
         self.assigned.watermark.advance(index)

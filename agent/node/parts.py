@@ -13,6 +13,7 @@ from swarm.host.python import python
 from agent.containers.engine import Engine
 from agent.images.interface import ImageStore
 from agent.images.peers.peers import Peers
+from agent.network.firewall.keeper import Firewall
 from agent.network.interface import DataPlane
 from agent.node.options import Options
 from agent.session.client import SessionClient
@@ -39,6 +40,7 @@ class NodeParts:
     data_plane: DataPlane
     volumes: VolumeStore
     freezer: Freezer
+    firewall: Firewall
     clock: Clock
     rng: random.Random
     use_registry: Callable[[str], None]  # passes the cluster's default registry to the image store

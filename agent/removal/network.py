@@ -10,6 +10,7 @@ from swarm.errors import SwarmError
 from swarm.host.process import run
 
 from agent.network import layout
+from agent.network.firewall.host import remove_rules
 from agent.network.host import devices
 from agent.network.host.forwarding import Forwarding
 from agent.network.kernel.namespaces import write_sysctl
@@ -19,6 +20,7 @@ from agent.network.kernel.nft import NftContexts
 
 async def remove(run_directory: Path) -> list[str]:
     """Returns a sentence for each thing that stays."""
+    await remove_rules()
     notes = await asyncio.to_thread(_remove_own, run_directory)
     if run_directory.exists():
         # `swarmd` turns this off. The kernel's default returns, and then what the host's own settings say.

@@ -180,6 +180,7 @@ def _tokens(snapshot: Snapshot, enrolment_port: int) -> control_pb2.GetJoinToken
         addresses=[
             join_host_port(split_advertised(address)[0], enrolment_port) for address in manager_addresses(snapshot)
         ],
+        firewall=cluster.spec.firewall,
     )
 
 

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from swarm.clock import seconds_of
+from swarm.feature_levels import level_of_node
 from swarm.names import DISK_FULL, NODE_LEFT
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -16,6 +17,7 @@ from orchestrator.store import Snapshot
 from orchestrator.store.history import History
 from orchestrator.store.tables import node_name
 
+FIREWALL_LEVEL = 5  # the feature level from which agents apply `ClusterSpec.firewall`
 FLAPS = 3  # losses within FLAP_WINDOW from which a node counts as unstable
 FLAP_WINDOW = 3600.0  # seconds
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
@@ -38,6 +40,13 @@ def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterato
             yield state
         if node.status.state == types.NODE_STATE_READY:
             yield from _reported(node)
+            if (
+                snapshot.cluster is not None
+                and snapshot.cluster.spec.firewall
+                and level_of_node(node.description) < FIREWALL_LEVEL
+            ):
+                problem = "runs a version that does not know --firewall, so its cluster ports are not protected"
+                yield finding("node", node_name(node), "firewall", problem, "swarmctl swarm upgrade")
             if observed.losses.get(node.id, 0) >= FLAPS:
                 yield finding(
                     "node",

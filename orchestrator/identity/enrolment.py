@@ -24,6 +24,7 @@ from swarm.ids import IdSource
 from swarm.names import VXLAN_PORT, is_node_address
 from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import current_peer
+from swarm.specs.sources import firewall_settings
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import CertificatesServicer, EnrolmentServicer
 
@@ -92,6 +93,7 @@ class EnrolmentService(EnrolmentServicer):
             certificate_pem=chain,
             ca_pem=cluster.ca.certificate_pem,
             managers=manager_addresses(self.store.snapshot()),
+            firewall=firewall_settings(cluster.spec),
         )
 
     async def _sign(

@@ -40,9 +40,21 @@ def underlay(address: str) -> Underlay:
     interface's MTU says nothing about the network.
     """
     with NetlinkSocket() as netlink:
-        own = [index for index, cidr in rtnetlink.list_addresses(netlink) if cidr.partition("/")[0] == address]
-        carrier = next((index for index in own if index != LOOPBACK_INDEX), 0) or rtnetlink.default_route_link(netlink)
-        return Underlay(rtnetlink.get_link(netlink, carrier).mtu if carrier else 0, bool(own))
+        link, local = _carrier(netlink, address)
+    return Underlay(link.mtu if link else 0, local)
+
+
+def uplinks(address: str) -> list[str]:
+    """The names of the interface that carries the tunnels, and of that of the default route."""
+    with NetlinkSocket() as netlink:
+        found = [_carrier(netlink, each)[0] for each in (address, "")]
+    return list(dict.fromkeys(link.name for link in found if link)) or ["lo"]
+
+
+def _carrier(netlink: NetlinkSocket, address: str) -> tuple[Link | None, bool]:
+    own = [index for index, cidr in rtnetlink.list_addresses(netlink) if cidr.partition("/")[0] == address]
+    carrier = next((index for index in own if index != LOOPBACK_INDEX), 0) or rtnetlink.default_route_link(netlink)
+    return rtnetlink.get_link(netlink, carrier) if carrier else None, bool(own)
 
 
 def our_links() -> list[Link]:

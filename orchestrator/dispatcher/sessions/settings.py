@@ -1,13 +1,14 @@
 """Builds the settings that each session receives.
 
-One part is the same for all sessions: the managers, the certificate authority, the registry credentials and the
-heartbeat period. It is built once for each batch of store events. The other part is the session's own node, as it is
-stored. Pure.
+One part is the same for all sessions: the managers, the certificate authority, the registry credentials, the firewall
+settings and the heartbeat period. It is built once for each batch of store events. The other part is the session's own
+node, as it is stored. Pure.
 """
 
 from __future__ import annotations
 
 from swarm.clock import duration, seconds_of
+from swarm.specs.sources import firewall_settings
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.liveness import MINIMUM_PERIOD, heartbeat_period
@@ -40,6 +41,7 @@ class SettingsSource:
         if cluster is not None:
             common.ca_pem = cluster.ca.certificate_pem
             common.default_registry = cluster.spec.default_registry
+            common.firewall.CopyFrom(firewall_settings(cluster.spec))
         logins = sorted((login.spec for login in snapshot.table(kinds.LOGIN)), key=lambda spec: spec.name)
         common.logins.extend(logins)
         return common

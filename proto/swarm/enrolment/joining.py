@@ -41,6 +41,7 @@ class Joined:
     cluster_id: str
     role: types_pb2.NodeRole.ValueType
     managers: tuple[str, ...]  # HOST:PORT of the managers' cluster ports
+    firewall: types_pb2.FirewallSettings
 
 
 async def join(
@@ -80,7 +81,7 @@ async def join(
         raise Unauthenticated("the manager answered with another CA certificate than the join token names")
     check_issued(keys.key_pem, response.certificate_pem, response.ca_pem)
     await asyncio.to_thread(files.write, keys.key_pem, response.certificate_pem, response.ca_pem)
-    return Joined(response.node_id, response.cluster_id, response.role, tuple(response.managers))
+    return Joined(response.node_id, response.cluster_id, response.role, tuple(response.managers), response.firewall)
 
 
 async def send_request(
@@ -106,7 +107,7 @@ async def _first_response(
         except Unavailable as error:
             failures.append(error)
     kind = Busy if any(isinstance(error, Busy) for error in failures) else Unavailable
-    raise kind("; ".join(map(str, failures)))
+    raise kind("; ".join(map(str, failures))) from failures[0].__cause__
 
 
 async def _call(target: str, ca_pem: bytes, request: enrolment_pb2.JoinRequest) -> enrolment_pb2.JoinResponse:

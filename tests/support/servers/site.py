@@ -122,7 +122,7 @@ def servers(
             if host is site.laptop:
                 _install_client(host)
                 return
-            _enable_firewall(host, firewall)
+            enable_firewall(host, firewall)
             if installed or released:
                 eventually(lambda: host.swarmctl("ps"), timeout=BOOT_TIMEOUT)
 
@@ -152,7 +152,7 @@ def _namespaces() -> Iterator[tuple[list[str], Path]]:
     assert not cgroup.exists()
 
 
-def _enable_firewall(host: Host, firewall: str | None) -> None:
+def enable_firewall(host: Host, firewall: str | None) -> None:
     if firewall == "ufw":
         host.run("ufw allow 22/tcp; ufw --force enable")
     elif firewall == "firewalld":

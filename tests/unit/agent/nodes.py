@@ -13,6 +13,7 @@ from swarm.identity.peers import Peer, TlsFiles
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
+from agent.network.firewall.keeper import Firewall
 from agent.node import manager_process
 from agent.node.member import Member
 from agent.node.membership import Membership
@@ -51,6 +52,13 @@ class Session(SessionClient):
         super().leave(leaving)
 
 
+class IdleFirewall(Firewall):
+    """Leaves the firewalls of this machine alone."""
+
+    async def run(self, members: object) -> None:
+        await asyncio.Event().wait()
+
+
 async def briefly(_: float) -> None:
     await asyncio.sleep(0.001)
 
@@ -72,6 +80,7 @@ class Node:
             self.host.data_plane,
             self.host.volumes,
             Freezer(self.host.runtime, self.options.run / "frozen"),
+            IdleFirewall(self.options.state),
             self.host.clock,
             random.Random(1),
             use_registry=self.registries.append,

@@ -34,6 +34,11 @@ MEMBERSHIP_TIMEOUT = 900.0  # for `init` and `join` on a slow host
 RECOVERY_TIMEOUT = 420.0  # seconds for the manager to read the whole log and serve again
 LEAVE_TIMEOUT = 500.0  # for demoting the node and stopping its tasks
 
+_ALLOW_FIRST = (
+    "Only members reach the managers, so first run `swarmctl swarm update --allow-from ADDRESS` with the host's address.\n"
+    "`swarmctl node add` does both steps over ssh."
+)
+
 
 @takes(InitFlags)
 def init(context: typer.Context, *, options: InitFlags) -> None:
@@ -68,6 +73,8 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
     output.line()
     output.line(f"    {join_command(response.worker_token, response.address)}")
     output.line()
+    if options.firewall:
+        output.line(f"{_ALLOW_FIRST}\n")
     output.line("To add a manager, run `swarmctl swarm join-token manager` and follow what it says.")
     if options.autolock:
         output.line()
@@ -141,6 +148,8 @@ def join_token(
     output.line(f"To add a {role} to this swarm, run on it:")
     output.line()
     output.line(f"    {join_command(token, ' '.join(response.addresses))}")
+    if response.firewall:
+        output.line(f"\n{_ALLOW_FIRST}")
 
 
 def leave(

@@ -1,0 +1,67 @@
+"""Opens firewalld 2.2 and later, which lets no other program change its table and has no rules for marks.
+
+The cluster ports get rich rules in every zone in use, and our table still drops the packets of other machines. Our
+bridges go into the zone `trusted`, like Docker's into its own zone.
+
+Only the runtime configuration changes. A permanent change would need a reload, which discards the operator's runtime rules.
+The functions raise SwarmError.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import socket
+from collections.abc import Iterable
+
+from swarm.errors import FailedPrecondition
+from swarm.host.process import run
+
+from agent.network.layout import BRIDGE_PREFIX
+
+PROGRAM = "firewall-cmd"
+_OURS = 'rule priority="5353"'  # a positive priority comes after the operator's rules; the number marks ours
+_BRIDGES = f"{BRIDGE_PREFIX}+"
+_TRUSTED = "--zone=trusted"
+_OUR_INTERFACE = re.compile(rf"{BRIDGE_PREFIX}([0-9a-f]{{4,6}}|l\w{{12}}|build\d+|bport\d+)")
+
+
+async def open_to(ports: Iterable[tuple[str, int]]) -> bool:
+    """Adds what is missing, and returns whether something was."""
+    rules = [f'{_OURS} family="ipv4" port port="{port}" protocol="{protocol}" accept' for protocol, port in ports]
+    zones = _zones((await run([PROGRAM, "--list-all-zones"])).text)
+    in_use = {name: text for name, text in zones.items() if "(" in text.partition("\n")[0] and name != "trusted"}
+    changed = False
+    for name, text in in_use.items():
+        if missing := [f"--add-rich-rule={rule}" for rule in rules if rule not in text]:
+            await run([PROGRAM, f"--zone={name}", *missing])
+            changed = True
+    if not any(_BRIDGES in text.split() for text in zones.values()):
+        _refuse_similar_interfaces()
+        await run([PROGRAM, _TRUSTED, f"--add-interface={_BRIDGES}"])
+        changed = True
+    return changed
+
+
+async def close() -> None:
+    """Removes what `open_to` added. Does nothing if firewalld does not run."""
+    if shutil.which(PROGRAM) is None or (await run([PROGRAM, "--state"], check=False)).exit_code:
+        return
+    for mode in ([], ["--permanent"]):  # `--runtime-to-permanent` may have saved our rules
+        zones = _zones((await run([PROGRAM, *mode, "--list-all-zones"])).text)
+        for name, text in zones.items():
+            if ours := re.findall(rf"{_OURS}.*", text):
+                await run([PROGRAM, *mode, f"--zone={name}", *(f"--remove-rich-rule={rule}" for rule in ours)])
+    if _BRIDGES not in zones.get("trusted", "").split():  # a permanent entry is the operator's
+        await run([PROGRAM, _TRUSTED, f"--remove-interface={_BRIDGES}"], check=False)  # fails if it is not there
+
+
+def _zones(listing: str) -> dict[str, str]:
+    """The text of each zone, by name. That of a zone in use begins like `public (default, active)`."""
+    return {text.split()[0]: text for text in re.split(r"^(?=\S)", listing, flags=re.MULTILINE) if text.strip()}
+
+
+def _refuse_similar_interfaces() -> None:
+    for _, name in socket.if_nameindex():
+        if name.startswith(BRIDGE_PREFIX) and not _OUR_INTERFACE.fullmatch(name):
+            raise FailedPrecondition(f"firewalld would trust the interface {name} with our bridges; rename it")

@@ -1,0 +1,65 @@
+"""Reads and changes the firewalls of this host. The functions raise SwarmError."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import closing
+
+from swarm.host.process import run
+
+from agent.network.firewall import firewalld, openings
+from agent.network.firewall.chains import BaseChain, Packet, base_chains
+from agent.network.firewall.problems import firewall_name
+from agent.network.firewall.table import EMPTY, Access
+from agent.network.host import verification
+from agent.network.kernel.nft import Nft
+from agent.network.kernel.ruleset import Table, removal
+
+
+async def foreign_chains() -> list[BaseChain]:
+    """Runs the program, because the library would load the extensions of iptables into this process."""
+    listing = await run(["nft", "--handle", "--terse", "list", "ruleset"])
+    return await asyncio.to_thread(base_chains, listing.text)
+
+
+async def open_chains(chains: Sequence[BaseChain], packets: Sequence[Packet], access: Access) -> list[str]:
+    """Lets the packets pass the chains. Returns the names of the firewalls that had to be changed."""
+    changed = []
+    for chain in chains:
+        for command in () if chain.owned else openings.opening(chain, packets):
+            await run(command)
+            changed.append(firewall_name(chain))
+    closed = {chain.table for chain in chains if chain.owned and openings.place(chain, packets) is not None}
+    if "firewalld" in closed and await firewalld.open_to(access.ports):
+        changed.append("firewalld")
+    return list(dict.fromkeys(changed))
+
+
+async def remove_rules() -> None:
+    """Removes all our rules. Needs no daemon, and can be repeated."""
+    for chain in await foreign_chains():
+        for command in openings.closing(chain):
+            await run(command)
+    await firewalld.close()
+    await run_nft(removal(EMPTY))  # last, because it alone keeps other machines from the ports that firewalld opened
+
+
+async def run_nft(commands: str) -> str:
+    """Runs nftables commands as one transaction, and returns their output."""
+
+    def in_thread() -> str:
+        with closing(Nft()) as nft:
+            return nft.run(commands)
+
+    return await asyncio.to_thread(in_thread)
+
+
+async def has_table() -> bool:
+    return f"table {EMPTY.identity}" in (await run_nft("list tables")).splitlines()
+
+
+def differs(table: Table) -> bool:
+    """Whether the kernel's table is not this one. Blocks."""
+    with closing(Nft()) as nft:
+        return bool(verification.differing_parts(nft, table))

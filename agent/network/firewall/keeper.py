@@ -1,0 +1,161 @@
+"""Keeps the host's firewalls as the swarm's setting demands, and knows what they block.
+
+While the setting is on, it is stored in STATE/firewall. So after a reboot the rules return without a manager, which could
+not get its quorum before. The file stays until the rules are removed. The members come from the node's assignments.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from google.protobuf.message import DecodeError
+from swarm.errors import SwarmError
+from swarm.identity.peers import write_atomically
+from swarm.names import VXLAN_PORT
+from swarm.v1.types_pb2 import FirewallSettings, HostProblem
+
+from agent.network.container.sandboxes import as_swarm_error
+from agent.network.firewall import host, openings, problems
+from agent.network.firewall.chains import BaseChain
+from agent.network.firewall.table import Access, firewall_table
+from agent.network.host import devices
+from agent.network.kernel.ruleset import Table, difference
+
+log = logging.getLogger(__name__)
+
+MIN_INTERVAL = 0.2  # seconds between two updates, so that many joins share one
+RETRY_DELAY = 2.0  # seconds
+
+
+@dataclass(frozen=True)
+class Members:
+    """What a node knows of its swarm."""
+
+    address: str  # its own
+    others: frozenset[str]
+    is_manager: bool
+    complete: bool  # False until the node has assignments; it then knows only the managers
+
+
+class Firewall:
+    """The firewalls of one host. `run` runs during a membership, and `clear` after it."""
+
+    def __init__(self, state_dir: Path) -> None:
+        self._path = state_dir / "firewall"
+        self._stored = _load(self._path)
+        self._settings = self._stored or FirewallSettings()
+        self._members: Callable[[], Members] | None = None
+        self._changed = asyncio.Event()
+        self._updating = asyncio.Lock()
+        self._applied: tuple[FirewallSettings, Members] | None = None
+        self._table: Table | None = None  # None: unknown
+        self._chains: list[BaseChain] | None = None  # None: they must be read and opened
+        self.problems: list[HostProblem] = []
+
+    def use(self, settings: FirewallSettings) -> None:
+        """Takes the settings from a manager."""
+        self._settings = FirewallSettings.FromString(settings.SerializeToString())  # frees the rest of the message
+        self.changed()
+
+    def changed(self) -> None:
+        """Notes that the members may have changed."""
+        self._changed.set()
+
+    async def run(self, members: Callable[[], Members]) -> None:
+        """Follows the settings and the members until it is cancelled."""
+        self._members = members
+        try:
+            while True:
+                self._changed.clear()
+                try:
+                    await self._update(verify=False)
+                except SwarmError:
+                    await asyncio.sleep(RETRY_DELAY)
+                    continue
+                await asyncio.sleep(MIN_INTERVAL)
+                await self._changed.wait()
+        finally:
+            self._members = None
+
+    async def restore(self) -> list[str]:
+        """Repairs what other programs changed, and returns a sentence for each repair. Raises SwarmError."""
+        return await self._update(verify=True)
+
+    async def clear(self) -> None:
+        """Removes the rules and forgets the settings. Raises SwarmError."""
+        async with self._updating:
+            self._settings, self._applied, self._chains, self.problems = FirewallSettings(), None, None, []
+            with as_swarm_error("the firewall rules cannot be removed"):
+                await self._remove()
+
+    async def _update(self, *, verify: bool) -> list[str]:
+        async with self._updating:
+            if self._members is None:
+                return []
+            wanted = self._settings, self._members()
+            if wanted == self._applied and not verify:
+                return []
+            if verify or self._applied is None or self._applied[0] != wanted[0]:
+                self._chains = None
+            self._applied = None
+            try:
+                with as_swarm_error("the host's firewalls cannot be updated"):
+                    repairs = await self._apply(*wanted, verify=verify)
+            except SwarmError as error:
+                self.problems = problems.failed(error) if wanted[0].enabled or self._stored is not None else []
+                raise
+            self._applied = wanted
+            return repairs
+
+    async def _apply(self, settings: FirewallSettings, known: Members, *, verify: bool) -> list[str]:
+        port = settings.data_path_port or VXLAN_PORT
+        access = Access(known.address, known.others, tuple(settings.allow_from), port, known.is_manager)
+        repairs = []
+        if not settings.enabled:
+            await self._remove()
+        else:
+            await self._store(settings)
+            if verify and self._table is not None and await asyncio.to_thread(host.differs, self._table):
+                self._table = None
+                repairs.append("the rules that protect the cluster ports were gone or changed")
+            # The table of an earlier process knows more members than a node without assignments.
+            if known.complete or not await host.has_table():
+                table, before, self._table = firewall_table(access), self._table, None
+                await host.run_nft(difference(before, table))
+                self._table = table
+        uplinks = await asyncio.to_thread(devices.uplinks, known.address)
+        if self._chains is None:
+            self._chains = await host.foreign_chains()
+            packets = openings.needed(access, uplinks)
+            if settings.enabled and (opened := await host.open_chains(self._chains, packets, access)):
+                log.info("opened %s to the swarm", " and ".join(opened))
+                repairs += [f"the swarm's rules in {name} were missing or misplaced" for name in opened]
+                self._chains = await host.foreign_chains()
+        self.problems = problems.blocked(self._chains, access, uplinks, managed=settings.enabled)
+        return repairs
+
+    async def _store(self, settings: FirewallSettings) -> None:
+        if settings != self._stored:
+            self._stored = settings
+            try:
+                await asyncio.to_thread(write_atomically, self._path, settings.SerializeToString())
+            except OSError as error:  # the rules apply anyway, and each session sends the settings again
+                log.error("%s cannot be written: %s; continuing without it", self._path, error)
+
+    async def _remove(self) -> None:
+        if self._stored is not None:
+            self._table = None
+            await host.remove_rules()
+            self._path.unlink(missing_ok=True)
+            self._stored = None
+
+
+def _load(path: Path) -> FirewallSettings | None:
+    with contextlib.suppress(OSError, DecodeError):
+        return FirewallSettings.FromString(path.read_bytes())
+    return None

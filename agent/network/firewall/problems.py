@@ -1,0 +1,86 @@
+"""Says what the host's firewalls block of the swarm's traffic, and how to open them. Pure.
+
+It reports only what is certain. `doctor` finds the rest with real packets.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from swarm import names
+from swarm.v1.types_pb2 import HostProblem
+
+from agent.network.firewall import openings
+from agent.network.firewall.chains import FORWARD, INPUT, BaseChain, Packet
+from agent.network.firewall.table import Access
+from agent.network.layout import BRIDGE_PREFIX
+
+FIREWALL = "firewall"  # the kind of problem
+MAX_SOURCES = 10  # members whose packets are followed
+
+
+def blocked(chains: Sequence[BaseChain], access: Access, uplinks: Sequence[str], *, managed: bool) -> list[HostProblem]:
+    """At most one problem. `managed`: the swarm's setting is on, so our table marks the packets."""
+    closed: dict[str, None] = {}
+    commands: dict[str, None] = {}
+    firewalls: dict[str, None] = {}
+    for what, packets in _paths(access, uplinks):
+        for chain in chains:
+            if any(chain.refusal(replace(packet, marked=managed), certain=True) is not None for packet in packets):
+                closed[what] = firewalls[firewall_name(chain)] = commands[_command(chain, packets[0])] = None
+    if not closed:
+        return []
+    by_hand = f"run on that host: {'; '.join(commands)}"
+    return [
+        HostProblem(
+            kind=FIREWALL,
+            problem=f"has a firewall ({', '.join(firewalls)}) that blocks {', '.join(closed)}",
+            advice=by_hand if managed else f"`swarmctl swarm update --firewall` opens it to the swarm. Or {by_hand}",
+        )
+    ]
+
+
+def failed(error: Exception) -> list[HostProblem]:
+    """The problem of a host whose rules cannot be written."""
+    advice = "swarmd keeps trying; `swarmctl swarm update --no-firewall` leaves the firewalls to you"
+    return [HostProblem(kind=FIREWALL, problem=f"cannot set up its firewall: {error}", advice=advice)]
+
+
+def _paths(access: Access, uplinks: Sequence[str]) -> Iterator[tuple[str, list[Packet]]]:
+    yield "published ports", openings.published(uplinks)
+    yield "connections from containers to the outside", openings.outgoing(uplinks)
+    sources = heapq.nsmallest(MAX_SOURCES, (each for each in access.members if ":" not in each))
+    for protocol, port in access.ports:
+        # An operator may keep the enrolment port closed between two joins.
+        if port != names.ENROLMENT_PORT and (port != names.CLUSTER_PORT or access.is_manager):
+            packets = [Packet(INPUT, uplinks[0], protocol=protocol, port=port, source=each) for each in sources]
+            yield f"port {port}/{protocol}", packets
+
+
+def firewall_name(chain: BaseChain) -> str:
+    """The program that the chain belongs to."""
+    if chain.table == "firewalld":
+        return "firewalld"
+    if any(rule.target.startswith("ufw-") for rule in chain.rules):
+        return "ufw"
+    if any(rule.target == "DOCKER-USER" for rule in chain.rules):
+        return "Docker"
+    return "iptables" if chain.of_iptables else "nftables"
+
+
+def _command(chain: BaseChain, packet: Packet) -> str:
+    """The command that lets such packets pass the chain."""
+    name, protocol, port, bridges = firewall_name(chain), packet.protocol, packet.port, f"{BRIDGE_PREFIX}+"
+    forward, side = packet.hook == FORWARD, "out" if packet.translated else "in"
+    if name == "ufw":
+        return f"ufw route allow {side} on {bridges}" if forward else f"ufw allow {port}/{protocol}"
+    if name == "firewalld":
+        option = f"--zone=trusted --add-interface={bridges}" if forward else f"--add-port={port}/{protocol}"
+        return f"firewall-cmd {option} && firewall-cmd --permanent {option}"
+    if chain.of_iptables:
+        match = f"-{side[0]} {bridges}" if forward else f"-p {protocol} --dport {port}"
+        return f"iptables -I {'DOCKER-USER' if name == 'Docker' else chain.name} {match} -j ACCEPT"
+    match = f"""{side[0]}ifname '"{BRIDGE_PREFIX}*"'""" if forward else f"{protocol} dport {port}"
+    return f"nft insert rule {chain.identity} {match} accept"

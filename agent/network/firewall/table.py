@@ -1,0 +1,98 @@
+"""Our table: decides who reaches the cluster ports, and marks the packets that other firewalls must let pass. Pure.
+
+Members are known by their advertised addresses. A host with several addresses may choose another one as the source of a
+connection, so the table replaces it with the advertised one, as tunnels do.
+
+The mark lasts from before the other filters until after them. It takes only the highest byte of the packet's mark.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from swarm import names
+
+from agent.network.firewall.chains import FORWARD, INPUT, IS_MARKED
+from agent.network.kernel.ruleset import Chain, ElementSet, Table
+from agent.network.layout import BRIDGE_PREFIX, FIREWALL_TABLE, MARK_MASK, MARK_PREFIX
+
+MANAGER_PORTS = (names.ENROLMENT_PORT, names.CLUSTER_PORT)
+CLUSTER_PORTS = (*MANAGER_PORTS, names.AGENT_PORT)
+EMPTY = Table("inet", FIREWALL_TABLE)
+
+_UNMARK = f"meta mark set meta mark & {~MARK_MASK & 0xFFFFFFFF:#010x}"
+_PASS = f"{_UNMARK} | {MARK_PREFIX:#x} accept"
+_BEFORE, _AFTER = -190, 900  # priorities: after connection tracking, and before `host.forwarding` sets its own mark
+
+
+@dataclass(frozen=True)
+class Access:
+    """Who may reach this node."""
+
+    address: str  # its own, as advertised
+    members: frozenset[str]  # the addresses of the other nodes
+    allowed: tuple[str, ...] = ()  # IPv4 subnets that may reach the managers' ports
+    tunnel_port: int = names.VXLAN_PORT
+    is_manager: bool = False
+
+    @property
+    def ports(self) -> list[tuple[str, int]]:
+        """The cluster ports with their protocols."""
+        return [*(("tcp", port) for port in CLUSTER_PORTS), ("udp", self.tunnel_port)]
+
+
+def firewall_table(access: Access) -> Table:
+    """The whole table."""
+    members = sorted({access.address, *access.members})
+    family = "ip6" if ":" in access.address else "ip"
+    calls = f'oifname != "lo" {family} daddr @members_{family} tcp dport {_listed(CLUSTER_PORTS)}'
+    sources = (f"{calls} {own} snat {family} to {access.address}" for own in ("fib saddr type local", _bridge("iif")))
+    return Table(
+        EMPTY.family,
+        EMPTY.name,
+        sets={
+            "members_ip": ElementSet("set", "ipv4_addr", {each: "" for each in members if ":" not in each}),
+            "members_ip6": ElementSet("set", "ipv6_addr", {each: "" for each in members if ":" in each}),
+        },
+        chains={
+            "callers": Chain(tuple(_callers(access))),
+            INPUT: _filter(
+                INPUT, _BEFORE, *(f"{protocol} dport {port} goto callers" for protocol, port in access.ports)
+            ),
+            FORWARD: _filter(
+                FORWARD,
+                _BEFORE,
+                f"{_bridge('iif')} {_PASS}",
+                f"{_bridge('oif')} ct state established,related {_PASS}",
+                f"{_bridge('oif')} ct status dnat {_PASS}",
+            ),
+            **{f"after_{hook}": _filter(hook, _AFTER, f"{IS_MARKED} {_UNMARK}") for hook in (INPUT, FORWARD)},
+            "source_nat": Chain(tuple(sources), "type nat hook postrouting priority 90; policy accept;"),
+        },
+    )
+
+
+def _callers(access: Access) -> Iterator[str]:
+    # Open connections continue, so that a manager can still tell a node that it was removed.
+    for caller in ("ct state established", "ip saddr @members_ip", "ip6 saddr @members_ip6", 'iifname "lo"'):
+        yield f"{caller} {_PASS}"
+    yield f"{_bridge('iif')} meta l4proto tcp {_PASS}"  # on other nodes, our containers have this host's address
+    if access.allowed:
+        subnets = ipaddress.collapse_addresses(map(ipaddress.IPv4Network, access.allowed))  # a set refuses overlaps
+        yield f"ip saddr {_listed(tuple(subnets))} tcp dport {_listed(MANAGER_PORTS)} {_PASS}"
+    yield "drop"
+
+
+def _bridge(side: str) -> str:
+    """The kind excludes interfaces such as `swp1`, the port of a switch."""
+    return f'{side}name "{BRIDGE_PREFIX}*" meta {side}kind "bridge"'
+
+
+def _filter(hook: str, priority: int, *rules: str) -> Chain:
+    return Chain(rules, f"type filter hook {hook} priority {priority}; policy accept;")
+
+
+def _listed(values: tuple[object, ...]) -> str:
+    return "{ " + ", ".join(map(str, values)) + " }"

@@ -1,0 +1,87 @@
+"""What a node reports about the firewalls of its host."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from agent.network.firewall.chains import base_chains
+from agent.network.firewall.problems import blocked
+from agent.network.firewall.table import Access
+from tests.unit.agent.network.firewall.rulesets import DROPS_FORWARD, OURS, docker, firewalld, plain, table, ufw
+
+WORKER = Access("192.0.2.1", frozenset({"192.0.2.2", "192.0.2.3"}))
+OUTSIDE, PUBLISHED = "connections from containers to the outside", "published ports"
+PORTS = "port 7946/tcp, port 4789/udp"
+EVERYTHING = f"{PUBLISHED}, {OUTSIDE}, {PORTS}"
+ROUTED = ['iifname "sw*" accept', 'oifname "sw*" accept']
+TUNNELS = "udp dport 4789 accept"
+
+
+def reported(ruleset: str, access: Access = WORKER, *, managed: bool = False) -> str:
+    found = blocked(base_chains(ruleset), access, ["eth0"], managed=managed)
+    return "".join(each.problem.removeprefix("has a firewall ") for each in found)
+
+
+@pytest.mark.parametrize(
+    ("ruleset", "expected"),
+    [
+        (ufw(), f"(ufw) that blocks {EVERYTHING}"),
+        (ufw(["ip saddr 192.0.2.0/24 accept"], ROUTED[:1]), f"(ufw) that blocks {PUBLISHED}"),
+        (ufw(["ip saddr 192.0.2.0/24 accept"], ROUTED[1:]), f"(ufw) that blocks {OUTSIDE}"),
+        (ufw([TUNNELS, "ip saddr 192.0.2.2 tcp dport 7946 accept"], ROUTED), "(ufw) that blocks port 7946/tcp"),
+        (ufw([TUNNELS, "tcp dport { 2377-2378, 7000-8000 } accept"], ROUTED), ""),
+        (ufw(["ip saddr @friends accept"], ROUTED), ""),
+        (ufw(family="ip6"), ""),
+        (docker(), f"(Docker) that blocks {PUBLISHED}, {OUTSIDE}"),
+        (docker(ROUTED), ""),
+        (firewalld(), f"(firewalld) that blocks {OUTSIDE}, {PORTS}"),
+        (firewalld("owner,persist", [TUNNELS, "tcp dport 7946 ct state { new, untracked } accept"], ROUTED[:1]), ""),
+        (plain("ct state vmap { invalid : drop, established : accept }"), f"(nftables) that blocks {EVERYTHING}"),
+        (plain('iifname vmap { "lo" : accept, "eth0" : accept }'), f"(nftables) that blocks {PUBLISHED}, {OUTSIDE}"),
+        (table("inet old", {"forward": [DROPS_FORWARD]}, "dormant"), ""),
+        (table("ip swarm_local", {"forward": [DROPS_FORWARD]}), ""),
+    ],
+    ids=lambda value: "" if "\n" in value else value,
+)
+def test_a_firewall_is_named_with_what_it_blocks(ruleset: str, expected: str) -> None:
+    assert reported(ruleset) == expected
+
+
+def test_only_the_ports_that_the_node_needs_count() -> None:
+    ruleset = ufw([TUNNELS, "tcp dport 7946 accept"], ROUTED)
+    assert reported(ruleset, replace(WORKER, is_manager=True)) == "(ufw) that blocks port 2378/tcp"
+    assert reported(ruleset, replace(WORKER, tunnel_port=7789)) == "(ufw) that blocks port 7789/udp"
+    assert reported(ufw([], ROUTED), replace(WORKER, members=frozenset())) == ""
+
+
+def test_our_rule_opens_a_firewall_only_while_the_setting_is_on() -> None:
+    assert reported(docker([OURS]), managed=True) == ""
+    assert reported(docker([OURS])) == reported(docker())
+
+
+@pytest.mark.parametrize(
+    ("ruleset", "command"),
+    [
+        (ufw(), "ufw route allow out on sw+; ufw route allow in on sw+; ufw allow 7946/tcp; ufw allow 4789/udp"),
+        (docker(), "iptables -I DOCKER-USER -o sw+ -j ACCEPT; iptables -I DOCKER-USER -i sw+ -j ACCEPT"),
+        (firewalld(), "firewall-cmd --add-port=7946/tcp && firewall-cmd --permanent --add-port=7946/tcp"),
+        (plain(), """nft insert rule inet filter forward oifname '"sw*"' accept"""),
+    ],
+    ids=["ufw", "docker", "firewalld", "nftables"],
+)
+def test_the_advice_has_the_setting_and_the_commands(ruleset: str, command: str) -> None:
+    (problem,) = blocked(base_chains(ruleset), WORKER, ["eth0"], managed=False)
+    assert "swarmctl swarm update --firewall" in problem.advice
+    assert command in problem.advice
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_rules_that_cannot_be_understood_never_hide_an_accept(seed: int) -> None:
+    rng = random.Random(seed)
+    words = [*(ufw() + firewalld()).replace("#", "").split(), "vmap", "@set", "!=", ".", "1-", "[", "/*"]
+    noise = [" ".join(rng.choices(words, k=rng.randint(0, 8))) for _ in range(200)]
+    rules = [f"meta hour 5 {each} {rng.choice(['drop', 'accept', 'jump nowhere'])}" for each in noise]
+    assert reported(table("inet filter", {"forward": [DROPS_FORWARD, *rules, "accept"]})) == ""
