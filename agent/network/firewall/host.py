@@ -27,12 +27,13 @@ async def open_chains(chains: Sequence[BaseChain], packets: Sequence[Packet], ac
     """Lets the packets pass the chains. Returns the names of the firewalls that had to be changed."""
     changed = []
     for chain in chains:
-        for command in () if chain.owned else openings.opening(chain, packets):
-            await run(command)
+        commands = await asyncio.to_thread(openings.opening, chain, packets)  # a chain may have thousands of rules
+        if commands and not chain.owned:
+            for command in commands:
+                await run(command)
             changed.append(firewall_name(chain))
-    closed = {chain.table for chain in chains if chain.owned and openings.place(chain, packets) is not None}
-    if "firewalld" in closed and await firewalld.open_to(access.ports):
-        changed.append("firewalld")
+        elif commands and chain.table == "firewalld" and await firewalld.open_to(access.ports):
+            changed.append("firewalld")
     return list(dict.fromkeys(changed))
 
 

@@ -107,7 +107,7 @@ class Firewall:
                 with as_swarm_error("the host's firewalls cannot be updated"):
                     repairs = await self._apply(*wanted, verify=verify)
             except SwarmError as error:
-                self.problems = problems.failed(error) if wanted[0].enabled or self._stored is not None else []
+                self.problems = problems.failed(error)
                 raise
             self._applied = wanted
             return repairs
@@ -115,29 +115,42 @@ class Firewall:
     async def _apply(self, settings: FirewallSettings, known: Members, *, verify: bool) -> list[str]:
         port = settings.data_path_port or VXLAN_PORT
         access = Access(known.address, known.others, tuple(settings.allow_from), port, known.is_manager)
-        repairs = []
-        if not settings.enabled:
-            await self._remove()
-        else:
-            await self._store(settings)
-            if verify and self._table is not None and await asyncio.to_thread(host.differs, self._table):
-                self._table = None
-                repairs.append("the rules that protect the cluster ports were gone or changed")
-            # The table of an earlier process knows more members than a node without assignments.
-            if known.complete or not await host.has_table():
-                table, before, self._table = firewall_table(access), self._table, None
-                await host.run_nft(difference(before, table))
-                self._table = table
         uplinks = await asyncio.to_thread(devices.uplinks, known.address)
-        if self._chains is None:
-            self._chains = await host.foreign_chains()
-            packets = openings.needed(access, uplinks)
-            if settings.enabled and (opened := await host.open_chains(self._chains, packets, access)):
-                log.info("opened %s to the swarm", " and ".join(opened))
-                repairs += [f"the swarm's rules in {name} were missing or misplaced" for name in opened]
-                self._chains = await host.foreign_chains()
-        self.problems = problems.blocked(self._chains, access, uplinks, managed=settings.enabled)
+        repairs = []
+        if settings.enabled:
+            await self._store(settings)
+            repairs += await self._protect(access, complete=known.complete, verify=verify)
+            repairs += await self._open(access, uplinks)
+        else:
+            await self._remove()
+            if self._chains is None:
+                with contextlib.suppress(SwarmError):  # without the setting, a host may lack the program `nft`
+                    self._chains = await host.foreign_chains()
+        chains = self._chains or []
+        self.problems = await asyncio.to_thread(problems.blocked, chains, access, uplinks, managed=settings.enabled)
         return repairs
+
+    async def _protect(self, access: Access, *, complete: bool, verify: bool) -> list[str]:
+        repairs = []
+        if verify and self._table is not None and await asyncio.to_thread(host.differs, self._table):
+            self._table = None
+            repairs.append("the rules that protect the cluster ports were gone or changed")
+        # The table of an earlier process knows more members than a node without assignments.
+        if complete or not await host.has_table():
+            table, before, self._table = firewall_table(access), self._table, None
+            await host.run_nft(difference(before, table))
+            self._table = table
+        return repairs
+
+    async def _open(self, access: Access, uplinks: list[str]) -> list[str]:
+        if self._chains is not None:
+            return []
+        chains = await host.foreign_chains()
+        opened = await host.open_chains(chains, openings.needed(access, uplinks), access)
+        self._chains = await host.foreign_chains() if opened else chains
+        if opened:
+            log.info("opened %s to the swarm", " and ".join(opened))
+        return [f"the swarm's rules in {name} were missing or misplaced" for name in opened]
 
     async def _store(self, settings: FirewallSettings) -> None:
         if settings != self._stored:

@@ -127,6 +127,14 @@ def test_a_full_disk_is_critical_and_says_since_when() -> None:
     assert found.problem == "has a full disk, so it gets no new tasks"
 
 
+@pytest.mark.parametrize(("firewall", "expected"), [(False, []), (True, ["warning w1 firewall"])])
+def test_a_node_that_ignores_the_firewall_setting_is_named(firewall: bool, expected: list[str]) -> None:
+    current, cluster = three(), types.Cluster(id="c1", spec=types.ClusterSpec(firewall=firewall))
+    for each in current:
+        each.description.feature_level = 5
+    assert kinds(all_findings(swarm(cluster, *current, node("w1")), managers("m1", "m2", "m3"), NOW)) == expected
+
+
 def test_a_node_that_comes_and_goes_is_unstable() -> None:
     history = History()
 

@@ -342,6 +342,8 @@ def test_bad_networks(fields: dict[str, object], sentence: str) -> None:
         ({"default_registry": "a.b/c"}, "is not a registry"),
         ({"address_pools": ["10.0.0.0/8", "10.1.0.0/16"]}, "10.1.0.0/16 and 10.0.0.0/8 overlap"),
         ({"address_pools": ["x"]}, "address_pools: 'x' is not an IPv4 network"),
+        ({"allow_from": ["192.0.2.7/24"]}, "allow_from: '192.0.2.7/24' is not an IPv4 address or subnet"),
+        ({"allow_from": ["fd00::/8"]}, "is not an IPv4 address or subnet"),
         ({"subnet_prefix_length": 30}, "subnet_prefix_length: 30 is out of range"),
         ({"address_pools": ["10.0.0.0/16"], "subnet_prefix_length": 12}, "larger than the pool"),
         ({"heartbeat_period": seconds(0.01)}, "heartbeat_period: 10ms is too short"),

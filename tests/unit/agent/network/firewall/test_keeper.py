@@ -1,0 +1,140 @@
+"""When a node writes and removes its firewall rules. `tests/cluster/servers/test_firewalls.py` has the real firewalls."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from swarm.errors import FailedPrecondition
+from swarm.rpc.cancellation import cancelled
+from swarm.v1.types_pb2 import FirewallSettings
+
+from agent.network.firewall import host, keeper
+from agent.network.firewall.chains import BaseChain, base_chains
+from agent.network.firewall.keeper import Firewall, Members
+from tests.unit.agent.network.firewall.rulesets import docker
+
+ON = FirewallSettings(enabled=True, allow_from=["198.51.100.0/24", "198.51.100.7/32"], data_path_port=7789)
+MEMBERS = Members("192.0.2.1", frozenset({"192.0.2.2"}), is_manager=True, complete=True)
+
+
+class Kernel:
+    """Records the commands for our table."""
+
+    def __init__(self) -> None:
+        self.commands = ""
+        self.ruleset = ""
+        self.has_nft = True
+
+    async def run_nft(self, commands: str) -> str:
+        self.commands += commands
+        return ""
+
+    async def has_table(self) -> bool:
+        return bool(self.commands)
+
+    def differs(self, _: object) -> bool:
+        return not self.commands
+
+    async def remove_rules(self) -> None:
+        self.commands = ""
+
+    async def foreign_chains(self) -> list[BaseChain]:
+        if not self.has_nft:
+            raise FailedPrecondition("nft is not installed")
+        return base_chains(self.ruleset)
+
+
+@pytest.fixture
+def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
+    fake = Kernel()
+    for name in ("run_nft", "has_table", "differs", "remove_rules", "foreign_chains"):
+        monkeypatch.setattr(host, name, getattr(fake, name))
+    monkeypatch.setattr(keeper, "MIN_INTERVAL", 0.0)
+    monkeypatch.setattr(keeper, "RETRY_DELAY", 0.0)
+    return fake
+
+
+@contextlib.asynccontextmanager
+async def running(
+    state: Path, settings: FirewallSettings | None = None, members: Callable[[], Members] = lambda: MEMBERS
+) -> AsyncIterator[Firewall]:
+    """Yields after the first update."""
+    firewall = Firewall(state)
+    if settings is not None:
+        firewall.use(settings)
+    asked = asyncio.Event()
+    task = asyncio.create_task(firewall.run(lambda: (asked.set(), members())[1]))
+    try:
+        await asked.wait()
+        await firewall.restore()
+        yield firewall
+    finally:
+        await cancelled(task)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(60):
+        while not condition():  # noqa: ASYNC110 – threads do the work
+            await asyncio.sleep(0.001)
+
+
+async def test_after_a_reboot_the_rules_return_without_a_manager(kernel: Kernel, tmp_path: Path) -> None:
+    async with running(tmp_path, ON):
+        before, kernel.commands = kernel.commands, ""
+    assert "ip saddr { 198.51.100.0/24 } tcp dport { 2377, 2378 }" in before
+    assert "udp dport 7789" in before
+    async with running(tmp_path, members=lambda: replace(MEMBERS, complete=False)):
+        assert kernel.commands == before
+
+
+async def test_a_restarted_agent_keeps_the_table_until_it_knows_the_members(kernel: Kernel, tmp_path: Path) -> None:
+    async with running(tmp_path, ON):
+        before = kernel.commands
+    async with running(tmp_path, members=lambda: replace(MEMBERS, others=frozenset(), complete=False)):
+        assert kernel.commands == before
+
+
+async def test_a_join_or_removal_changes_one_element(kernel: Kernel, tmp_path: Path) -> None:
+    members = MEMBERS
+    async with running(tmp_path, ON, lambda: members) as firewall:
+        before, members = kernel.commands, replace(MEMBERS, others=frozenset({"192.0.2.3"}))
+        firewall.changed()
+        await until(lambda: kernel.commands != before)
+    assert kernel.commands.removeprefix(before).splitlines()[1:] == [
+        "delete element inet swarm_firewall members_ip { 192.0.2.2 }",
+        "add element inet swarm_firewall members_ip { 192.0.2.3 }",
+    ]
+
+
+async def test_a_lost_table_is_restored_and_reported(kernel: Kernel, tmp_path: Path) -> None:
+    async with running(tmp_path, ON) as firewall:
+        assert await firewall.restore() == []
+        before, kernel.commands = kernel.commands, ""
+        assert len(await firewall.restore()) == 1
+        assert kernel.commands == before
+
+
+async def test_turning_it_off_removes_the_rules_and_reports_what_is_closed(kernel: Kernel, tmp_path: Path) -> None:
+    async with running(tmp_path, ON) as firewall:
+        kernel.ruleset = docker()
+        firewall.use(FirewallSettings())
+        await until(lambda: firewall.problems)
+    assert "(Docker)" in firewall.problems[0].problem
+    assert not kernel.commands
+    assert not list(tmp_path.iterdir())
+
+
+async def test_a_host_without_nft_has_a_problem_only_with_the_setting(kernel: Kernel, tmp_path: Path) -> None:
+    kernel.has_nft = False
+    async with running(tmp_path) as firewall:
+        assert not firewall.problems
+        firewall.use(ON)
+        await until(lambda: firewall.problems)
+        assert "nft is not installed" in firewall.problems[0].problem
+        kernel.has_nft = True
+        await until(lambda: not firewall.problems)
