@@ -16,6 +16,7 @@ from swarm.v1.types_pb2 import FirewallSettings
 from agent.network.firewall import host, keeper
 from agent.network.firewall.chains import BaseChain, base_chains
 from agent.network.firewall.keeper import Firewall, Members
+from tests.support.waiting import until
 from tests.unit.agent.network.firewall.rulesets import docker
 
 ON = FirewallSettings(enabled=True, allow_from=["198.51.100.0/24", "198.51.100.7/32"], data_path_port=7789)
@@ -75,12 +76,6 @@ async def running(
         yield firewall
     finally:
         await cancelled(task)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 – threads do the work
-            await asyncio.sleep(0.001)
 
 
 async def test_after_a_reboot_the_rules_return_without_a_manager(kernel: Kernel, tmp_path: Path) -> None:
