@@ -53,7 +53,7 @@ def test_workers_get_the_swarms_images_for_administrators_only(small_lab: TestLa
 
 
 def create_service(lab: TestLab, directory: Path) -> None:
-    """It has no tasks yet, and its registry is stopped. Only the manager has its image, from a pull."""
+    """It has no tasks yet, and is created while its registry is stopped. Only the manager has its image, from a pull."""
     (directory / "Dockerfile").write_text(DOCKERFILE)
     shutil.copy(BUSYBOX, directory / "busybox")
     storage = f"storage: {{filesystem: {{rootdirectory: {directory / 'data'}}}}}"
@@ -66,10 +66,11 @@ def create_service(lab: TestLab, directory: Path) -> None:
         lab.swarmctl("image", "build", "--push", "-t", image, str(directory), node="m1")
         lab.swarmctl("image", "rm", image, node="m1")
         lab.swarmctl("image", "pull", image, node="m1")
-        lab.swarmctl("service", "create", "-d", "--name=web", "--mode=global", "--constraint=node.labels.web==1", image)
+        lab.swarmctl("service", "create", "-d", "--name=earlier", "--replicas=0", image)
     finally:
         registry.kill()
         registry.wait()
+    lab.swarmctl("service", "create", "-d", "--name=web", "--mode=global", "--constraint=node.labels.web==1", image)
 
 
 def test_tasks_start_without_their_registry_although_a_receiver_and_a_holder_die(

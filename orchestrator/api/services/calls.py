@@ -205,7 +205,13 @@ class ServiceCalls(Calls):
         asked = None if request.no_resolve_image else resolve
         found: list[OwnImage] = []
         warnings = await pin_image(
-            task, current, asked, default_registry=default, own=self._own_resolver(found), similar=self._similar
+            task,
+            current,
+            asked,
+            default_registry=default,
+            own=self._own_resolver(found),
+            similar=self._similar,
+            services=snapshot.services,
         )
         for own in found:
             warnings += own.warnings

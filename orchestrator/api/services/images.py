@@ -14,12 +14,12 @@ import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 
-from swarm.errors import DeadlineExceeded, NotFound, SwarmError
+from swarm.errors import DeadlineExceeded, NotFound, PermissionDenied, SwarmError
 from swarm.specs.platforms import runs_on, show_platforms
 from swarm.specs.references import parse_image_reference
 from swarm.v1.control_pb2 import CheckImagesResponse
 from swarm.v1.node_pb2 import ResolveImageResponse
-from swarm.v1.types_pb2 import Node, TaskSpec
+from swarm.v1.types_pb2 import Node, Service, TaskSpec
 
 from orchestrator.stacks.plan import BUILT
 
@@ -72,11 +72,13 @@ async def pin_image(
     default_registry: str,
     own: OwnResolver | None = None,
     similar: Similar | None = None,
+    services: Iterable[Service] = (),
 ) -> list[str]:
     """Sets the digest and the platforms of the task's image. Returns warnings. `current` is the spec before an update.
 
     Keeps a digest and platforms that the request itself brings. If `resolve` is None, no registry is asked. `own` is None
-    if the swarm takes no images of its own. Raises NotFound if the registry does not have the image.
+    if the swarm takes no images of its own. Raises NotFound if the registry does not have the image. If the registry is
+    down, the digest may come from one of `services`.
     """
     container, sent = task.container, list(task.placement.platforms)
     before = current if current is not None and current.container.image == container.image else TaskSpec()
@@ -98,9 +100,8 @@ async def pin_image(
     elif given:
         found = await _platforms_of(container.image, given, resolve, default_registry)
     else:
-        found, warnings = await _pinned(
-            before, container.image, resolve, default_registry, partial(_advice, container.image, own, similar)
-        )
+        advice = partial(_advice, container.image, own, similar)
+        found, warnings = await _pinned(before, container.image, resolve, default_registry, advice, services=services)
         container.image_in_swarm = before.container.image_in_swarm and found.digest == before.container.image_digest
     container.image_digest = found.digest
     # Clients that change only the image send the platforms of the old one back.
@@ -141,7 +142,13 @@ async def _platforms_of(image: str, digest: str, resolve: Resolver, default_regi
 
 
 async def _pinned(
-    before: TaskSpec, image: str, resolve: Resolver, default_registry: str, advice: Callable[..., str]
+    before: TaskSpec,
+    image: str,
+    resolve: Resolver,
+    default_registry: str,
+    advice: Callable[..., str],
+    *,
+    services: Iterable[Service],
 ) -> tuple[ResolveImageResponse, list[str]]:
     """Asks for the digest and the platforms of an image. Also returns warnings. Raises NotFound.
 
@@ -154,11 +161,27 @@ async def _pinned(
         raise NotFound(f"{error}{advice()}") from error
     except SwarmError as error:
         registry = parse_image_reference(image).domain or default_registry or PUBLIC_REGISTRY
+        failure = f'image "{image}" could not be looked up in the registry {registry} ({error})'
+        if not known.digest and not isinstance(error, PermissionDenied) and (other := _last_to_pin(image, services)):
+            task = other.spec.task
+            found = ResolveImageResponse(digest=task.container.image_digest, platforms=task.placement.platforms)
+            return found, [f"{failure}; this service gets the same version as the service {other.spec.name}"]
         return known, [
-            f'image "{image}" could not be looked up in the registry {registry} ({error}); '
-            f"each node will try by itself, and nodes may run different versions{advice(unpinned=True)}"
+            f"{failure}; each node will try by itself, and nodes may run different versions{advice(unpinned=True)}"
         ]
     return (found if found.platforms or found.digest != known.digest else known), []
+
+
+def _last_to_pin(image: str, services: Iterable[Service]) -> Service | None:
+    """The service with a digest of this outside image that changed last. Nodes can get that version from each other."""
+    pinning = (
+        service
+        for service in services
+        if (container := service.spec.task.container).image == image
+        and container.image_digest
+        and not container.image_in_swarm
+    )
+    return max(pinning, key=lambda service: service.meta.version, default=None)
 
 
 async def _look_up(image: str, resolve: Resolver, default_registry: str) -> ResolveImageResponse:

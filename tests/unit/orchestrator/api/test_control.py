@@ -185,6 +185,17 @@ async def test_a_missing_image_without_a_registry_explains_the_default_one() -> 
         await pin_image(task, None, missing, default_registry="reg.example")
 
 
+async def test_while_the_registry_is_down_a_new_service_gets_the_digest_of_another(api: Api) -> None:
+    await create(api, web())
+    api.images |= {"nginx:1": Unavailable("connection refused"), "nginx:2": Unavailable("connection refused")}
+    second = await create(api, web("second"))
+    assert second.service.spec.task.container.image_digest == DIGEST
+    assert second.warnings[0].endswith("this service gets the same version as the service web")
+    assert not (await create(api, web("other-tag", image="nginx:2"))).service.spec.task.container.image_digest
+    api.images["nginx:1"] = PermissionDenied("wrong password")
+    assert not (await create(api, web("refused"))).service.spec.task.container.image_digest
+
+
 async def test_a_registry_that_cannot_be_asked_is_a_warning(api: Api) -> None:
     api.images["nginx:1"] = Unavailable("connection refused")
     answer = await create(api, web())
