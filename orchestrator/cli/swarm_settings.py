@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated
 
@@ -116,11 +117,16 @@ class ClusterFlags:
 
 def change_cluster(managers: Managers, options: ClusterFlags) -> None:
     """Applies the given flags, and keeps concurrent changes of other settings."""
+    edit_cluster(managers, options.apply)
+
+
+def edit_cluster(managers: Managers, edit: Callable[[types.ClusterSpec], None]) -> None:
+    """Calls `edit` with the swarm's current spec and writes the result; again, if another client wrote meanwhile."""
 
     def attempt() -> None:
         read = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
         request = control.UpdateClusterRequest(spec=read.spec, version=read.meta.version)
-        options.apply(request.spec)
+        edit(request.spec)
         managers.call(lambda stub: stub.UpdateCluster, request)
 
     retry_conflicts(attempt)

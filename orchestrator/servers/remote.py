@@ -211,11 +211,13 @@ def _has_terminal() -> bool:
     return True
 
 
-def each(servers: Sequence[Server], work: Callable[[Server], T]) -> tuple[dict[Server, T], dict[Server, SwarmError]]:
+def each(
+    servers: Sequence[Server], work: Callable[[Server], T], *, parallel: int = PARALLEL
+) -> tuple[dict[Server, T], dict[Server, SwarmError]]:
     """Calls `work` for the servers in parallel. Returns the results and the errors, both in the order of `servers`."""
     results: dict[Server, T] = {}
     errors: dict[Server, Exception] = {}
-    slots = threading.Semaphore(PARALLEL)
+    slots = threading.Semaphore(parallel)
 
     def attempt(server: Server) -> None:
         with slots:

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, PermissionDenied
 from swarm.host.process import run
+from swarm.host.python import python
 from swarm.identity.peers import link_atomically, write_atomically
 from swarm.names import NODE_SOCKET, RUN_DIRECTORY, SOCKET_GROUP, STATE_DIRECTORY
 
@@ -59,9 +60,7 @@ async def install(directory: Path, *, restart: bool) -> bool:
     require_root("install swarmd")
     if shutil.which("systemctl") is None:
         raise FailedPrecondition(f"this host has no systemd; let its init system run {directory}/bin/swarmd")
-    directory = directory.resolve()
-    if directory == layout.PACKAGED:
-        directory = layout.ROOT / layout.PACKAGED_VERSION.read_text()
+    directory = _version_directory(directory)
     if not all((directory / "bin" / name).is_file() for name in ("swarmd", "swarmctl")):
         raise InvalidArgument(f"{directory} is no installation of swarmctl: it lacks bin/swarmd or bin/swarmctl")
     os.umask(0o022)
@@ -80,9 +79,24 @@ async def install(directory: Path, *, restart: bool) -> bool:
     await systemctl("reenable", layout.UNIT.name)
     if not (restart and has_systemd()):
         return False
+    if directory != _version_directory(own_directory()):
+        await _hand_over(directory)
     await systemctl("restart", layout.UNIT.name)
     await _until_listening()
     return True
+
+
+def _version_directory(path: Path) -> Path:
+    path = path.resolve()
+    return layout.ROOT / layout.PACKAGED_VERSION.read_text() if path == layout.PACKAGED else path
+
+
+async def _hand_over(directory: Path) -> None:
+    """Earlier releases do not replace the manager and the other processes of another version, so this version does it."""
+    await systemctl("stop", layout.UNIT.name)
+    succession = python("-m", "agent.node.succession", str(directory / "bin" / "python"), *places().options)
+    # In a scope of their own, the new processes do not end with the user's login session.
+    await run(["systemd-run", "--scope", "--quiet", "--collect", *succession], timeout=START_TIMEOUT, check=False)
 
 
 def places() -> Places:

@@ -6,10 +6,9 @@ import json
 import shlex
 from pathlib import Path
 
-from tests.support.servers import Host, servers
-
 from tests.support import like_macos
 from tests.support.lab import eventually
+from tests.support.servers import Host, servers
 
 EXAMPLE = Path(__file__).parents[3] / "compose-examples/first-site"
 PASSWORD = "it's $ecret"

@@ -1,0 +1,275 @@
+"""`swarmctl swarm upgrade`: upgrades every host over ssh, takes them back, or lets the feature level rise."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from swarm.clock import seconds_of
+from swarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+)
+from swarm.feature_levels import FIRST, UPGRADE_LABEL, level_of_node
+from swarm.specs import quantities
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import GetStatusRequest
+from swarm.version import VERSION
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.rows import name_of
+from orchestrator.cli.host_progress import HostProgress
+from orchestrator.cli.invocation import listed, new_session, session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.publishing import cluster_of
+from orchestrator.cli.swarm_settings import edit_cluster
+from orchestrator.client import contexts
+from orchestrator.client.session import Session
+from orchestrator.client.target import Target
+from orchestrator.servers import package
+from orchestrator.servers.remote import Server, each, fail
+from orchestrator.servers.upgrade import host, plan, settings
+from orchestrator.servers.upgrade.rollout import POLL_INTERVAL, Reached, Rollout, reach
+
+MAX_PARALLELISM = 100  # each host costs this machine two processes
+
+
+@dataclass
+class UpgradeFlags:
+    ssh: Annotated[
+        list[str] | None,
+        typer.Option("--ssh", metavar="[USER@]HOST", help="How to reach one of the nodes; may be repeated"),
+    ] = None
+    package: Annotated[
+        list[Path] | None,
+        typer.Option("--package", metavar="FILE", help="Install this package; repeat it for other kinds of hosts"),
+    ] = None
+    parallelism: Annotated[
+        str | None, typer.Option("--parallelism", metavar="N", help="Workers that restart at once (default 1)")
+    ] = None
+    wait_timeout: Annotated[
+        str, typer.Option("--wait-timeout", metavar="DURATION", help="Time for each host to return (exit code 7)")
+    ] = "5m"
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check the hosts and show the plan")] = False
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Continue if the swarm has problems, and leave out hosts that ssh cannot reach"),
+    ] = False
+    rollback: Annotated[bool, typer.Option("--rollback", help="Take the hosts back to their earlier version")] = False
+    finish: Annotated[
+        bool, typer.Option("--finish", help="Let the feature level rise. Afterwards there is no rollback")
+    ] = False
+
+
+@takes(UpgradeFlags)
+def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
+    """Upgrade every host to the version of this swarmctl, over ssh. Containers keep running.
+
+    The new version's features stay off, and --rollback goes back, until you run this command with --finish.
+    """
+    timeout = seconds_of(quantities.duration(options.wait_timeout, "--wait-timeout"))
+    parallelism = quantities.count(options.parallelism or "1", "--parallelism", MAX_PARALLELISM) or MAX_PARALLELISM
+    if options.finish and (options.rollback or options.package or options.ssh or options.parallelism or options.force):
+        raise InvalidArgument("--finish changes no host, so it goes only with --dry-run and --wait-timeout")
+    if options.rollback and options.package:
+        raise InvalidArgument("--rollback uses the version that each host has kept; leave out --package")
+    files = {package.describe(file): file for file in options.package or ()}
+    if len(versions := {each.release for each in files} or {VERSION}) > 1:
+        raise InvalidArgument(f"--package names different versions: {', '.join(sorted(versions))}; choose one")
+    target: Target = context.find_root().obj
+    if not session(context).may_change():
+        raise PermissionDenied("a viewer cannot upgrade the swarm; use an administrator's certificate")
+    managers = _Managers(context)
+    swarm = managers.read()
+    if options.finish:
+        _finish(managers, swarm, timeout, dry_run=options.dry_run)
+        return
+    if target.find().lab:
+        raise FailedPrecondition("a lab runs the swarmctl that started it, and has no ssh; stop it and start it again")
+    if options.rollback:
+        plan.check_may_roll_back(swarm)
+    with reach(swarm, options.ssh or (), _destinations(target, swarm), force=options.force) as reached:
+        spare = [
+            reached.servers[node.id].address for node in swarm.nodes if node.is_manager and node.id in reached.servers
+        ]
+        command = _Command(_Managers(context, spare), swarm, reached, options, parallelism, timeout)
+        if not options.dry_run:
+            _remember(target, swarm, reached)
+        if options.rollback:
+            command.roll_back()
+        else:
+            command.upgrade(versions.pop(), files)
+
+
+@dataclass(frozen=True)
+class _Managers:
+    """Each call has its own session, because it may run on any thread."""
+
+    context: typer.Context
+    spare: Sequence[str] = ()  # ssh addresses of the managers, in case the context's own does not return
+
+    def read(self) -> plan.Swarm:
+        with closing(new_session(self.context)) as client:
+            cluster, pages = cluster_of(client.control()), list(listed(client.control(), lambda stub: stub.ListNodes))
+        reachable = {member.node_id: member.reachable for member in pages[0].members}
+        nodes = [
+            plan.Node(
+                id=node.id,
+                name=name_of(node),
+                address=node.description.address,
+                version=node.description.engine_version,
+                level=level_of_node(node.description),
+                is_up=node.status.state == types.NODE_STATE_READY and reachable.get(node.id, True),
+                is_manager=node.id in reachable,
+                is_leader=node.id == pages[0].leader_id,
+            )
+            for page in pages
+            for node in page.nodes
+        ]
+        unfinished = cluster.spec.labels.get(UPGRADE_LABEL, "")
+        return plan.Swarm(cluster.id, nodes, max(FIRST, cluster.feature_level), unfinished, cluster.spec.autolock)
+
+    def change(self, edit: Callable[[types.ClusterSpec], None]) -> None:
+        errors = []
+        for target in (self.context.find_root().obj, *(Target(host=address) for address in self.spare)):
+            try:
+                with closing(Session(target.find())) as client:
+                    return edit_cluster(client.control(), edit)
+            except (Unavailable, FailedPrecondition) as error:
+                errors.append(error)
+        raise errors[0]
+
+    def problems(self) -> list[str]:
+        try:
+            status = session(self.context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest())
+        except FailedPrecondition:  # the first release has no findings
+            return []
+        return [
+            f"{one.type} {one.name} {one.problem}" if one.name else one.problem
+            for one in status.findings
+            if not one.note
+        ]
+
+    def unlock_key(self) -> str:
+        client = session(self.context).control()
+        return client.call(lambda stub: stub.GetUnlockKey, control.GetUnlockKeyRequest()).unlock_key
+
+
+@dataclass(frozen=True)
+class _Command:
+    managers: _Managers
+    swarm: plan.Swarm
+    reached: Reached
+    options: UpgradeFlags
+    parallelism: int
+    timeout: float
+
+    def upgrade(self, version: str, files: Mapping[package.Package, Path]) -> None:
+        swarm, servers = self.swarm, self.reached.servers
+        problems = self.managers.problems()
+        planned = plan.plan_upgrade(
+            swarm, self.reached.hosts, version, problems, parallelism=self.parallelism, force=self.options.force
+        )
+        by_target = {each.target: file for each, file in files.items()}
+        targets, failures = each([servers[step.node.id] for step in planned.steps], host.target_of)
+        for server, needed in targets.items():
+            if files and needed not in by_target:
+                kind = f"Python {needed.python} on {needed.architecture}"
+                failures[server] = FailedPrecondition(f"no --package is for {kind}; add one")
+        fail(failures, "nothing was changed, because these hosts cannot be upgraded:")
+        if not self._show(planned):
+            return
+        for needed in set(targets.values()) - set(by_target):
+            output.note(f"Building the package for Python {needed.python} on {needed.architecture}…")
+            by_target[needed] = package.build(needed)
+        if planned.steps and not swarm.unfinished:
+            self._save_snapshot(version)
+        self._run(planned, version, lambda server, _: host.upgrade(server, by_target[targets[server]]))
+        output.line(f"{'Every host' if len(servers) == len(swarm.nodes) else 'Every other host'} runs {version}.")
+        if planned.steps or swarm.unfinished:
+            output.line("If all is well, enable its features:  swarmctl swarm upgrade --finish")
+            output.line("Until then, this goes back:           swarmctl swarm upgrade --rollback")
+
+    def roll_back(self) -> None:
+        ids = {server: node_id for node_id, server in self.reached.servers.items()}
+        found, failures = each(list(ids), lambda server: host.with_installed(server, self.reached.hosts[ids[server]]))
+        fail(failures, "nothing was changed, because of these hosts:")
+        hosts = {seen.node_id: seen for seen in found.values()}
+        planned = plan.plan_rollback(self.swarm, hosts, parallelism=self.parallelism, force=self.options.force)
+        if self._show(planned):
+            self._run(planned, self.swarm.unfinished, lambda server, step: host.go_back(server, step.directory))
+            output.line(f"Rolled back the upgrade to {self.swarm.unfinished}.")
+
+    def _show(self, planned: plan.Plan) -> bool:
+        """Prints the plan. Returns whether to carry it out."""
+        for number, batch in enumerate(planned.batches, start=1):
+            for step in batch:
+                node, server = step.node, self.reached.servers[step.node.id]
+                role = "leader" if node.is_leader else "manager" if node.is_manager else "worker"
+                output.line(f"{number}. {node.name} ({role}, {server.name}): {node.version} → {step.version}")
+        for note in planned.notes:
+            output.line(note)
+        if self.options.dry_run:
+            output.line("Dry run: nothing was changed." if planned.batches else "No host needs a change.")
+        return not self.options.dry_run
+
+    def _save_snapshot(self, version: str) -> None:
+        usable = (node for node in self.swarm.nodes if node.id in self.reached.hosts)
+        node = next((node for node in usable if self.reached.hosts[node.id].manager), None)
+        if node is None:
+            raise Unavailable("no manager's host can save a snapshot; name one with --ssh")
+        name = f"before-{version}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.snapshot"
+        try:
+            path = host.save_snapshot(self.reached.servers[node.id], name)
+        except SwarmError as error:
+            raise type(error)(f"nothing was changed, because {node.name} cannot save a snapshot: {error}") from error
+        output.line(f"Saved a snapshot on {node.name}: {path}")
+
+    def _run(self, planned: plan.Plan, version: str, switch: Callable[[Server, plan.Step], None]) -> None:
+        key = self.managers.unlock_key() if self.swarm.autolock else ""
+        with HostProgress(step.node.name for step in planned.steps) as progress:
+            rollout = Rollout(
+                self.managers, self.reached.servers, switch, progress.say, key, self.timeout, self.options.force
+            )
+            rollout.run(planned, version)
+
+
+def _finish(managers: _Managers, swarm: plan.Swarm, timeout: float, *, dry_run: bool) -> None:
+    plan.check_may_finish(swarm)
+    level = max(swarm.level, min(node.level for node in swarm.nodes if node.is_manager))
+    if dry_run:
+        output.line(f"Dry run: the feature level is {swarm.level}, and would be {level}.")
+        return
+    managers.change(settings.end)
+    deadline = time.monotonic() + timeout
+    while (swarm := managers.read()).level < level:
+        if time.monotonic() > deadline:
+            raise DeadlineExceeded(f"the feature level is still {swarm.level}; it rises when every manager answers")
+        time.sleep(POLL_INTERVAL)
+    output.line(f"No upgrade is unfinished. The swarm is at feature level {swarm.level}.")
+
+
+def _destinations(target: Target, swarm: plan.Swarm) -> dict[str, str]:
+    """For each node, what the context remembers, or else the context's user at the node's address."""
+    known = contexts.read(target.context_name)
+    first = (target.host or known.host).partition(",")[0]
+    user = first.removeprefix("ssh://").rpartition("@")[0] if first.startswith("ssh://") else ""
+    at = {node.id: f"[{node.address}]" if ":" in node.address else node.address for node in swarm.nodes}
+    return {node_id: known.nodes.get(node_id) or (f"{user}@{ip}" if user else ip) for node_id, ip in at.items()}
+
+
+def _remember(target: Target, swarm: plan.Swarm, reached: Reached) -> None:
+    if (name := target.context_name) != contexts.DEFAULT:
+        known = contexts.read(name)
+        nodes = {**known.nodes, **{node_id: server.name for node_id, server in reached.servers.items()}}
+        contexts.write(name, known._replace(swarm=swarm.id, nodes=nodes))

@@ -1,0 +1,98 @@
+"""The steps of an upgrade on one server. All raise the errors of `Server.run`, and can be repeated."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import replace
+from pathlib import Path
+
+from swarm.errors import FailedPrecondition
+from swarm.names import RUN_DIRECTORY, STATE_DIRECTORY
+
+from orchestrator.servers import hosts
+from orchestrator.servers.installation import layout
+from orchestrator.servers.package import Package, Target
+from orchestrator.servers.remote import Server
+from orchestrator.servers.upgrade.plan import Host, Installed
+
+SNAPSHOTS = Path("/var/backups/swarmctl")
+NEEDED_BYTES = 500 << 20  # for the package, its files and a snapshot
+TIMEOUT = 660.0  # seconds; longer than the timeouts of the commands, so that they can report their errors
+_SWARMCTL = f"swarmctl --host unix://{RUN_DIRECTORY}"
+_INSTALL = f"{layout.PACKAGED}/bin/swarmctl system install"
+_DESCRIBE = (
+    "from swarm.version import VERSION; from orchestrator.store.features import SUPPORTED; print(VERSION, SUPPORTED)"
+)
+
+
+def look(server: Server) -> Host:
+    """Which node the server is, and what runs there. It also works while swarmd is down."""
+    script = f"""
+        echo "$(cat {layout.PACKAGED_VERSION})"
+        echo "$(tr -d '\\n' <{STATE_DIRECTORY}/node.json)"
+        {_SWARMCTL} info --format json"""
+    return parse_host(server.run(script, timeout=TIMEOUT, check=False).out)
+
+
+def parse_host(text: str) -> Host:
+    packaged, record, info = [*text.split("\n", 2), "", ""][:3]
+    recorded = re.search(r'"node_id": *"(\w+)"', record)
+    try:
+        document = json.loads(info)
+    except ValueError:
+        document = {}
+    daemon, manager = next(iter(document.get("nodes", ())), {}), document.get("swarm") or {}
+    return Host(
+        node_id=daemon.get("node_id") or (recorded[1] if recorded else ""),
+        daemon=daemon.get("version", ""),
+        manager=manager["version"] if manager.get("leader_id") else "",
+        packaged=packaged.partition("+")[0],
+    )
+
+
+def with_installed(server: Server, host: Host) -> Host:
+    """Adds the versions that the host can switch between."""
+
+    def installed(link: Path) -> Installed | None:
+        result = server.run(f"readlink -e {link}; {link}/bin/python -P -c '{_DESCRIBE}'", check=False)
+        if result.code:
+            return None
+        directory, version, level = result.out.rsplit(maxsplit=2)
+        return Installed(directory, version, int(level))
+
+    return replace(host, current=installed(layout.CURRENT), previous=installed(layout.PREVIOUS))
+
+
+def target_of(server: Server) -> Target:
+    """The package that the server needs. Raises FailedPrecondition if it cannot take one."""
+    facts = hosts.facts(server)
+    if not facts.architecture or server.run("systemctl cat swarmd", check=False).code:
+        raise FailedPrecondition("it lacks dpkg or the systemd unit swarmd; upgrade this host by hand")
+    if facts.free_bytes < NEEDED_BYTES:
+        raise FailedPrecondition(f"its disk has less than {NEEDED_BYTES >> 20} MiB free; make room")
+    return Target(python=facts.python, architecture=facts.architecture)
+
+
+def save_snapshot(server: Server, name: str) -> Path:
+    """On a manager's host, because a snapshot contains the key of the CA."""
+    path = SNAPSHOTS / name
+    server.run(f"install -d -m 700 {SNAPSHOTS}; {_SWARMCTL} swarm snapshot save {path}", timeout=TIMEOUT)
+    return path
+
+
+def upgrade(server: Server, file: Path, package: Package) -> None:
+    """Restarts swarmd in the package's version. It then replaces the host's other processes."""
+    if hosts.facts(server).package == package.version:  # apt would do nothing
+        server.run(_INSTALL, timeout=TIMEOUT)
+    else:
+        hosts.install(server, file)
+
+
+def go_back(server: Server, directory: str) -> None:
+    server.run([*_INSTALL.split(), "--use", directory], timeout=TIMEOUT)
+
+
+def unlock(server: Server, key: str) -> None:
+    """Does nothing if the manager is not locked, or not running yet."""
+    server.run(f"{_SWARMCTL} swarm unlock", stdin=f"{key}\n".encode(), timeout=TIMEOUT, check=False)

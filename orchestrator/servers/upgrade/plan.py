@@ -1,0 +1,193 @@
+"""Decides which hosts change their version and in which order, or why none may. Pure functions.
+
+A host gets a step unless it is already healthy in the wanted version. So the same command continues after an interruption.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from swarm.errors import FailedPrecondition
+from swarm.names import some_of
+
+
+@dataclass(frozen=True)
+class Node:
+    """A node as the managers see it."""
+
+    id: str
+    name: str
+    address: str
+    version: str
+    level: int  # the feature level that its version supports
+    is_up: bool  # its agent has a session, and its manager is reachable
+    is_manager: bool = False
+    is_leader: bool = False
+
+
+@dataclass(frozen=True)
+class Swarm:
+    id: str
+    nodes: Sequence[Node]
+    level: int
+    unfinished: str = ""  # the version of the upgrade that holds the level
+    autolock: bool = False
+
+
+@dataclass(frozen=True)
+class Installed:
+    """A version on a host's disk."""
+
+    directory: str
+    version: str
+    level: int
+
+
+@dataclass(frozen=True)
+class Host:
+    """A node as it looks over ssh. A version is empty if there is none, or if the process does not answer."""
+
+    node_id: str
+    daemon: str  # the version of the running swarmd
+    manager: str = ""  # and of the manager, if it knows a leader
+    current: Installed | None = None
+    previous: Installed | None = None
+    packaged: str = ""  # the version of the installed package, whether it runs or not
+
+    def runs(self, version: str, node: Node) -> bool:
+        """Whether the node is healthy in this version."""
+        versions = {node.version, self.daemon, self.manager if node.is_manager else version}
+        return node.is_up and versions == {version}
+
+
+@dataclass(frozen=True)
+class Step:
+    node: Node
+    version: str
+    directory: str = ""  # on the way back: where the version is
+
+
+@dataclass(frozen=True)
+class Plan:
+    batches: Sequence[Sequence[Step]]  # the steps of a batch run at the same time
+    notes: Sequence[str]
+    holds_level: bool = True  # afterwards
+
+    @property
+    def steps(self) -> list[Step]:
+        return [step for batch in self.batches for step in batch]
+
+
+def plan_upgrade(
+    swarm: Swarm, hosts: Mapping[str, Host], version: str, problems: Sequence[str], *, parallelism: int, force: bool
+) -> Plan:
+    """`hosts` are by node id, and lack the nodes that are left out. `problems` are those of `status`.
+
+    Raises FailedPrecondition."""
+    if swarm.unfinished not in ("", version):
+        raise FailedPrecondition(
+            f"the upgrade to {swarm.unfinished} is not finished; run `swarmctl swarm upgrade` with --finish or --rollback first"
+        )
+    if newer := [f"{node.name} ({node.version})" for node in swarm.nodes if _is_older(version, node.version)]:
+        raise FailedPrecondition(f"{version} is older than {some_of(newer)}; use a newer swarmctl, or --package")
+    steps = [
+        Step(node, version)
+        for node in swarm.nodes
+        if (host := hosts.get(node.id)) and not (host.packaged == version and host.runs(version, node))
+    ]
+    silent = [step.node for step in steps if not (step.node.is_up and hosts[step.node.id].daemon)]
+    problems = problems or [f"node {node.name} does not answer" for node in silent]
+    if steps and problems and not swarm.unfinished and not force:  # later, the upgrade itself may be the cause
+        advice = "the swarm has problems; solve them first (see `swarmctl status`), or add --force"
+        raise FailedPrecondition("\n  ".join((advice, *problems)))
+    return Plan(_batches(swarm, steps, parallelism, force=force), _notes(swarm, hosts, steps))
+
+
+def plan_rollback(swarm: Swarm, hosts: Mapping[str, Host], *, parallelism: int, force: bool) -> Plan:
+    """Takes back the hosts that got the package of the unfinished upgrade. Raises FailedPrecondition."""
+    check_may_roll_back(swarm)
+    steps, staying = [], []
+    for node in swarm.nodes:
+        host = hosts.get(node.id)
+        if host is None or host.packaged != swarm.unfinished:
+            continue
+        kept = (each for each in (host.current, host.previous) if each and _is_older(each.version, swarm.unfinished))
+        back = next(kept, None)
+        if back is None:
+            staying.append(node)
+        elif back.level < swarm.level:
+            raise FailedPrecondition(
+                f"{node.name} cannot go back to {back.version}: the feature level has risen to {swarm.level}, and that "
+                f"version knows only {back.level}; to go back anyway, restore a snapshot from before"
+            )
+        elif back != host.current or not host.runs(back.version, node):
+            steps.append(Step(node, back.version, back.directory))
+    notes = _notes(swarm, hosts, steps)
+    if staying:
+        notes.append(f"No earlier version to go back to: {some_of([node.name for node in staying])}.")
+    holds = len(hosts) < len(swarm.nodes) or all(node in staying for node in swarm.nodes if node.is_manager)
+    return Plan(_batches(swarm, steps, parallelism, force=force), notes, holds)
+
+
+def check_may_roll_back(swarm: Swarm) -> None:
+    if not swarm.unfinished:
+        raise FailedPrecondition(
+            f"there is no unfinished upgrade to roll back. After --finish, versions below feature level {swarm.level} cannot "
+            "read the swarm's data; to go back anyway, restore the snapshot from before the upgrade"
+        )
+
+
+def check_may_finish(swarm: Swarm) -> None:
+    """Workers that are down do not count: they work with newer managers when they return."""
+    behind = [node for node in swarm.nodes if _is_older(node.version, swarm.unfinished)]
+    if names := [node.name for node in behind if node.is_up or node.is_manager]:
+        raise FailedPrecondition(
+            f"not every node runs {swarm.unfinished} yet: {some_of(names)}; run `swarmctl swarm upgrade` first"
+        )
+    if names := [node.name for node in swarm.nodes if node.is_manager and not node.is_up]:
+        raise FailedPrecondition(f"the level rises only if every manager answers; start or remove {some_of(names)}")
+
+
+def check_quorum(swarm: Swarm, restarting: Node, repaired: Sequence[Node] = ()) -> None:
+    """Raises FailedPrecondition if the restart would cost a quorum that a healthy swarm would keep.
+
+    `repaired` will be up by then."""
+    managers = [node for node in swarm.nodes if node.is_manager]
+    down = [node for node in managers if not node.is_up and node not in repaired]
+    is_harmless = not restarting.is_manager or not down or restarting.id in {node.id for node in down}
+    if not is_harmless and len(managers) - len(down) - 1 <= len(managers) // 2:
+        raise FailedPrecondition(
+            f"the managers would lose their quorum while {restarting.name} restarts; "
+            f"start {some_of([node.name for node in down])} first, or add --force"
+        )
+
+
+def _batches(swarm: Swarm, steps: Sequence[Step], parallelism: int, *, force: bool) -> list[list[Step]]:
+    """Managers that are down come first, because they cost no quorum. The leader is the last manager, which saves elections."""
+    ordered = sorted(steps, key=lambda step: (step.node.is_up, step.node.is_leader, step.node.name))
+    managers = [step for step in ordered if step.node.is_manager]
+    workers = [step for step in ordered if not step.node.is_manager]
+    if not force:
+        for step in (step for step in managers if step.node.is_up):
+            check_quorum(swarm, step.node, [each.node for each in managers])
+    size = parallelism or len(swarm.nodes)
+    return [*([step] for step in managers), *(workers[at : at + size] for at in range(0, len(workers), size))]
+
+
+def _notes(swarm: Swarm, hosts: Mapping[str, Host], steps: Sequence[Step]) -> list[str]:
+    notes = []
+    if left_out := [node.name for node in swarm.nodes if node.id not in hosts]:
+        notes.append(f"Left out: {some_of(left_out)}. Run this command again when they are back.")
+    if any(step.node.is_manager for step in steps):
+        if (count := sum(node.is_manager for node in swarm.nodes)) < 3:
+            have = "a single manager" if count == 1 else "only two managers"
+            notes.append(f"The swarm has {have}, so changes wait during a restart. Containers keep running.")
+        if swarm.autolock:
+            notes.append("This command unlocks each manager. If it is interrupted, you may need the unlock key.")
+    return notes
+
+
+def _is_older(version: str, other: str) -> bool:
+    return [int(part) for part in re.findall(r"\d+", version)] < [int(part) for part in re.findall(r"\d+", other)]

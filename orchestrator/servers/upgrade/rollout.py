@@ -1,0 +1,132 @@
+"""Finds the server of each node, and carries out a plan: one batch at a time, until a host does not return."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from typing import Protocol
+
+from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from swarm.v1.types_pb2 import ClusterSpec
+
+from orchestrator.servers.installation import layout
+from orchestrator.servers.remote import Server, connected, each, fail
+from orchestrator.servers.upgrade import host, settings
+from orchestrator.servers.upgrade.plan import Host, Plan, Step, Swarm, check_quorum
+
+POLL_INTERVAL = 0.5  # seconds
+
+_STOPPED = f"""Stopped, because a host did not return; later hosts are unchanged. `journalctl -u swarmd` there may say why.
+Then run the same command again, or `swarmctl swarm upgrade --rollback`. If no manager answers, this takes one host back:
+`{layout.PACKAGED}/bin/swarmctl system install --use DIRECTORY`, with the old version's directory ({layout.PREVIOUS})."""
+
+
+class Managers(Protocol):
+    """Both raise SwarmError."""
+
+    def read(self) -> Swarm: ...
+
+    def change(self, edit: Callable[[ClusterSpec], None]) -> None: ...
+
+
+@dataclass(frozen=True)
+class Reached:
+    """By node id."""
+
+    servers: Mapping[str, Server]
+    hosts: Mapping[str, Host]
+
+
+@contextmanager
+def reach(swarm: Swarm, given: Sequence[str], assumed: Mapping[str, str], *, force: bool) -> Iterator[Reached]:
+    """Logs in to the `given` destinations, and to the `assumed` one of every other node.
+
+    Raises an error that names each server that fails. With `force`, assumed servers that fail are left out."""
+    names = {node.id: node.name for node in swarm.nodes}
+    servers: dict[str, Server] = {}
+    hosts: dict[str, Host] = {}
+    with ExitStack() as stack:
+
+        def connect(expected: Mapping[Server, str]) -> dict[Server, SwarmError]:
+            failures = stack.enter_context(connected(list(expected)))
+            found, failed = each([server for server in expected if server not in failures], host.look)
+            for server, seen in found.items():
+                if seen.node_id in names and expected[server] in ("", seen.node_id):
+                    servers[seen.node_id], hosts[seen.node_id] = server, seen
+                else:
+                    wanted = f"the node {names[expected[server]]}" if expected[server] else "a node of this swarm"
+                    failed[server] = FailedPrecondition(f"this host is not {wanted}")
+            return failures | failed
+
+        fail(connect({Server(name): "" for name in given}), "nothing was changed, because of these hosts of --ssh:")
+        failures = connect({Server(assumed[node_id]): node_id for node_id in names if node_id not in servers})
+        if not (force and servers):
+            advice = "name the right destinations with --ssh [USER@]HOST, or leave these hosts out with --force"
+            fail(failures, f"nothing was changed; {advice}:")
+        yield Reached(servers, hosts)
+
+
+@dataclass(frozen=True)
+class Rollout:
+    """`switch` restarts one host in the version of its step. `say` shows a text about a node."""
+
+    managers: Managers
+    servers: Mapping[str, Server]  # by node id
+    switch: Callable[[Server, Step], None]
+    say: Callable[[str, str], None]
+    unlock_key: str
+    timeout: float  # seconds for a restarted host to return
+    force: bool
+    now: Callable[[], float] = time.monotonic
+    sleep: Callable[[float], None] = time.sleep
+
+    def run(self, plan: Plan, version: str) -> None:
+        """`version` is that of the upgrade, also on the way back. Raises SwarmError at the first batch that fails."""
+        try:
+            if plan.batches:
+                self.managers.change(lambda spec: settings.begin(spec, version))
+            for batch in plan.batches:
+                self._run_batch(batch)
+        except BaseException:
+            with suppress(SwarmError):  # the label stays, so `status` shows it and the next command restores it
+                self.managers.change(settings.restore_heartbeat)
+            raise
+        self.managers.change(settings.restore_heartbeat if plan.holds_level else settings.end)
+
+    def _run_batch(self, batch: Sequence[Step]) -> None:
+        if batch[0].node.is_manager and not self.force:  # another one may have failed since the plan was made
+            check_quorum(self.managers.read(), batch[0].node)
+        steps = {self.servers[step.node.id]: step for step in batch}
+        _, failures = each(list(steps), lambda server: self._restart(server, steps[server]), parallel=len(steps))
+        fail(failures, _STOPPED)
+
+    def _restart(self, server: Server, step: Step) -> None:
+        name = step.node.name
+        self.say(name, f"switching to {step.version}…")
+        self.switch(server, step)
+        self.say(name, "waiting until it is back…")
+        deadline = self.now() + self.timeout
+        while missing := self._missing(server, step):
+            if self.now() >= deadline:
+                raise DeadlineExceeded(f"{name} did not return within {self.timeout:g} s: {missing}")
+            self.sleep(POLL_INTERVAL)
+        self.say(name, f"runs {step.version}")
+
+    def _missing(self, server: Server, step: Step) -> str:
+        """Why the host does not count as back yet, or "". Unlocks its manager."""
+        try:
+            if step.node.is_manager and self.unlock_key:
+                host.unlock(server, self.unlock_key)
+            seen = host.look(server)
+            if seen.daemon != step.version:
+                return f"its swarmd runs {seen.daemon}" if seen.daemon else "its swarmd does not answer"
+            if step.node.is_manager and seen.manager != step.version:
+                return f"its manager runs {seen.manager}" if seen.manager else "its manager is down or knows no leader"
+            is_back = any(
+                seen.runs(step.version, node) for node in self.managers.read().nodes if node.id == step.node.id
+            )
+        except SwarmError as error:
+            return str(error)
+        return "" if is_back else "its swarmd runs, but has not reached the managers"

@@ -1,0 +1,22 @@
+"""Swarms for the tests of upgrades. Names that begin with m are managers, and m1 leads."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from orchestrator.servers.upgrade.plan import Host, Installed, Node, Swarm
+
+OLD, NEW = Installed("/opt/swarmctl", "26.901.5", 4), Installed("/usr/lib/swarmctl/new", "26.1226.1", 5)
+
+
+def state(
+    names: str, *, upgraded: Collection[str] = (), down: Collection[str] = (), level: int = OLD.level
+) -> tuple[Swarm, dict[str, Host]]:
+    nodes, hosts = [], {}
+    for name in names.split():
+        runs = NEW if name in upgraded else OLD
+        nodes.append(Node(name, name, "", runs.version, runs.level, name not in down, name[0] == "m", name == "m1"))
+        answer = "" if name in down else runs.version
+        kept = (NEW, OLD, NEW.version) if name in upgraded else (None, None, "")
+        hosts[name] = Host(name, answer, answer if name[0] == "m" else "", *kept)
+    return Swarm("c", nodes, level, NEW.version if upgraded else ""), hosts

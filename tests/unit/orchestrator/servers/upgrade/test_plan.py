@@ -1,0 +1,122 @@
+"""Which hosts an upgrade changes, in which order, and when it refuses."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+import pytest
+from swarm.errors import FailedPrecondition
+
+from orchestrator.servers.upgrade.plan import Host, Plan, Swarm, check_may_finish, plan_rollback, plan_upgrade
+from tests.unit.orchestrator.servers.upgrade.swarms import NEW, OLD, state
+
+ALL = "m1 m2 m3 w1 w2 w3"
+
+
+def upgrade(
+    swarm: Swarm, hosts: Mapping[str, Host], problems: Sequence[str] = (), *, parallelism: int = 1, force: bool = False
+) -> Plan:
+    return plan_upgrade(swarm, hosts, NEW.version, problems, parallelism=parallelism, force=force)
+
+
+def rollback(swarm: Swarm, hosts: Mapping[str, Host]) -> Plan:
+    return plan_rollback(swarm, hosts, parallelism=1, force=False)
+
+
+def order(plan: Plan) -> str:
+    return " ".join("+".join(step.node.name for step in batch) for batch in plan.batches)
+
+
+def test_followers_come_first_then_the_leader_then_batches_of_workers() -> None:
+    plan = upgrade(*state(ALL), parallelism=2)
+    assert (order(plan), plan.notes, plan.holds_level) == ("m2 m3 m1 w1+w2 w3", [], True)
+
+
+@pytest.mark.parametrize("done", range(7))
+def test_after_an_interruption_the_rest_is_upgraded_or_the_beginning_goes_back(done: int) -> None:
+    names = order(upgrade(*state(ALL))).split()
+    swarm, hosts = state(ALL, upgraded=names[:done])
+    assert order(upgrade(swarm, hosts)).split() == names[done:]
+    back = rollback(replace(swarm, unfinished=NEW.version), hosts)
+    assert order(back).split() == names[:done] and not back.holds_level
+    assert all((step.version, step.directory) == (OLD.version, OLD.directory) for step in back.steps)
+
+
+def test_a_manager_that_did_not_return_comes_first_in_both_directions() -> None:
+    swarm, hosts = state(ALL, upgraded=["m2", "m3"], down=["m3"])
+    assert order(upgrade(swarm, hosts, ["manager m3 is not reachable"])) == "m3 m1 w1 w2 w3"
+    assert order(rollback(swarm, hosts)) == "m3 m2"
+
+
+def test_a_host_whose_manager_still_runs_the_old_version_is_not_done() -> None:
+    swarm, hosts = state("m1", upgraded=["m1"])
+    assert order(upgrade(swarm, {"m1": replace(hosts["m1"], manager=OLD.version)})) == "m1"
+
+
+def test_a_pip_installation_of_the_same_version_is_adopted() -> None:
+    swarm, hosts = state("m1", upgraded=["m1"])
+    assert order(upgrade(swarm, {"m1": replace(hosts["m1"], packaged="")})) == "m1"
+
+
+def test_problems_prevent_an_upgrade_unless_it_is_forced() -> None:
+    with pytest.raises(FailedPrecondition, match="or add --force\n  service web fails"):
+        upgrade(*state(ALL), ["service web fails"])
+    with pytest.raises(FailedPrecondition, match="node w1 does not answer"):
+        upgrade(*state(ALL, down=["w1"]))
+    assert upgrade(*state(ALL), ["service web fails"], force=True).steps
+
+
+def test_a_manager_that_is_left_out_counts_against_the_quorum() -> None:
+    swarm, hosts = state(ALL, upgraded=["m3"], down=["m3"])
+    del hosts["m3"]
+    with pytest.raises(FailedPrecondition, match="lose their quorum while m2 restarts; start m3 first"):
+        upgrade(swarm, hosts)
+    assert upgrade(swarm, hosts, force=True).notes[0].startswith("Left out: m3.")
+    swarm, hosts = state("m1 m2 m3 m4 m5", upgraded=["m3"], down=["m3"])
+    del hosts["m3"]
+    assert order(upgrade(swarm, hosts)) == "m2 m4 m5 m1"
+
+
+def test_a_single_manager_and_autolock_are_announced() -> None:
+    swarm, hosts = state("m1 w1")
+    single, locked = upgrade(replace(swarm, autolock=True), hosts).notes
+    assert "a single manager" in single and "unlock key" in locked
+
+
+def test_an_older_version_and_a_second_upgrade_are_refused() -> None:
+    swarm, hosts = state("m1 w1", upgraded=["w1"])
+    with pytest.raises(FailedPrecondition, match=r"26.902.0 is older than w1 \(26.1226.1\)"):
+        plan_upgrade(replace(swarm, unfinished=""), hosts, "26.902.0", (), parallelism=1, force=True)
+    with pytest.raises(FailedPrecondition, match=r"the upgrade to 26\.1226\.1 is not finished"):
+        plan_upgrade(swarm, hosts, "27.101.0", (), parallelism=1, force=True)
+
+
+def test_there_is_no_way_back_after_the_level_has_risen() -> None:
+    swarm, hosts = state("m1", upgraded=["m1"], level=NEW.level)
+    with pytest.raises(FailedPrecondition, match="the feature level has risen to 5, and that version knows only 4"):
+        rollback(swarm, hosts)
+    with pytest.raises(FailedPrecondition, match="no unfinished upgrade"):
+        rollback(replace(swarm, unfinished=""), hosts)
+
+
+def test_a_repeated_rollback_never_goes_forward() -> None:
+    swarm, hosts = state("m1 w1")
+    back = {name: replace(host, current=OLD, previous=NEW, packaged=NEW.version) for name, host in hosts.items()}
+    back["w1"] = replace(back["w1"], daemon="")  # it was interrupted before swarmd started
+    (step,) = rollback(replace(swarm, unfinished=NEW.version), back).steps
+    assert (step.node.name, step.directory) == ("w1", OLD.directory)
+
+
+def test_a_host_that_joined_with_the_new_version_stays_and_does_not_let_the_level_rise() -> None:
+    swarm, hosts = state("m1 w1", upgraded=["m1", "w1"])
+    plan = rollback(swarm, {**hosts, "m1": replace(hosts["m1"], previous=None)})
+    assert order(plan) == "w1" and plan.holds_level and plan.notes == ["No earlier version to go back to: m1."]
+
+
+def test_finishing_needs_every_manager_and_every_worker_that_is_up() -> None:
+    check_may_finish(state("m1 w1", upgraded=["m1"], down=["w1"])[0])
+    with pytest.raises(FailedPrecondition, match=r"not every node runs 26\.1226\.1 yet: w1"):
+        check_may_finish(state("m1 w1", upgraded=["m1"])[0])
+    with pytest.raises(FailedPrecondition, match="start or remove m2"):
+        check_may_finish(state("m1 m2", upgraded=["m1", "m2"], down=["m2"])[0])
