@@ -46,7 +46,7 @@ if __name__ == "__main__":
     for module, names in ONLY_LINUX.items():
         for name in names.split():
             vars(module).pop(name, None)
-    sys.modules.update(dict.fromkeys(("pyroute2", "agent")))
+    sys.modules["pyroute2"] = None
     sys.addaudithook(refuse)
     sys.path.pop(0)  # this directory has modules with common names
     import urllib.request  # noqa: F401 - on macOS it imports a module that Linux lacks

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.support import like_macos
 from tests.support.lab import eventually
-from tests.support.servers import Host, servers
+from tests.support.servers import Host, images, servers
 
 EXAMPLE = Path(__file__).parents[3] / "compose-examples/first-site"
 PASSWORD = "it's $ecret"
@@ -60,7 +60,8 @@ print(MessageToJson(managers.call(lambda stub: stub.GetCluster, GetClusterReques
 BUSYBOX = (
     "mkdir -p base/bin; cp /bin/busybox base/bin/httpd; tar -c -C base . | swarmctl image import --quiet - busybox"
 )
-INIT = ["swarm", "init", "--ssh", "root@server1", "--ssh", "inner", "--name", "shop", "--label-add", LABEL]
+PACKAGES = ["--package", "3.11.deb", "--package", "3.13.deb"]  # test_journey.py lets the laptop build them
+INIT = ["swarm", "init", "--ssh", "root@server1", "--ssh", "inner", "--name", "shop", "--label-add", LABEL, *PACKAGES]
 SUDO = ("Password for sudo on inner", f"{PASSWORD}\n")
 
 
@@ -89,6 +90,8 @@ def test_from_bare_servers_to_a_site() -> None:
         laptop.put("/usr/local/sbin/swarmctl", client, 0o755, user="root")
         laptop.put("/usr/local/sbin/ssh", RECORDER, 0o755, user="root")
         laptop.put(".ssh/config", SSH_CONFIG)
+        for host in (first, inner):
+            laptop.put(f"{host.python}.deb", images.package_file(host.suite))
         laptop.run("ssh-keygen -q -R server2")
         for host in site.hosts:
             host.put("/usr/local/sbin/swarmctl", RECORDER, 0o755)
@@ -123,7 +126,7 @@ def test_from_bare_servers_to_a_site() -> None:
         assert shown.endswith('The context "shop" is in use: commands now go to this swarm.\nexit 0\n')
         assert PASSWORD not in shown
 
-        added = laptop.swarmctl("node", "add", "ann@server3", "--role", "manager", timeout=500)
+        added = laptop.swarmctl("node", "add", "ann@server3", "--role", "manager", *PACKAGES, timeout=500)
         print(added.stdout, added.stderr)
         assert max(map(len, added.stderr.splitlines())) <= 80
         nodes = laptop.swarmctl("node", "ls", "--format", "{{.ID}} {{.Hostname}} {{.Status}}").stdout.splitlines()
