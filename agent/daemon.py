@@ -51,6 +51,7 @@ from agent.node.member import Member
 from agent.node.membership import Membership
 from agent.node.options import Options
 from agent.node.parts import NodeParts
+from agent.node.paths import PathProbes
 from agent.runtime.interface import Runtime
 from agent.services.containers import NodeContainersService
 from agent.services.image_peers import ImagePeersService
@@ -115,6 +116,7 @@ class Daemon:
             rng=rng,
             use_registry=use_registry,
             peers=peers,
+            probes=PathProbes(data_plane.overlays),
             counters=self._metrics.tasks,
             freezer=freezer,
             firewall=firewall,

@@ -185,6 +185,8 @@ class Member:
                 group.create_task(self._leases.run())
                 group.create_task(self._watch_ports())
                 group.create_task(self._watch_host())
+                if self._parts.probes is not None:
+                    group.create_task(self._parts.probes.run(self._paths, self._neighbours))
         finally:
             await self.tasks.close()
             await self._leases.tidy()

@@ -16,6 +16,7 @@ from agent.images.peers.peers import Peers
 from agent.network.firewall.keeper import Firewall
 from agent.network.interface import DataPlane
 from agent.node.options import Options
+from agent.node.paths import PathProbes
 from agent.session.client import SessionClient
 from agent.tasks.host import TaskCounters
 from agent.volumes.replication.freezing import Freezer
@@ -45,6 +46,7 @@ class NodeParts:
     rng: random.Random
     use_registry: Callable[[str], None]  # passes the cluster's default registry to the image store
     peers: Peers | None = None  # without it, the node exchanges no images with others
+    probes: PathProbes | None = None  # without it, the node does not check the paths to others
     counters: TaskCounters = field(default_factory=TaskCounters)
     until_serving: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)  # waits until the services may answer
     manager_program: Sequence[str] = python("-m", "orchestrator.manager", "run")
