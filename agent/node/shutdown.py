@@ -110,8 +110,9 @@ async def _have_tasks_replaced(member: Member, timeouts: Timeouts) -> None:
     await until(member.recovered.is_set, timeouts.recovery)
     if not await until(lambda: member.is_shutdown_confirmed, timeouts.manager):
         log.warning("no manager has confirmed the shutdown, so tasks stop before they are replaced")
-        session.leave()  # older managers know only this; it lasts until the node's next session
-        await until(lambda: all_stop() or not session.connected_to, timeouts.leaving)
+        if session.connected_to:
+            session.leave()  # older managers know only this; it lasts until the next `swarmd` connects
+            await until(all_stop, timeouts.leaving)
         return
     deadline = now() + timeouts.replacement
     while not all_stop():

@@ -17,6 +17,7 @@ import pytest
 
 from agent.node.docker_socket import KEEPER, SERVER, DockerSocket
 from agent.node.options import Options
+from agent.node.stand_in import stand_in
 
 # Serves one client, and says which process it is.
 PROGRAM = """
@@ -74,6 +75,25 @@ async def test_each_client_is_answered_though_the_process_ends(options: Options)
     async with serving(options):
         answers = await asyncio.gather(*(answer(options) for _ in range(3)))
     assert len(set(answers)) == 3 and all(map(bytes.isdigit, answers))
+
+
+async def test_a_stand_in_tells_clients_that_swarmd_is_not_running_until_it_is_back(options: Options) -> None:
+    async with serving(options):
+        pass
+    docker = DockerSocket(options)
+    keeper, descriptor = docker.keeper()
+    with keeper, keeper.copy_socket(descriptor) as listening, socket.socket(socket.AF_UNIX) as daemon:
+        standing_in = asyncio.create_task(asyncio.to_thread(stand_in, options, listening, 0.0))
+        reader, writer = await asyncio.open_unix_connection(options.docker_socket)
+        writer.write(b"GET /containers/json HTTP/1.1\r\n\r\n")
+        response = await reader.read()
+        writer.close()
+        daemon.bind(str(options.node_socket))
+        daemon.listen()
+        await standing_in
+    assert response.startswith(b"HTTP/1.1 503") and b"swarmd is not running" in response
+    await docker.stop()
+    assert docker.keeper()[0] is None
 
 
 async def test_the_socket_is_served_after_the_daemon_and_the_keeper_were_killed_together(options: Options) -> None:

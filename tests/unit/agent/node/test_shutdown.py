@@ -73,4 +73,4 @@ async def test_tasks_stop_without_the_managers_and_do_not_count_as_failed(node: 
     node.host.runtime.end("t1", 143)
     await stopping
     assert member.tasks.by_state() == {"shutdown": 1}
-    assert session.said == ([True] if managers in ("none", "older") else [])
+    assert session.said == ([True] if managers == "older" else [])

@@ -17,6 +17,7 @@ from agent.host.layout import Directories, Owner
 from agent.runtime.interface import ContainerState, ExecResult
 from agent.session.mirror import Mirror
 from agent.tasks.supervisor import TaskSupervisor
+from agent.volumes import guard
 from tests.support.nesting import nest
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
@@ -439,6 +440,19 @@ async def test_a_task_that_exits_when_its_host_shuts_down_has_not_finished(agent
     tasks = await agents.start()
     tasks.apply(world(make_task()))
     assert (await host.sink.until("t1", types.TASK_STATE_SHUTDOWN)).error == "the host restarted"
+
+
+async def test_a_task_that_the_guard_killed_says_so(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    tasks.apply(world(make_task("t1"), make_task("t2")))
+    for task_id in ("t1", "t2"):
+        await host.sink.until(task_id, RUNNING)
+    run = host.engine().backends.directories.run
+    run.mkdir(exist_ok=True)
+    guard.write(run, {"t1": guard.Entry("/swarm", 0.0), "t2": guard.Entry("/swarm", float("inf"))})
+    for task_id in ("t1", "t2"):
+        host.runtime.end(task_id, 137)
+        assert ("lease" in (await host.sink.until(task_id, types.TASK_STATE_FAILED)).error) == (task_id == "t1")
 
 
 async def test_an_interrupted_preparation_resumes(agents: Agents) -> None:

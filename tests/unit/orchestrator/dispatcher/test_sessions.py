@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 
 import grpc
 import pytest
-from swarm.names import MANAGER_TLS_NAME, NODE_LEFT
+from swarm.names import HOST_SHUT_DOWN, MANAGER_TLS_NAME, NODE_LEFT
 from swarm.rpc.channels import open_channel
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -461,6 +461,19 @@ async def test_a_node_that_leaves_is_down_at_once_although_its_session_continues
         async with Agent(swarm, "n1").connected(swarm.managers[manager]):
             await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
             assert swarm.store.snapshot().nodes["n1"].status.message == ""
+
+
+@pytest.mark.parametrize("manager", ["m1", "m2"])
+async def test_a_shutdown_is_confirmed_and_lasts_until_the_next_session(manager: str) -> None:
+    world = await initialized()
+    async with swarm_of(world.store, "m1", "m2") as swarm:
+        async with Agent(swarm, "n1").connected(swarm.managers[manager]) as agent:
+            agent.say(dispatcher.AgentMessage(description=types.NodeDescription(hostname="n1", shutting_down=True)))
+            await agent.until(lambda: agent.settings is not None and agent.settings.node.description.shutting_down)
+        await swarm.until(lambda: swarm.store.snapshot().nodes["n1"].status.message == HOST_SHUT_DOWN)
+        async with Agent(swarm, "n1").connected(swarm.managers[manager]):
+            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+            assert not swarm.store.snapshot().nodes["n1"].description.shutting_down
 
 
 async def test_a_session_that_just_ends_leaves_its_node_the_time_to_come_back() -> None:
