@@ -28,7 +28,8 @@ def losses(history: History, now: float) -> Counter[str]:
     return Counter(
         event.id
         for event in history.of("node", "update", since=now - FLAP_WINDOW)
-        if event.attributes.get("state.new") == "down" and event.attributes.get("reason") != NODE_LEFT
+        if event.attributes.get("state.new") == "down"
+        and event.attributes.get("reason") not in (NODE_LEFT, HOST_SHUT_DOWN)
     )
 
 
