@@ -31,7 +31,7 @@ def main() -> None:
         with found:
             os.dup2(found.fileno(), self.fileno(), inheritable=False)
 
-    socket.socket.bind = bind  # type: ignore[method-assign]
+    socket.socket.bind = bind  # type: ignore[method-assign, assignment]
     runpy.run_module(sys.argv[0], run_name="__main__")
 
 

@@ -12,7 +12,7 @@ from swarm.names import RUN_DIRECTORY, STATE_DIRECTORY
 
 from orchestrator.servers import hosts
 from orchestrator.servers.installation import layout
-from orchestrator.servers.package import Package, Target
+from orchestrator.servers.package import Target, describe
 from orchestrator.servers.remote import Server
 from orchestrator.servers.upgrade.plan import Host, Installed
 
@@ -42,7 +42,7 @@ def parse_host(text: str) -> Host:
         document = json.loads(info)
     except ValueError:
         document = {}
-    daemon, manager = next(iter(document.get("nodes", ())), {}), document.get("swarm") or {}
+    daemon, manager = (document.get("nodes") or [{}])[0], document.get("swarm") or {}
     return Host(
         node_id=daemon.get("node_id") or (recorded[1] if recorded else ""),
         daemon=daemon.get("version", ""),
@@ -81,9 +81,9 @@ def save_snapshot(server: Server, name: str) -> Path:
     return path
 
 
-def upgrade(server: Server, file: Path, package: Package) -> None:
+def upgrade(server: Server, file: Path) -> None:
     """Restarts swarmd in the package's version. It then replaces the host's other processes."""
-    if hosts.facts(server).package == package.version:  # apt would do nothing
+    if hosts.facts(server).package == describe(file).version:  # apt would do nothing
         server.run(_INSTALL, timeout=TIMEOUT)
     else:
         hosts.install(server, file)
