@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from swarm.clock import seconds_of
 from swarm.feature_levels import level_of_node
-from swarm.names import DISK_FULL, NODE_LEFT
+from swarm.names import DISK_FULL, HOST_SHUT_DOWN, NODE_LEFT
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 

@@ -91,7 +91,7 @@ def set_up(level: str = "INFO", file: Path | None = None, *, name: str = "") -> 
     else:
         handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(OneLineFormatter())
-    handlers = [handler]
+    handlers: list[logging.Handler] = [handler]
     if name and (unit := os.environ.get(UNIT)):
         would_repeat = file is None and _is_journal(sys.stderr.fileno())
         handlers = (
