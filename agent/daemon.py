@@ -122,6 +122,7 @@ class Daemon:
             firewall=firewall,
             until_serving=self._may_serve.wait,
         )
+        self._versions = parts.versions
         self.membership = Membership(parts, self._add_services)
         self._standalone = StandaloneContainers(self._engine, networks, Records(directories), parts.new_rng())
 
@@ -172,6 +173,7 @@ class Daemon:
         reaping = asyncio.create_task(self._reap(abandoned))
         docker = asyncio.create_task(DockerSocket(self._options).run())
         healing = asyncio.create_task(drift.watch_host(self._keepers, self._repaired, self._engine.backends.clock))
+        checking = asyncio.create_task(self._versions.watch())
         log.info("swarmd listens on %s; state in %s", self._options.node_socket, self._options.state)
         with_host = False
         try:
@@ -184,7 +186,7 @@ class Daemon:
             log.info("swarmd stops%s", "" if with_host else "; containers and their networks keep running")
             reaping.cancel()
             docker.cancel()
-            await cancelled(adopting, healing)
+            await cancelled(adopting, healing, checking)
             await self._standalone.close()
             if endpoint is not None:
                 await endpoint.stop()

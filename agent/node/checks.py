@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
@@ -20,7 +18,6 @@ from agent.runtime.host import choose_runtime
 from agent.runtime.host import program as find_program
 
 PROGRAMS = ("conmon", "buildah", "nsenter", "mount")
-OLDEST_KERNEL = (5, 16)
 CONNECT_TIMEOUT = 3.0
 COMMAND_TIMEOUT = 20.0
 # Each is tried in a temporary network namespace.
@@ -38,7 +35,6 @@ def finding(check: str, problem: str, advice: str) -> Finding:
 async def check_host(managers: Iterable[str]) -> list[Finding]:
     """All checks of this host itself. `managers`: HOST:PORT of the managers' cluster ports."""
     found = [*missing_programs(), *missing_controllers()]
-    found += old_kernel(os.uname().release)
     results = await asyncio.gather(_devices(), _nftables(), *(_manager_port(address) for address in managers))
     return found + [each for result in results for each in result]
 
@@ -60,12 +56,6 @@ def missing_controllers() -> Iterator[Finding]:
     for name in cgroups.missing_controllers(cgroups.hierarchies()):
         problem = f"the cgroup controller {name} is off, so containers with a {name} limit cannot start"
         yield finding("cgroups", problem, f"boot the kernel with cgroup_enable={name}")
-
-
-def old_kernel(release: str) -> Iterator[Finding]:
-    version = tuple(int(number) for number in re.findall(r"\d+", release)[:2])
-    if version < OLDEST_KERNEL:
-        yield finding("kernel", f"Linux {release} is too old for published ports", "use Linux 5.16 or newer")
 
 
 def port_findings(conflicts: Mapping[PortKey, str], silenced: Mapping[PortKey, str]) -> Iterator[Finding]:

@@ -23,7 +23,7 @@ from agent.host import processes
 log = logging.getLogger(__name__)
 
 _PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
-OPEN_FILES = 1 << 20  # same as in the unit file of docs/operating.md; some programs loop over all allowed descriptors
+OPEN_FILES = 1 << 20  # same as in swarmd.service; some programs loop over all allowed descriptors
 LOCK = "swarmd.lock"  # in the state directory; holds the daemon's process id
 REAP_DELAY = 5.0  # seconds that a zombie may wait for the code that started it
 

@@ -74,6 +74,7 @@ class Member:
         self.record = record.with_boot()
         self.clock = parts.clock
         self._parts = parts
+        self.versions = parts.versions
         self._options = parts.options
         self._file = file
         self._add_services = add_services
@@ -330,7 +331,7 @@ class Member:
         """The host's current problems. Reads files."""
         known = self._host_problems.kinds
         found = [*disk_problems(self._options.state, known), *memory_problems(known=known)]
-        found += [*manager_problems(self.role.manager), *self.firewall.problems]
+        found += [*manager_problems(self.role.manager), *self.firewall.problems, *self.versions.problems]
         if self.role.renewal.failed is not None:
             with contextlib.suppress(SwarmError):
                 found += certificate_problems(self.tls.read().peer, self.clock.wall())

@@ -17,6 +17,7 @@ from agent.network.firewall.keeper import Firewall
 from agent.network.interface import DataPlane
 from agent.node.options import Options
 from agent.node.paths import PathProbes
+from agent.node.versions import Versions
 from agent.session.client import SessionClient
 from agent.tasks.host import TaskCounters
 from agent.volumes.replication.freezing import Freezer
@@ -48,6 +49,7 @@ class NodeParts:
     peers: Peers | None = None  # without it, the node exchanges no images with others
     probes: PathProbes | None = None  # without it, the node does not check the paths to others
     counters: TaskCounters = field(default_factory=TaskCounters)
+    versions: Versions = field(default_factory=Versions)
     until_serving: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)  # waits until the services may answer
     manager_program: Sequence[str] = python("-m", "orchestrator.manager", "run")
     leave_timeouts: LeaveTimeouts = LeaveTimeouts()

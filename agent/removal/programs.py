@@ -17,6 +17,7 @@ from swarm.v1 import types_pb2 as types
 from agent.containers import settings
 from agent.host import processes
 from agent.host.layout import Directories, Owner
+from agent.node.docker_socket import DockerSocket
 from agent.node.options import Options
 from agent.runtime import apparmor, cgroups, helpers
 from agent.session.mirror import Mirror
@@ -59,6 +60,7 @@ def _containers(directories: Directories) -> Iterator[tuple[Owner, str, int, typ
 async def kill_the_rest(options: Options) -> None:
     """Raises DeadlineExceeded if a process survives."""
     host, parent = cgroups.hierarchies(), options.cgroup_parent
+    await DockerSocket(options).stop()
     try:
         async with asyncio.timeout(KILL_TIMEOUT):
             while True:

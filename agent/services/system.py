@@ -55,6 +55,7 @@ class SystemService(NodeSystemServicer):
         member = self._member()
         asked_at = timestamp(member.clock.wall())
         findings = await check_host(() if request.without_managers else member.record.managers)
+        await member.versions.check()
         for problem in await asyncio.to_thread(member.check_host_health):
             findings.append(finding(problem.kind.partition("-")[0], problem.problem, problem.advice))
         if member.problem:

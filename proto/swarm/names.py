@@ -18,6 +18,8 @@ VXLAN_PORT = 4789
 MANAGER_METRICS_PORT = 9323
 AGENT_METRICS_PORT = 9324
 
+OLDEST_KERNEL = (5, 16)  # of Linux; published ports need it
+
 STATE_DIRECTORY = Path("/var/lib/swarm")
 RUN_DIRECTORY = Path("/run/swarm")
 CONTROL_SOCKET = "control.sock"  # of the manager, in the run directory

@@ -7,14 +7,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm.errors import InvalidArgument
-from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT
+from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, OLDEST_KERNEL, VXLAN_PORT
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers.hosts import Facts
 from orchestrator.servers.package import Target
 from orchestrator.servers.setup.wishes import Wish
 
-OLDEST_KERNEL = (5, 16)
 LEAST_FREE_BYTES = 1 << 30  # the package with its dependencies takes about half of it
 MAX_CLOCK_ERROR = 60.0  # seconds; `doctor` reports smaller differences
 

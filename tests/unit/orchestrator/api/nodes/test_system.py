@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -62,6 +63,7 @@ class Node:
             clock=self.host.clock,
             record=SimpleNamespace(managers=(), address="", node_id="w1"),
             problem="",
+            versions=SimpleNamespace(check=lambda: asyncio.sleep(0)),
             check_host_health=lambda: [
                 types.HostProblem(kind="disk-full", problem="has a full disk", advice="free some")
             ],

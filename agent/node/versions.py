@@ -1,0 +1,91 @@
+"""Finds a kernel or programs that are too old. `swarmd` still starts, and says so in its log, `status` and `doctor`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import re
+from collections.abc import Iterator
+
+from swarm.errors import SwarmError
+from swarm.host.process import run
+from swarm.names import OLDEST_KERNEL
+from swarm.v1.types_pb2 import HostProblem
+
+from agent.runtime.host import choose_runtime, program
+
+log = logging.getLogger(__name__)
+
+# Each program's version in Debian 12, the oldest system that we test, and what depends on the program.
+OLDEST = {
+    "buildah": ((1, 28), "pulling images"),
+    "conmon": ((2, 1), "starting containers"),
+    "crun": ((1, 8), "starting containers"),
+    "runc": ((1, 1), "starting containers"),
+    "nft": ((1, 0), "networks"),
+    "rsync": ((3, 2), "copies of volumes"),
+    "restic": ((0, 14), "backups"),
+}
+FIRST_DELAY = 3.0  # seconds; the daemon's start needs the CPU
+RECHECK_PERIOD = 60.0  # seconds, while something is too old
+COMMAND_TIMEOUT = 20.0
+_VERSION = re.compile(r"(\d+)\.(\d+)[\d.]*")
+
+
+def kernel_problems(release: str) -> Iterator[HostProblem]:
+    found = _VERSION.match(release)
+    if found and (int(found[1]), int(found[2])) < OLDEST_KERNEL:
+        yield HostProblem(
+            kind="kernel-old",
+            problem=f"has Linux {release}, which is too old for published ports",
+            advice="use Linux {}.{} or newer".format(*OLDEST_KERNEL),
+        )
+
+
+def program_problems(name: str, printed: str) -> Iterator[HostProblem]:
+    """`printed`: what the program says about its version. One that names none counts as new enough."""
+    oldest, purpose = OLDEST[name]
+    found = _VERSION.search(printed.partition("\n")[0])
+    if found and (int(found[1]), int(found[2])) < oldest:
+        yield HostProblem(
+            kind=f"programs-{name}",
+            problem=f"has {name} {found[0]}, which is too old, so {purpose} may fail",
+            advice="install {} {}.{} or newer".format(name, *oldest),
+        )
+
+
+class Versions:
+    """`problems` is the result of the last check."""
+
+    def __init__(self) -> None:
+        self.problems: list[HostProblem] = []
+
+    async def check(self) -> None:
+        """Logs new problems."""
+        found = list(kernel_problems(os.uname().release))
+        for name in OLDEST:
+            found += program_problems(name, await _printed_version(name))
+        for problem in found:
+            if problem not in self.problems:
+                log.warning("this host %s; %s", problem.problem, problem.advice)
+        self.problems = found
+
+    async def watch(self) -> None:
+        await asyncio.sleep(FIRST_DELAY)
+        await self.check()
+        while True:
+            await asyncio.sleep(RECHECK_PERIOD)
+            if self.problems:
+                await self.check()
+
+
+async def _printed_version(name: str) -> str:
+    """Empty if the program is missing or not in use."""
+    try:
+        if name in ("crun", "runc") and name != choose_runtime(None).name:
+            return ""
+        option = "version" if name == "restic" else "--version"
+        return (await run([program(name), option], timeout=COMMAND_TIMEOUT)).text
+    except SwarmError:
+        return ""
