@@ -1,0 +1,99 @@
+"""The package as a file. tests/cluster/servers/test_package.py installs it."""
+
+from __future__ import annotations
+
+import io
+import random
+import subprocess
+from pathlib import Path, PurePosixPath
+
+import pytest
+from swarm.errors import FailedPrecondition, InvalidArgument
+
+from orchestrator.servers.package import Package, Target, build, contents, deb, describe
+
+TARGET = Target("3.11", "amd64")
+FIELDS = {"Package": "swarmctl", "Version": "26.101.5+py313.0123abcd", "Architecture": "arm64", "Description": "a\n b"}
+
+
+def small_package(**changes: str) -> bytes:
+    stream = io.BytesIO()
+    files = {"usr/bin/a": b"#!/bin/sh\n", "usr/bin/b": PurePosixPath("a"), f"usr/share/{'é' * 90}": b"odd"}
+    deb.write(stream, {**FIELDS, **changes}, {}, files, 1_700_000_000)
+    return stream.getvalue()
+
+
+def dpkg_deb(*words: str | Path) -> str:
+    return subprocess.run(["dpkg-deb", *words], capture_output=True, text=True, check=True, timeout=300).stdout
+
+
+def test_dpkg_and_we_read_what_we_write(tmp_path: Path) -> None:
+    path = tmp_path / "a.deb"
+    path.write_bytes(small_package())
+    assert describe(path) == Package(FIELDS["Version"], Target("3.13", "arm64"))
+    assert describe(path).release == "26.101.5"
+    assert dpkg_deb("--field", path, "Version").strip() == FIELDS["Version"]
+    dpkg_deb("--extract", path, tmp_path / "root")
+    assert (tmp_path / "root/usr/bin/b").stat().st_mode & 0o777 == 0o755
+    assert (tmp_path / "root/usr/share" / ("é" * 90)).read_text() == "odd"
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_other_files_and_incomplete_ones_are_refused(tmp_path: Path, seed: int) -> None:
+    rng, whole, path = random.Random(seed), small_package(), tmp_path / "a.deb"
+    cut = whole[: rng.randrange(len(whole) - 1)]
+    for content in (cut, whole[:-2], whole[:8] + rng.randbytes(500), small_package(Package="other")):
+        path.write_bytes(content)
+        with pytest.raises(InvalidArgument, match="is not a complete package of swarmctl"):
+            describe(path)
+
+
+@pytest.mark.parametrize(("python", "architecture"), [("3.9", "amd64"), ("3", "amd64"), ("3.11", "armhf")])
+def test_a_host_without_a_package_is_refused(python: str, architecture: str) -> None:
+    with pytest.raises(InvalidArgument, match="there is no package for"):
+        Target(python, architecture)
+
+
+def test_only_wheels_for_the_target_fit() -> None:
+    for tag in ("py2.py3-none-any", "cp39-abi3-manylinux_2_34_x86_64", "cp311-cp311-manylinux2014_x86_64"):
+        assert TARGET.runs([tag])
+    for platform in ("macosx_11_0_x86_64", "linux_x86_64", "manylinux_2_39_x86_64", "manylinux2014_aarch64"):
+        assert not TARGET.runs([f"cp311-cp311-{platform}"])
+    assert not TARGET.runs(["cp313-cp313-manylinux2014_x86_64"])
+
+
+def test_dependencies_follow_extras_and_the_markers_of_the_target() -> None:
+    found = contents.dependencies(["httpcore[asyncio]", "absent; sys_platform == 'darwin'"], TARGET)
+    assert {"httpcore", "h11", "anyio", "idna"} <= {each.name for each in found}
+
+
+@pytest.mark.slow
+def test_a_dependency_that_cannot_be_fetched_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    with pytest.raises(FailedPrecondition, match=r"needs immutables==\S+ from PyPI, but pip failed"):
+        contents.dependencies(["immutables"], Target("3.99", "arm64"))
+    assert not list(tmp_path.glob("swarmctl/downloads/*/*"))
+
+
+@pytest.mark.slow
+def test_a_package_has_its_manual_and_is_built_again_only_after_a_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    code = {"agent/a.py": b"1"}
+    monkeypatch.setattr(contents, "own_files", lambda: code)
+    monkeypatch.setattr(contents, "own_requirements", lambda: ["h11"])
+    path = build(TARGET, tmp_path)
+    inode = path.stat().st_ino
+    assert build(TARGET, tmp_path).stat().st_ino == inode
+    listed = dpkg_deb("--contents", path)
+    for name in (
+        "man1/swarmctl-service-create.1.gz",
+        "man8/swarmd.8.gz",
+        "/_swarmctl",
+        "/LICENSE.txt",
+        "swarmd.service",
+    ):
+        assert f"{name}\n" in listed
+    code["agent/a.py"] = b"2"
+    assert build(TARGET, tmp_path) != path
