@@ -91,9 +91,15 @@ def _own_groups(parent: str) -> set[str]:
 
 
 def _helpers(run: Path) -> Iterator[int]:
-    """Our Python processes that were started outside the unit."""
+    """Our Python processes that were started outside the unit. Those in a container belong to another node."""
+    namespace = Path("/proc/self/ns/pid").readlink()
     for path in Path("/proc").glob("[0-9]*"):
         words = processes.command_line(int(path.name))
-        is_ours = "-m" in words and any(word.startswith(("agent.", "orchestrator.")) for word in words)
-        if is_ours and str(run) in words and int(path.name) != os.getpid():
-            yield int(path.name)
+        is_ours = (
+            "-m" in words
+            and "agent.removal" not in words
+            and any(word.startswith(("agent.", "orchestrator.")) for word in words)
+        )
+        with contextlib.suppress(OSError):  # it has exited
+            if is_ours and str(run) in words and (path / "ns/pid").readlink() == namespace:
+                yield int(path.name)
