@@ -100,7 +100,7 @@ class Daemon:
         volumes = VolumeStore(directories)
         freezer = Freezer(runtime, options.run / "frozen")
         firewall = Firewall(options.state)
-        data_plane.keepers.append(firewall.restore)
+        self._restore_firewall = firewall.restore
         events = EventFeed(clock)
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
         by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
@@ -213,7 +213,7 @@ class Daemon:
             yield lambda: self._data_plane.verify(repair=True, containers=False)
             yield self._repair_builds
         if Change.RULESET in change:
-            yield from list(self._data_plane.keepers)
+            yield self._restore_firewall
 
     def _repaired(self, reason: str) -> None:
         """Emits the event of a repair: in the swarm, or else on this host."""

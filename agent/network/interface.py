@@ -17,7 +17,6 @@ from swarm.specs.ports import PortKey
 from swarm.v1 import types_pb2 as types
 
 from agent.network.attachments import SwarmAttachments
-from agent.network.drift import Keeper
 from agent.network.view import NetworkView
 
 
@@ -32,8 +31,6 @@ class ContainerNetwork:
 
 
 class DataPlane(Protocol):
-    keepers: list[Keeper]  # `drift` calls them after another program changed any nftables table
-
     @property
     def attachments(self) -> SwarmAttachments:
         """The requests of standalone containers for addresses on the swarm's networks."""

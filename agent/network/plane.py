@@ -38,7 +38,6 @@ from agent.network.container.rules import Rules
 from agent.network.container.sandboxes import Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
 from agent.network.dns.records import hosts_file, network_records, resolv_conf, searched_by_resolver
-from agent.network.drift import Keeper
 from agent.network.host import devices, verification
 from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.host.rules import publishers
@@ -78,7 +77,6 @@ class LinuxDataPlane:
         self._starting = asyncio.Lock()
         self._verifying = asyncio.Lock()
         self._unrepaired: list[str] = []  # differences whose repair failed; the kernel's state is unknown after that
-        self.keepers: list[Keeper] = []
         self._watch: asyncio.Task[None] | None = None
         self._forget_views()
 

@@ -39,7 +39,6 @@ from agent.images.interface import (
 )
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 from agent.network.attachments import SwarmAttachments
-from agent.network.drift import Keeper
 from agent.network.interface import ContainerNetwork
 from agent.network.view import NetworkView
 from agent.runtime.interface import (
@@ -309,7 +308,6 @@ class FakeDataPlane:
         self.extra_hosts: tuple[str, ...] = ()
         self.differences: list[str] = []  # between the kernel and the view
         self.programs: dict[PortKey, str] = {}  # by the ports of the host that they use
-        self.keepers: list[Keeper] = []
         self.removed = False
         self.attachments = SwarmAttachments(dict)
 
