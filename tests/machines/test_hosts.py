@@ -80,7 +80,7 @@ def test_a_host_that_reboots_stops_its_containers_and_takes_up_its_work_again(sw
     script = 'trap "touch /out/stopped; exit" USR1; touch /out/started; sleep 9999 & wait'
     second.run(f"mkdir out && swarmctl run --detach --stop-signal USR1 -v /root/out:/out web sh -c '{script}'")
     second.wait("test -e out/started")
-    second.run("touch /run/before && systemd-run --on-active=1 systemctl reboot")
+    second.run("touch /run/before && systemd-run --on-active=1 --timer-property=AccuracySec=1 systemctl reboot")
     second.wait("test ! -e /run/before && pgrep httpd")
     assert "stopped" in second.run("ls out")
     wait_replicas(first, "web", 2)

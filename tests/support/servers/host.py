@@ -63,7 +63,7 @@ def execute(command: list[str], what: str, *, check=True, stdin: str | bytes = b
     return subprocess.CompletedProcess(what, done.returncode, out, err)
 
 
-def last_descendant(pid: int, generations: int) -> int:
+def descendant(pid: int, generations: int) -> int:
     """The child of a process, or the child of that child, and so on. Each of them must have only one."""
     for _ in range(generations):
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
@@ -82,11 +82,11 @@ class Host:
         self.python = images.PYTHONS[suite]
         self._mac = f"52:54:00:00:00:{number:02x}"
         self._in_site = in_site
-        self._cgroup = cgroup / name
+        self.cgroup = cgroup / name
         self._user = user
         self._root = DISK / name / "root"
         self._power: subprocess.Popen[bytes] | None = None
-        self._systemd = 0
+        self.systemd = 0  # its process id on this machine
 
     def __repr__(self) -> str:
         return f"<{self.name} ({self.suite})>"
@@ -103,7 +103,7 @@ class Host:
         """Switches it on, and waits until systemd has started all units."""
         assert not self.running, f"{self.name} is running"
         script = Path(__file__).with_name("boot.sh")
-        arguments = [script, self._root, self.name, self.address, self._mac, self._cgroup]
+        arguments = [script, self._root, self.name, self.address, self._mac, self.cgroup]
         with tempfile.TemporaryFile() as log:
             power = self._power = subprocess.Popen(
                 [*self._in_site, "env", "-i", f"PATH={PATH}", f"DROPPED={DROPPED}", "sh", *arguments],
@@ -111,7 +111,7 @@ class Host:
             )  # fmt: skip
 
             def listens() -> bool:
-                return power.poll() is not None or ((self._cgroup / "init.scope").exists() and self._find_systemd())
+                return power.poll() is not None or ((self.cgroup / "init.scope").exists() and self._find_systemd())
 
             eventually(listens, timeout=BOOT_TIMEOUT, period=0.1)
             log.seek(0)
@@ -121,11 +121,11 @@ class Host:
     def _find_systemd(self) -> bool:
         assert self._power
         try:
-            self._systemd = last_descendant(self._power.pid, 2)
+            self.systemd = descendant(self._power.pid, 2)
         except FileNotFoundError:
             return False
-        mounts = Path(f"/proc/{self._systemd}")
-        return (mounts / "comm").read_text() == "systemd\n" and (mounts / "root/run/systemd/private").exists()
+        process = Path(f"/proc/{self.systemd}")
+        return (process / "comm").read_text() == "systemd\n" and (process / "root/run/systemd/private").exists()
 
     def poweroff(self) -> None:
         """Shuts it down, and waits until it is off."""
@@ -142,7 +142,7 @@ class Host:
     def kill(self) -> None:
         """Cuts the power. Unlike on hardware, writes that were not synced survive."""
         if self.running:
-            os.kill(self._systemd, signal.SIGKILL)
+            os.kill(self.systemd, signal.SIGKILL)
         self.wait_off()
 
     def wait_off(self) -> None:
@@ -155,7 +155,7 @@ class Host:
         user = user or self._user
         home = "/root" if user == "root" else f"/home/{user}"
         return [
-            "nsenter", f"--target={self._systemd}", "--all",
+            "nsenter", f"--target={self.systemd}", "--all",
             "env", "-i", f"PATH={PATH}", f"HOME={home}", f"USER={user}", "LANG=C.UTF-8", "COLUMNS=250",
             "sh", "-c", 'echo 0 >/sys/fs/cgroup/init.scope/cgroup.procs && cd && exec "$@"', "sh",
             "setpriv", f"--bounding-set={DROPPED}", f"--reuid={user}", f"--regid={user}", "--init-groups",

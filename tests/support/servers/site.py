@@ -18,7 +18,7 @@ from swarm.version import VERSION
 
 from tests.support.lab import eventually
 from tests.support.servers import images
-from tests.support.servers.host import BOOT_TIMEOUT, DISK, Host, last_descendant
+from tests.support.servers.host import BOOT_TIMEOUT, DISK, Host, descendant
 
 HOLD = """
 unshare --mount --net --pid --fork --mount-proc tini -- sh -ec '
@@ -148,7 +148,7 @@ def _namespaces() -> Iterator[tuple[list[str], Path]]:
         ["sh", "-c", HOLD, "sh", DISK, cgroup], stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
     ) as holder:
         assert holder.stdout and holder.stdout.readline() == b"ready\n", "the site's namespaces cannot be made"
-        yield ["nsenter", f"--target={last_descendant(holder.pid, 2)}", "--mount", "--net", "--pid"], cgroup
+        yield ["nsenter", f"--target={descendant(holder.pid, 2)}", "--mount", "--net", "--pid"], cgroup
     assert not cgroup.exists()
 
 

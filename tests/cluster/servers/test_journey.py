@@ -1,0 +1,69 @@
+"""The README's way from bare servers to a served page, then a reboot of each server, and an uninstall."""
+
+from __future__ import annotations
+
+from tests.support.lab import eventually
+from tests.support.servers import Host, Site, images, load, servers
+
+# The example starts from Docker Hub's busybox, which the servers cannot reach.
+DOCKERFILE = """FROM scratch
+COPY busybox /bin/
+RUN ["/bin/busybox", "--install", "-s", "/bin"]
+"""
+# Each line of output names one thing. Our dependencies stay installed, as after any `apt remove`.
+INVENTORY = r"""
+list() { sed "s/^/$1: /"; }
+ps -e -o comm= | grep -v '^netavark' | list process
+findmnt --raw --noheadings -o TARGET | list mount
+ls /sys/class/net | list interface
+ip rule | list route
+ip route show table all | grep -v 'fe80\|ff00' | list route
+ss --no-header --listening --numeric --tcp --udp | awk '{print $1, $5}' | list port
+nft --stateless list ruleset | grep -i 'swarm\|"sw' | list rule
+ufw status | list ufw
+find /etc /home /opt /root /run /sys/fs/cgroup /usr /var \( -iname '*swarm*' -o -name 'docker*.sock' \) -prune | list file
+find /tmp /var/tmp /var/lib/containers -mindepth 1 -maxdepth 1 ! -name 'systemd-private*' | list file
+"""
+
+
+def inventory(host: Host) -> set[str]:
+    return set(host.run(INVENTORY).stdout.splitlines())
+
+
+def wait_served(site: Site) -> None:
+    """Until all three tasks run, and each server answers with the page."""
+
+    def served() -> bool:
+        assert site.laptop.swarmctl("service", "ls", "--format", "{{.Replicas}}").stdout.strip() == "3/3"
+        for host in site.hosts:
+            assert "Hello from my own image" in site.laptop.run(f"curl -sSf -m 30 http://{host.name}/").stdout
+        return True
+
+    site.wait_ready()
+    eventually(served, timeout=300, period=0.5)
+
+
+def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clean() -> None:
+    with servers(["bookworm", "trixie", "bookworm"], bare=True) as site:
+        laptop = site.laptop
+        before = site.each(inventory)
+        example = images.PROJECT / "compose-examples/first-site"
+        laptop.put("site", example)
+        laptop.put("site/Dockerfile", (example / "Dockerfile").read_text().replace("FROM busybox\n", DOCKERFILE))
+        laptop.run("cp /bin/busybox site")
+
+        laptop.run("swarmctl swarm init --ssh root@server1 --ssh ann@server2 --ssh root@server3", timeout=540)
+        laptop.run("swarmctl stack deploy -c site/compose.yaml site", timeout=540)
+        wait_served(site)
+
+        for host in site.hosts:
+            with load(site, [f"http://{other.address}/" for other in site.hosts if other is not host]) as requests:
+                host.reboot()
+                wait_served(site)
+            assert requests.answered and not requests.lost, f"while {host.name} rebooted"
+
+        first, *others = site.hosts
+        first.run("apt-get purge --yes swarmctl", timeout=540)
+        for host in others:
+            host.swarmctl("system", "uninstall", "--force", timeout=540)
+        assert [after - known for after, known in zip(site.each(inventory), before, strict=True)] == [set()] * 3
