@@ -122,7 +122,7 @@ def test_a_swarm_works_behind_every_firewall_and_only_members_reach_its_ports(si
     dockerfile = f"FROM web\nRUN timeout 30 wget -qO- http://{site.laptop.address}:8000/\n"
     for host in (first, second):
         host.put("built/Dockerfile", dockerfile)
-        host.swarmctl("image", "build", "--no-cache", "--node", host.name, "-t", "built", "built")
+        host.swarmctl("image", "build", "--no-cache", "-t", "built", "built")
 
     # A volume's copy goes from one worker to another.
     first.swarmctl("volume", "create", "--copies", len(SERVERS) - 1, "data")
