@@ -144,7 +144,11 @@ class _Setup:
         with connected(list(self.wishes)) as unreachable, self.progress:
             self.facts, silent = each([one for one in self.wishes if one not in unreachable], steps.settled_facts)
             self.refused = unreachable | silent
-            yield
+            try:
+                yield
+            except KeyboardInterrupt:
+                output.note("Interrupted; run the same command again to continue.")
+                raise
 
     def decide(self, swarm: Swarm, *, dry_run: bool) -> bool:
         """Shows the plan, and returns whether to carry it out. Raises SwarmError if a host cannot take part."""
