@@ -62,7 +62,13 @@ def check_containers(host: Host, name: str) -> None:
     assert notes(host, f"{name}-slow") == ["start", "done"]
     _, shipped, since = host.run("journalctl --boot=-1 --output=cat").stdout.rpartition("to-the-journal")
     assert shipped and "the host is shutting down" in since
-    for trouble in ("Traceback", "timed out. ", "remains running after unit stopped", "unclean termination"):
+    for trouble in (
+        "has not stopped",
+        "Failed with result",
+        "timed out. ",
+        "remains running after unit stopped",
+        "unclean termination",
+    ):
         assert trouble not in since
 
 

@@ -8,6 +8,7 @@ import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import timestamp
 from swarm.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
+from swarm.names import HOST_SHUT_DOWN
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -138,14 +139,15 @@ def test_a_node_that_ignores_the_firewall_setting_is_named(firewall: bool, expec
 def test_a_node_that_comes_and_goes_is_unstable() -> None:
     history = History()
 
-    def lose(seconds_ago: float) -> None:
-        lost = types.Event(type="node", action="update", id="w1", attributes={"state.new": "down"})
+    def lose(seconds_ago: float, reason: str = "") -> None:
+        lost = types.Event(type="node", action="update", id="w1", attributes={"state.new": "down", "reason": reason})
         at = Timestamp()
         at.FromSeconds(int(NOW - seconds_ago))
         history.add(1, at, [lost])
 
     for seconds_ago in (9000, 800, 400):
         lose(seconds_ago)
+    lose(100, HOST_SHUT_DOWN)
     assert losses(history, NOW) == {"w1": 2}
     lose(10)
     observed = managers("m1", "m2", "m3")
