@@ -227,7 +227,12 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
         for name in others:
             change(program, name)
         assert feature_level(lab, tmp_path) == level
+        if level < 4:  # as `swarm upgrade` does; tests/cluster/servers has that command with the last release
+            lab.swarmctl("swarm", "update", "--label-add", f"swarm.upgrade={VERSION}")
         change(NEW, leader, *others)
+        if level < 4:
+            assert feature_level(lab, tmp_path) == level
+            lab.swarmctl("swarm", "upgrade", "--finish")
         eventually(lambda: feature_level(lab, tmp_path) == features.SUPPORTED, timeout=60)
     assert lab.containers() == containers, [lab.tasks(name) for name in lab.services()]
     assert traffic.answers > 100

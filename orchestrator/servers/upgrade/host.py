@@ -83,13 +83,16 @@ def save_snapshot(server: Server, name: str) -> Path:
 
 def upgrade(server: Server, file: Path) -> None:
     """Restarts swarmd in the package's version. It then replaces the host's other processes."""
-    if hosts.facts(server).package == describe(file).version:  # apt would do nothing
+    installed = server.run("dpkg-query -W -f '${db:Status-Status} ${Version}' swarmctl", check=False).out
+    if installed == f"installed {describe(file).version}":  # apt would do nothing
         server.run(_INSTALL, timeout=TIMEOUT)
     else:
         hosts.install(server, file)
 
 
 def go_back(server: Server, directory: str) -> None:
+    # If the package's script has failed, the next run of apt would repeat it, and so upgrade the host again.
+    server.run("SWARMCTL_KEEP_CURRENT=1 dpkg --configure swarmctl", timeout=TIMEOUT, check=False)
     server.run([*_INSTALL.split(), "--use", directory], timeout=TIMEOUT)
 
 

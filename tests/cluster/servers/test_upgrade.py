@@ -18,7 +18,7 @@ from tests.support.servers.site import WEB
 TIMEOUT = 900  # seconds until a test gives up
 RELEASE, PACKAGE = "/opt/swarmctl/", f"/usr/lib/swarmctl/{VERSION}+"
 # Each request looks up the name again.
-CALLER = "trap exit TERM; while :; do wget -q -O /dev/null http://web/ 2>&1 && echo answered; usleep 50000; done"
+CALLER = "trap exit TERM; while :; do wget -q -O /dev/null http://web/ 2>&1 && echo answered; usleep 100000; done"
 ONLY_THE_RELEASE_STARTS = "[Service]\nExecStartPre=/bin/sh -c '! readlink /usr/lib/swarmctl/current | grep /usr/lib'\n"
 DROP_IN = "/etc/systemd/system/swarmd.service.d/broken.conf"
 
@@ -90,6 +90,9 @@ def check_host_that_does_not_return(site: Site) -> None:
     assert "not every node runs" in upgrade(site, "--finish", code=10)
     assert f"(manager, ann@{second.name})" in upgrade(site, "--rollback"), "the context remembers the destination"
     assert cluster(site) == settings
+    assert "Status: install ok installed" in second.run("dpkg -s swarmctl").stdout, (
+        "the next apt would upgrade the host"
+    )
     second.run(f"rm {DROP_IN}; systemctl daemon-reload")
 
 
@@ -124,7 +127,9 @@ def test_a_swarm_of_the_last_release_is_upgraded_taken_back_and_upgraded_under_l
         site.each(lambda host: check_code(host, RELEASE))
         assert cluster(site) == settings
 
-        upgrade(site)
+        files = laptop.run("ls $HOME/.cache/swarmctl/*.deb").stdout.split()
+        assert "no --package is for Python" in upgrade(site, f"--package={files[0]}", code=10)
+        upgrade(site, *(f"--package={file}" for file in files))
         site.each(lambda host: check_code(host, PACKAGE))
         assert level(site) == 4
         upgrade(site, "--finish")

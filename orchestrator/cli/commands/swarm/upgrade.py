@@ -190,7 +190,7 @@ class _Command:
         if not self._show(planned):
             return
         for needed in set(targets.values()) - set(by_target):
-            output.note(f"Building the package for Python {needed.python} on {needed.architecture}…")
+            output.note(f"Preparing the package for Python {needed.python} on {needed.architecture}…")
             by_target[needed] = package.build(needed)
         if planned.steps and not swarm.unfinished:
             self._save_snapshot(version)
@@ -256,7 +256,7 @@ def _finish(managers: _Managers, swarm: plan.Swarm, timeout: float, *, dry_run: 
         if time.monotonic() > deadline:
             raise DeadlineExceeded(f"the feature level is still {swarm.level}; it rises when every manager answers")
         time.sleep(POLL_INTERVAL)
-    output.line(f"No upgrade is unfinished. The swarm is at feature level {swarm.level}.")
+    output.line(f"The swarm is at feature level {swarm.level}, and no upgrade holds it.")
 
 
 def _destinations(target: Target, swarm: plan.Swarm) -> dict[str, str]:
