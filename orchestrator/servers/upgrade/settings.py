@@ -19,8 +19,8 @@ def begin(spec: ClusterSpec, version: str) -> None:
 
 def restore_heartbeat(spec: ClusterSpec) -> None:
     """A period that the operator has set meanwhile stays."""
-    before = spec.labels.pop(HEARTBEAT_LABEL, None)
-    if before is not None and spec.heartbeat_period.seconds == HEARTBEAT:
+    before = spec.labels.pop(HEARTBEAT_LABEL, "")
+    if before and spec.heartbeat_period.seconds == HEARTBEAT:
         spec.heartbeat_period.CopyFrom(quantities.duration(before, f"the label {HEARTBEAT_LABEL}"))
         if not spec.heartbeat_period.ByteSize():
             spec.ClearField("heartbeat_period")

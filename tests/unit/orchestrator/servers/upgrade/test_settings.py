@@ -9,7 +9,9 @@ from swarm.v1.types_pb2 import ClusterSpec
 from orchestrator.servers.upgrade import settings
 
 
-@pytest.mark.parametrize("period", [None, Duration(seconds=2, nanos=500_000_000), Duration(seconds=45)])
+@pytest.mark.parametrize(
+    "period", [None, Duration(seconds=2, nanos=500_000_000), Duration(seconds=30), Duration(seconds=45)]
+)
 def test_the_spec_is_restored_also_after_a_killed_and_a_repeated_command(period: Duration | None) -> None:
     spec, before = (ClusterSpec(labels={"a": "b"}, heartbeat_period=period) for _ in range(2))
     for _ in range(2):
