@@ -86,6 +86,7 @@ def test_the_package_adopts_a_pip_installation_and_keeps_its_containers(site: Si
     """)
     eventually(lambda: host.swarmctl("ps"), timeout=300)
     start_containers(host)
+    host.swarmctl("swarm", "update", "--dispatcher-heartbeat", "30s")  # or a slow restart counts as a failed node
     containers = host.run("pgrep -fx 'sleep 1000'").stdout
 
     first = install(host)
