@@ -31,15 +31,16 @@ def inventory(host: Host) -> set[str]:
 
 
 def wait_served(site: Site) -> None:
-    """Until all three tasks run, and each server answers with the page."""
+    """Until all managers and tasks run, and each server answers with the page."""
 
     def served() -> bool:
+        nodes = site.laptop.swarmctl("node", "ls", "--format", "{{.Status}} {{.ManagerStatus}}").stdout.splitlines()
+        assert sorted(nodes) == ["Ready Leader", "Ready Reachable", "Ready Reachable"]
         assert site.laptop.swarmctl("service", "ls", "--format", "{{.Replicas}}").stdout.strip() == "3/3"
         for host in site.hosts:
             assert "Hello from my own image" in site.laptop.run(f"curl -sSf -m 30 http://{host.name}/").stdout
         return True
 
-    site.wait_ready()
     eventually(served, timeout=300, period=0.5)
 
 
@@ -62,6 +63,8 @@ def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clea
                 wait_served(site)
             assert requests.answered and not requests.lost, f"while {host.name} rebooted"
 
+        kinds = {line.partition(":")[0] for line in inventory(site.hosts[0]) - before[0]}
+        assert kinds >= {"process", "mount", "interface", "port", "rule", "file"}, "the inventory misses a running node"
         first, *others = site.hosts
         first.run("apt-get purge --yes swarmctl", timeout=540)
         for host in others:
