@@ -13,7 +13,8 @@ RUN ["/bin/busybox", "--install", "-s", "/bin"]
 # Each line of output names one thing. Our dependencies stay installed, as after any `apt remove`.
 INVENTORY = r"""
 list() { sed "s/^/$1: /"; }
-ps -e -o comm= | grep -v '^netavark' | list process
+processes=$(ps -e -o comm=)  # outside the pipeline, whose own processes would show up at random
+echo "$processes" | grep -v '^netavark' | list process
 findmnt --raw --noheadings -o TARGET | list mount
 ls /sys/class/net | list interface
 ip rule | list route
@@ -69,4 +70,10 @@ def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clea
         first.run("apt-get purge --yes swarmctl", timeout=540)
         for host in others:
             host.swarmctl("system", "uninstall", "--force", timeout=540)
-        assert [after - known for after, known in zip(site.each(inventory), before, strict=True)] == [set()] * 3
+
+        def clean() -> bool:
+            left = [after - known for after, known in zip(site.each(inventory), before, strict=True)]
+            assert not any(left), f"left behind: {left}"
+            return True
+
+        eventually(clean, timeout=60, period=1)  # ssh and systemd run processes of their own for a moment
