@@ -22,7 +22,7 @@ class HostProgress:
     def __init__(self, names: Iterable[str]) -> None:
         self._width = min(max(map(len, names), default=0), MAX_NAME_WIDTH)
         self._lock = threading.Lock()
-        self._busy: set[str] = set()
+        self._steps: dict[str, str] = {}  # of the busy hosts, the oldest first
         self._reminders = Reminders(lambda text: output.note(textwrap.fill(text, WIDTH)))
 
     def say(self, name: str, text: str) -> None:
@@ -33,13 +33,19 @@ class HostProgress:
             break_long_words=False,
         )  # fmt: skip
         with self._lock:
-            (self._busy.add if text.endswith("…") else self._busy.discard)(name)
-            self._reminders.follow(some_of(sorted(self._busy), 3))
+            self._steps.pop(name, None)
+            if text.endswith("…"):
+                self._steps[name] = text
+            oldest = next(iter(self._steps.values()), "")
+            hosts = sorted(host for host, step in self._steps.items() if step == oldest)
+            self._reminders.follow(oldest and f"{some_of(hosts, 3)}: {oldest}")
             output.note(lines)
 
     def __enter__(self) -> HostProgress:
         self._reminders.__enter__()
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._reminders.__exit__()
+        if kind is KeyboardInterrupt:
+            output.note("Interrupted; run the same command again to continue.")

@@ -69,7 +69,7 @@ class ClusterFlags:
         bool | None,
         typer.Option(
             "--firewall/--no-firewall",
-            help="Whether nodes open their firewalls to the swarm, and its ports to members only (default no)",
+            help="Whether nodes open their firewalls to the swarm, and its ports to members only (on after init --ssh)",
         ),
     ] = None
     allow_from: Annotated[

@@ -222,7 +222,8 @@ class Session:
             if self._endpoints.daemons:
                 return Unavailable("swarmd of this host does not answer, and no manager runs here; is swarmd running?")
             return FailedPrecondition(
-                "there is no swarm on this host: swarmd does not run here. Start it, name a manager with --host, "
+                "there is no swarm on this host: swarmd does not run here. Start it, choose a swarm with --host or "
+                "`swarmctl context use`, set up servers with `swarmctl swarm init --ssh`, "
                 "or try a lab with `swarmctl lab up`"
             )
         if self._endpoints.lab and not self._endpoints.host and any(one.state == "active" for one in states):

@@ -143,14 +143,15 @@ def _upgrade(cluster: types.Cluster) -> Iterator[Finding]:
             "swarm",
             "",
             "upgrade-unfinished",
-            f"The upgrade to {labels[UPGRADE_LABEL]} is not finished, so the feature level stays at {cluster.feature_level}",
-            "swarmctl swarm upgrade --finish enables the new features; --rollback goes back instead",
+            f"The upgrade to {labels[UPGRADE_LABEL]} is not finished, so features that need a higher feature level stay off",
+            "swarmctl swarm upgrade --finish, once all nodes run it; or go back with --rollback",
             severity=NOTE,
         )
 
 
 def _versions(snapshot: Snapshot) -> Iterator[Finding]:
     """Only a note, because this is normal during an upgrade."""
+    is_unfinished = snapshot.cluster is not None and UPGRADE_LABEL in snapshot.cluster.spec.labels
     hosts: dict[str, list[str]] = {}
     for node in sorted(snapshot.nodes, key=node_name):
         if node.status.state == types.NODE_STATE_READY and node.description.engine_version:
@@ -165,6 +166,6 @@ def _versions(snapshot: Snapshot) -> Iterator[Finding]:
             "",
             "mixed-versions",
             f"The nodes run different versions: {'; '.join(parts)}",
-            "swarmctl swarm upgrade",
+            "swarmctl swarm upgrade" + (", or: swarmctl swarm upgrade --rollback" if is_unfinished else ""),
             severity=NOTE,
         )

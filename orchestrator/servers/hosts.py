@@ -16,7 +16,7 @@ from typing import Any
 from swarm.errors import FailedPrecondition
 from swarm.names import STATE_DIRECTORY
 
-from orchestrator.servers.package.target import DEBIAN_PYTHONS
+from orchestrator.servers.package.target import DEBIAN_PYTHONS, Target
 from orchestrator.servers.remote import Server
 
 LOCK_TIMEOUT = 900  # seconds to wait for another apt; the first unattended upgrade of a new server takes minutes
@@ -102,6 +102,10 @@ class Facts:
     cluster_id: str = ""
     role: str = ""  # manager or worker
     address: str = ""
+
+    @property
+    def target(self) -> Target:
+        return Target(python=self.python, architecture=self.architecture)
 
 
 def facts(server: Server) -> Facts:

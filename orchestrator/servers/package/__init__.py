@@ -4,6 +4,7 @@
 * `contents`: finds our code and its Python dependencies for a target
 * `building`: arranges them as a package, with the maintainer scripts in `scripts/`
 * `deb`: the file format
+* `choice`: which package a host gets
 
 Of `installation` it imports only `layout`.
 """

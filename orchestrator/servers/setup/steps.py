@@ -5,13 +5,11 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Collection, Sequence
-from pathlib import Path
 
 from swarm.errors import FailedPrecondition
 from swarm.names import SOCKET_GROUP
-from swarm.version import VERSION
 
-from orchestrator.servers import hosts, package
+from orchestrator.servers import hosts
 from orchestrator.servers.hosts import Facts
 from orchestrator.servers.remote import Server
 from orchestrator.servers.setup.plan import Plan
@@ -28,36 +26,6 @@ def settled_facts(server: Server, unsettled: Collection[str] = ("pending",)) -> 
     while (found := hosts.facts(server)).state in unsettled and time.monotonic() < deadline:
         time.sleep(POLL_INTERVAL)
     return found
-
-
-class Packages:
-    """The packages for the hosts: the user's files, or else ones that are built from this client. Raises SwarmError."""
-
-    def __init__(self, files: Sequence[Path]) -> None:
-        described = {file: package.describe(file) for file in files}
-        self._files = {one.target: file for file, one in described.items()}
-        releases = sorted({one.release for one in described.values()})
-        if len(releases) > 1:
-            raise FailedPrecondition(f"the packages have different versions ({', '.join(releases)}); name those of one")
-        self.version = releases[0] if releases else VERSION
-
-    def lack(self, host: Facts, version: str) -> str:
-        """Why the host cannot get this version; empty if it can."""
-        if version != self.version:
-            return (
-                f"the swarm runs version {version}, and this command brings {self.version}; "
-                "run `swarmctl swarm upgrade` first, or name the swarm's package with --package"
-            )
-        if self._files and _target(host) not in self._files:
-            return f"no --package is for Python {host.python} on {host.architecture}; add one, or name none"
-        return ""
-
-    def get(self, host: Facts) -> Path:
-        return self._files.get(_target(host)) or package.build(_target(host))
-
-
-def _target(host: Facts) -> package.Target:
-    return package.Target(python=host.python, architecture=host.architecture)
 
 
 def start(server: Server) -> None:

@@ -71,7 +71,7 @@ def target_of(server: Server) -> Target:
         raise FailedPrecondition("it lacks dpkg or the systemd unit swarmd; upgrade this host by hand")
     if facts.free_bytes < NEEDED_BYTES:
         raise FailedPrecondition(f"its disk has less than {NEEDED_BYTES >> 20} MiB free; make room")
-    return Target(python=facts.python, architecture=facts.architecture)
+    return facts.target
 
 
 def save_snapshot(server: Server, name: str) -> Path:

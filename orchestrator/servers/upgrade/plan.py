@@ -134,8 +134,7 @@ def plan_rollback(swarm: Swarm, hosts: Mapping[str, Host], *, parallelism: int, 
 def check_may_roll_back(swarm: Swarm) -> None:
     if not swarm.unfinished:
         raise FailedPrecondition(
-            f"there is no unfinished upgrade to roll back. After --finish, versions below feature level {swarm.level} cannot "
-            "read the swarm's data; to go back anyway, restore the snapshot from before the upgrade"
+            "there is no unfinished upgrade to roll back; to undo a finished one, restore the snapshot that it saved"
         )
 
 

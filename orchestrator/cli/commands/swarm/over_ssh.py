@@ -27,6 +27,7 @@ from orchestrator.client import contexts
 from orchestrator.client.contexts import Context
 from orchestrator.client.target import Target
 from orchestrator.servers import hosts
+from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, connected, each, fail
 from orchestrator.servers.setup import steps
 from orchestrator.servers.setup.checks import Swarm
@@ -82,6 +83,7 @@ def init(context: typer.Context, options: InitFlags) -> None:
     contexts.use(name)
     _examine(context, [])
     output.line(f'The context "{name}" is in use: commands now go to this swarm.')
+    output.line("Deploy to it with: swarmctl stack deploy -c compose.yaml NAME")
     warn_of_overrides()
 
 
@@ -130,7 +132,7 @@ class _Setup:
         names = [server.name for server in self.wishes]
         if twice := next((name for name in names if names.count(name) > 1), None):
             raise InvalidArgument(f"{twice} is named twice; name each host once")
-        self.packages = steps.Packages(files or ())
+        self.packages = Packages(files or ())
         self.progress = HostProgress(names)
         self.facts: dict[Server, hosts.Facts] = {}
         self.refused: dict[Server, SwarmError] = {}
@@ -144,11 +146,7 @@ class _Setup:
         with connected(list(self.wishes)) as unreachable, self.progress:
             self.facts, silent = each([one for one in self.wishes if one not in unreachable], steps.settled_facts)
             self.refused = unreachable | silent
-            try:
-                yield
-            except KeyboardInterrupt:
-                output.note("Interrupted; run the same command again to continue.")
-                raise
+            yield
 
     def decide(self, swarm: Swarm, *, dry_run: bool) -> bool:
         """Shows the plan, and returns whether to carry it out. Raises SwarmError if a host cannot take part."""
@@ -157,7 +155,7 @@ class _Setup:
             one = plans.get(self.wishes[server])
             if one is None:
                 self.refused[server] = FailedPrecondition(reasons[self.wishes[server]])
-            elif one.installs and (lack := self.packages.lack(facts, swarm.version)):
+            elif one.installs and (lack := self.packages.lack(facts.target, swarm.version)):
                 self.refused[server] = FailedPrecondition(lack)
             else:
                 self.plans[server] = one
@@ -178,7 +176,7 @@ class _Setup:
                 self.progress.say(
                     server.name, f"Preparing the package for {one.facts.system}, {one.facts.architecture}…"
                 )
-                files[server] = self.packages.get(one.facts)
+                files[server] = self.packages.get(one.facts.target)
 
         def work(server: Server) -> None:
             facts = self.facts[server]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -36,7 +36,7 @@ from orchestrator.cli.swarm_settings import edit_cluster
 from orchestrator.client import contexts
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
-from orchestrator.servers import package
+from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, each, fail
 from orchestrator.servers.upgrade import host, plan, settings
 from orchestrator.servers.upgrade.rollout import POLL_INTERVAL, Reached, Rollout, reach
@@ -83,9 +83,7 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
         raise InvalidArgument("--finish changes no host, so it goes only with --dry-run and --wait-timeout")
     if options.rollback and options.package:
         raise InvalidArgument("--rollback uses the version that each host has kept; leave out --package")
-    files = {package.describe(file): file for file in options.package or ()}
-    if len(versions := {each.release for each in files} or {VERSION}) > 1:
-        raise InvalidArgument(f"--package names different versions: {', '.join(sorted(versions))}; choose one")
+    packages = Packages(options.package or ())
     target: Target = context.find_root().obj
     if not session(context).may_change():
         raise PermissionDenied("a viewer cannot upgrade the swarm; use an administrator's certificate")
@@ -108,7 +106,7 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
         if options.rollback:
             command.roll_back()
         else:
-            command.upgrade(versions.pop(), files)
+            command.upgrade(packages)
 
 
 @dataclass(frozen=True)
@@ -174,31 +172,30 @@ class _Command:
     parallelism: int
     timeout: float
 
-    def upgrade(self, version: str, files: Mapping[package.Package, Path]) -> None:
-        swarm, servers = self.swarm, self.reached.servers
+    def upgrade(self, packages: Packages) -> None:
+        swarm, servers, version = self.swarm, self.reached.servers, packages.version
         problems = self.managers.problems()
         planned = plan.plan_upgrade(
             swarm, self.reached.hosts, version, problems, parallelism=self.parallelism, force=self.options.force
         )
-        by_target = {each.target: file for each, file in files.items()}
         targets, failures = each([servers[step.node.id] for step in planned.steps], host.target_of)
         for server, needed in targets.items():
-            if files and needed not in by_target:
-                kind = f"Python {needed.python} on {needed.architecture}"
-                failures[server] = FailedPrecondition(f"no --package is for {kind}; add one")
+            if lack := packages.lack(needed, version):
+                failures[server] = FailedPrecondition(lack)
         fail(failures, "nothing was changed, because these hosts cannot be upgraded:")
         if not self._show(planned):
             return
-        for needed in set(targets.values()) - set(by_target):
+        by_target = {}
+        for needed in set(targets.values()):
             output.note(f"Preparing the package for Python {needed.python} on {needed.architecture}…")
-            by_target[needed] = package.build(needed)
+            by_target[needed] = packages.get(needed)
         if planned.steps and not swarm.unfinished:
             self._save_snapshot(version)
         self._run(planned, version, lambda server, _: host.upgrade(server, by_target[targets[server]]))
         output.line(f"{'Every host' if len(servers) == len(swarm.nodes) else 'Every other host'} runs {version}.")
         if planned.steps or swarm.unfinished:
-            output.line("If all is well, enable its features:  swarmctl swarm upgrade --finish")
-            output.line("Until then, this goes back:           swarmctl swarm upgrade --rollback")
+            output.line("If all is well, make it final:  swarmctl swarm upgrade --finish")
+            output.line("Until then, this goes back:     swarmctl swarm upgrade --rollback")
 
     def roll_back(self) -> None:
         ids = {server: node_id for node_id, server in self.reached.servers.items()}
@@ -257,6 +254,8 @@ def _finish(managers: _Managers, swarm: plan.Swarm, timeout: float, *, dry_run: 
             raise DeadlineExceeded(f"the feature level is still {swarm.level}; it rises when every manager answers")
         time.sleep(POLL_INTERVAL)
     output.line(f"The swarm is at feature level {swarm.level}, and no upgrade holds it.")
+    if others := sorted({node.version for node in swarm.nodes} - {VERSION, ""}):
+        output.line(f"This client is {VERSION}; nodes run {', '.join(others)}.")
 
 
 def _destinations(target: Target, swarm: plan.Swarm) -> dict[str, str]:

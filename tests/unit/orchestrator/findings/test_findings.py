@@ -166,7 +166,7 @@ def test_what_an_upgrade_has_left_is_a_note() -> None:
     cluster = types.Cluster(id="c", feature_level=4, spec=spec)
     running, unfinished = all_findings(swarm(*three(), cluster), managers("m1", "m2", "m3"), NOW)
     assert kinds([running, unfinished]) == ["note  upgrade-running", "note  upgrade-unfinished"]
-    assert unfinished.problem.endswith("stays at 4") and "swarm upgrade --finish" in unfinished.advice
+    assert "upgrade to 1.0 is not finished" in unfinished.problem and "swarm upgrade --finish" in unfinished.advice
 
 
 def test_a_network_without_free_addresses_is_reported_before_tasks_wait() -> None:

@@ -1,0 +1,38 @@
+"""Which package a host gets in a setup or an upgrade."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from swarm.errors import InvalidArgument
+from swarm.version import VERSION
+
+from orchestrator.servers.package.building import build, describe
+from orchestrator.servers.package.target import Target
+
+
+class Packages:
+    """The packages for the hosts: the user's files, or else ones that are built from this client. Raises SwarmError."""
+
+    def __init__(self, files: Sequence[Path]) -> None:
+        described = {file: describe(file) for file in files}
+        self._files = {one.target: file for file, one in described.items()}
+        releases = sorted({one.release for one in described.values()})
+        if len(releases) > 1:
+            raise InvalidArgument(f"--package names different versions: {', '.join(releases)}; choose one")
+        self.version = releases[0] if releases else VERSION
+
+    def lack(self, target: Target, version: str) -> str:
+        """Why such a host cannot get this version; empty if it can."""
+        if version != self.version:
+            return (
+                f"the swarm runs version {version}, and this command brings {self.version}; "
+                "run `swarmctl swarm upgrade` first, or name the swarm's package with --package"
+            )
+        if self._files and target not in self._files:
+            return f"no --package is for Python {target.python} on {target.architecture}; add one, or name none"
+        return ""
+
+    def get(self, target: Target) -> Path:
+        return self._files.get(target) or build(target)
