@@ -16,6 +16,8 @@ from typing import Any
 from swarm.errors import FailedPrecondition
 from swarm.names import STATE_DIRECTORY
 
+from orchestrator.servers.installation import layout
+from orchestrator.servers.package import describe
 from orchestrator.servers.package.target import DEBIAN_PYTHONS, Target
 from orchestrator.servers.remote import Server
 
@@ -176,7 +178,10 @@ def _addresses(lines: Sequence[str], routes: Sequence[str]) -> list[Address]:
 
 
 def install(server: Server, package: Path) -> None:
-    """Installs the package and what it depends on. Waits for another apt. Raises the errors of `Server.run`."""
+    """Installs the package and its dependencies, and restarts swarmd in that version. Raises the errors of `Server.run`."""
+    if facts(server).package == describe(package).version:  # apt would do nothing, but another version may be current
+        server.run(layout.INSTALL_PACKAGED, timeout=INSTALL_TIMEOUT)
+        return
     script = f"package={shlex.quote(server.upload(package))}{_INSTALL}"
     result = server.run(script, timeout=INSTALL_TIMEOUT, check=False)
     if result.code:

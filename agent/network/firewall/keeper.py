@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,6 +31,8 @@ log = logging.getLogger(__name__)
 
 MIN_INTERVAL = 0.2  # seconds between two updates, so that many joins share one
 RETRY_DELAY = 2.0  # seconds
+# A removed node stops its tasks only after a majority of the managers has refused it. So it reaches them this long.
+FORMER_MEMBER_PERIOD = 3600.0  # seconds
 
 
 @dataclass(frozen=True)
@@ -45,8 +48,10 @@ class Members:
 class Firewall:
     """The firewalls of one host. `run` runs during a membership, and `clear` after it."""
 
-    def __init__(self, state_dir: Path) -> None:
-        self._path = state_dir / "firewall"
+    def __init__(self, state_dir: Path, now: Callable[[], float] = time.monotonic) -> None:
+        self._path, self._now = state_dir / "firewall", now
+        self._others: frozenset[str] = frozenset()
+        self._removed_at: dict[str, float] = {}  # by address
         self._stored = _load(self._path)
         self._settings = self._stored or FirewallSettings()
         self._members: Callable[[], Members] | None = None
@@ -90,6 +95,7 @@ class Firewall:
         """Removes the rules and forgets the settings. Raises SwarmError."""
         async with self._updating:
             self._settings, self._applied, self._chains, self.problems = FirewallSettings(), None, None, []
+            self._others, self._removed_at = frozenset(), {}
             with as_swarm_error("the firewall rules cannot be removed"):
                 await self._remove()
 
@@ -114,7 +120,9 @@ class Firewall:
 
     async def _apply(self, settings: FirewallSettings, known: Members, *, verify: bool) -> list[str]:
         port = settings.data_path_port or VXLAN_PORT
-        access = Access(known.address, known.others, tuple(settings.allow_from), port, known.is_manager)
+        access = Access(
+            known.address, known.others, tuple(settings.allow_from), port, known.is_manager, self._former(known)
+        )
         uplinks = await asyncio.to_thread(devices.uplinks, known.address)
         repairs = []
         if settings.enabled:
@@ -129,6 +137,15 @@ class Firewall:
         chains = self._chains or []
         self.problems = await asyncio.to_thread(problems.blocked, chains, access, uplinks, managed=settings.enabled)
         return repairs
+
+    def _former(self, known: Members) -> frozenset[str]:
+        """The addresses of recently removed nodes, if this is a manager."""
+        now = self._now()
+        if known.complete:
+            self._removed_at |= dict.fromkeys(self._others - known.others, now)
+            self._others = known.others
+        self._removed_at = {each: at for each, at in self._removed_at.items() if now - at < FORMER_MEMBER_PERIOD}
+        return frozenset(self._removed_at if known.is_manager else ())
 
     async def _protect(self, access: Access, *, complete: bool, verify: bool) -> list[str]:
         repairs = []

@@ -36,6 +36,7 @@ class Access:
     allowed: tuple[str, ...] = ()  # IPv4 subnets that may reach the managers' ports
     tunnel_port: int = names.VXLAN_PORT
     is_manager: bool = False
+    former: frozenset[str] = frozenset()  # the addresses of removed nodes, which may still ask whether they are members
 
     @property
     def ports(self) -> list[tuple[str, int]]:
@@ -55,6 +56,9 @@ def firewall_table(access: Access) -> Table:
         sets={
             "members_ip": ElementSet("set", "ipv4_addr", {each: "" for each in members if ":" not in each}),
             "members_ip6": ElementSet("set", "ipv6_addr", {each: "" for each in members if ":" in each}),
+            "former_ip": ElementSet(
+                "set", "ipv4_addr", {each: "" for each in sorted(access.former) if ":" not in each}
+            ),
         },
         chains={
             "callers": Chain(tuple(_callers(access))),
@@ -75,10 +79,10 @@ def firewall_table(access: Access) -> Table:
 
 
 def _callers(access: Access) -> Iterator[str]:
-    # Open connections continue, so that a manager can still tell a node that it was removed.
     for caller in ("ct state established", "ip saddr @members_ip", "ip6 saddr @members_ip6", 'iifname "lo"'):
         yield f"{caller} {_PASS}"
     yield f"{_bridge('iif')} meta l4proto tcp {_PASS}"  # on other nodes, our containers have this host's address
+    yield f"ip saddr @former_ip tcp dport {names.CLUSTER_PORT} {_PASS}"
     if access.allowed:
         subnets = ipaddress.collapse_addresses(map(ipaddress.IPv4Network, access.allowed))  # a set refuses overlaps
         yield f"ip saddr {_listed(tuple(subnets))} tcp dport {_listed(MANAGER_PORTS)} {_PASS}"

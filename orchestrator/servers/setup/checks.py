@@ -39,7 +39,7 @@ def problems(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
     elif host.node_id:
         yield from _of_member(host, wish, swarm)
     else:
-        yield from _of_system(host, swarm.version)
+        yield from _of_system(host)
         yield from _of_newcomer(host, wish, swarm)
 
 
@@ -52,7 +52,7 @@ def _of_member(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
         yield f"it is a member already, at {host.address}; to get another address it must leave the swarm first"
 
 
-def _of_system(host: Facts, version: str) -> Iterator[str]:
+def _of_system(host: Facts) -> Iterator[str]:
     if not host.architecture or not host.python:
         yield f"there is no package for its system ({host.system}); use Debian 12 or 13"
     try:
@@ -63,8 +63,6 @@ def _of_system(host: Facts, version: str) -> Iterator[str]:
         yield "it does not run systemd, which starts swarmd"
     if tuple(int(number) for number in re.findall(r"\d+", host.kernel)[:2]) < OLDEST_KERNEL:
         yield f"Linux {host.kernel} is too old; use Linux {'.'.join(map(str, OLDEST_KERNEL))} or newer"
-    for other in sorted({host.version, host.program} - {"", version}):
-        yield f"it has swarmctl {other}, but needs {version}; run `swarmctl system uninstall` there first"
     if not host.version and host.free_bytes < LEAST_FREE_BYTES:
         yield f"only {host.free_bytes >> 20} MiB are free in /usr or /var; it needs {LEAST_FREE_BYTES >> 20} MiB"
 

@@ -20,6 +20,7 @@ class Plan:
     wish: Wish
     role: str
     address: str
+    version: str  # of the swarm
 
     @property
     def joins(self) -> bool:
@@ -27,7 +28,8 @@ class Plan:
 
     @property
     def installs(self) -> bool:
-        return not self.facts.version and not self.facts.package
+        has = self.facts.version or (self.facts.package and self.facts.program)
+        return self.joins and has != self.version
 
     @property
     def flags(self) -> list[str]:
@@ -65,7 +67,7 @@ def plan(hosts: Mapping[Wish, Facts], swarm: Swarm) -> tuple[dict[Wish, Plan], d
     plans = {}
     for wish, host in able.items():
         if address := fixed[wish] or chosen.get(wish.destination):
-            plans[wish] = Plan(host, wish, host.role or roles[wish.destination], str(address))
+            plans[wish] = Plan(host, wish, host.role or roles[wish.destination], str(address), swarm.version)
         else:
             refused[wish] = f"it has no IPv4 address of its own; name one as in {wish.destination},advertise-addr=IP"
     return plans, refused

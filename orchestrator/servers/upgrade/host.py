@@ -12,15 +12,13 @@ from swarm.names import RUN_DIRECTORY, STATE_DIRECTORY
 
 from orchestrator.servers import hosts
 from orchestrator.servers.installation import layout
-from orchestrator.servers.package import Target, describe
+from orchestrator.servers.package import Target
 from orchestrator.servers.remote import Server
 from orchestrator.servers.upgrade.plan import Host, Installed
 
-SNAPSHOTS = Path("/var/backups/swarmctl")
 NEEDED_BYTES = 500 << 20  # for the package, its files and a snapshot
 TIMEOUT = 660.0  # seconds; longer than the timeouts of the commands, so that they can report their errors
 _SWARMCTL = f"swarmctl --host unix://{RUN_DIRECTORY}"
-_INSTALL = f"{layout.PACKAGED}/bin/swarmctl system install"
 _DESCRIBE = (
     "from swarm.version import VERSION; from orchestrator.store.features import SUPPORTED; print(VERSION, SUPPORTED)"
 )
@@ -76,24 +74,15 @@ def target_of(server: Server) -> Target:
 
 def save_snapshot(server: Server, name: str) -> Path:
     """On a manager's host, because a snapshot contains the key of the CA."""
-    path = SNAPSHOTS / name
-    server.run(f"install -d -m 700 {SNAPSHOTS}; {_SWARMCTL} swarm snapshot save {path}", timeout=TIMEOUT)
+    path = layout.SNAPSHOTS / name
+    server.run(f"install -d -m 700 {layout.SNAPSHOTS}; {_SWARMCTL} swarm snapshot save {path}", timeout=TIMEOUT)
     return path
-
-
-def upgrade(server: Server, file: Path) -> None:
-    """Restarts swarmd in the package's version. It then replaces the host's other processes."""
-    installed = server.run("dpkg-query -W -f '${db:Status-Status} ${Version}' swarmctl", check=False).out
-    if installed == f"installed {describe(file).version}":  # apt would do nothing
-        server.run(_INSTALL, timeout=TIMEOUT)
-    else:
-        hosts.install(server, file)
 
 
 def go_back(server: Server, directory: str) -> None:
     # If the package's script has failed, the next run of apt would repeat it, and so upgrade the host again.
     server.run("SWARMCTL_KEEP_CURRENT=1 dpkg --configure swarmctl", timeout=TIMEOUT, check=False)
-    server.run([*_INSTALL.split(), "--use", directory], timeout=TIMEOUT)
+    server.run([*layout.INSTALL_PACKAGED, "--use", directory], timeout=TIMEOUT)
 
 
 def unlock(server: Server, key: str) -> None:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from swarm.names import some_of
 from swarm.v1.types_pb2 import ClusterSpec
 
 from orchestrator.servers.installation import layout
@@ -64,6 +65,8 @@ def reach(swarm: Swarm, given: Sequence[str], assumed: Mapping[str, str], *, for
         failures = connect({Server(assumed[node_id]): node_id for node_id in names if node_id not in servers})
         if not (force and servers):
             advice = "name the right destinations with --ssh [USER@]HOST, or leave these hosts out with --force"
+            if down := [node.name for node in swarm.nodes if not node.is_up and node.id not in servers]:
+                advice = f"start {some_of(down)}, {advice}"
             fail(failures, f"nothing was changed; {advice}:")
         yield Reached(servers, hosts)
 

@@ -148,10 +148,13 @@ def test_a_swarm_works_behind_every_firewall_and_only_members_reach_its_ports(si
     site.each(Host.boot)
     assert_swarm_works(site)
 
-    third.swarmctl("swarm", "leave")
-    assert not our_rules(third)
+    # A removed node must still hear of it from both managers, or its tasks would keep running.
+    third.run("systemctl stop swarmd")
     first.swarmctl("node", "rm", "--force", third.name)
-    soon(lambda: not reached(third, [first, second, beside_docker, last]))
+    soon(lambda: reached(third, [first, second, beside_docker, last]) == {f"{first.name}:2378", f"{second.name}:2378"})
+    third.run("systemctl start swarmd")
+    soon(lambda: "inactive" in third.swarmctl("info", check=False).stdout)
+    soon(lambda: not our_rules(third))
 
     # The operator opens only the managers' port by hand, so nodes can report what else their firewalls block.
     first.run("ufw allow 2378/tcp")

@@ -66,10 +66,12 @@ def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clea
 
         kinds = {line.partition(":")[0] for line in inventory(site.hosts[0]) - before[0]}
         assert kinds >= {"process", "mount", "interface", "port", "rule", "file"}, "the inventory misses a running node"
-        first, *others = site.hosts
+        first, second, last = site.hosts
         first.run("apt-get purge --yes swarmctl", timeout=540)
-        for host in others:
-            host.swarmctl("system", "uninstall", "--force", timeout=540)
+        assert "add --yes" in second.swarmctl("system", "uninstall", check=False).stderr
+        second.swarmctl("system", "uninstall", "--force", timeout=540)
+        assert "--force" in last.swarmctl("system", "uninstall", "--yes", check=False, timeout=540).stderr
+        last.swarmctl("system", "uninstall", "--force", timeout=540)
 
         def clean() -> bool:
             left = [after - known for after, known in zip(site.each(inventory), before, strict=True)]

@@ -123,7 +123,7 @@ def test_from_bare_servers_to_a_site() -> None:
         first.run("systemctl stop other-apt")
         assert on_terminal(laptop, INIT, SUDO, ("Joining", "\x03")).endswith("exit 130\n")
         shown = on_terminal(laptop, INIT, SUDO)
-        assert shown.endswith('The context "shop" is in use: commands now go to this swarm.\nexit 0\n')
+        assert 'The context "shop" is in use: commands now go to this swarm.' in shown and shown.endswith("exit 0\n")
         assert PASSWORD not in shown
 
         added = laptop.swarmctl("node", "add", "ann@server3", "--role", "manager", *PACKAGES, timeout=500)

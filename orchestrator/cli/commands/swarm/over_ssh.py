@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -64,7 +64,9 @@ def init(context: typer.Context, options: InitFlags) -> None:
             managers = session(context).control()
             swarm = _read_swarm(managers)
             _check_unchangeable(spec, _cluster(managers).spec)
-        name = _context_name(options.name, swarm.id, setup.facts[founder].hostname, founder.address)
+        name = _context_name(
+            options.name, swarm.id, setup.facts[founder].hostname, {one.address for one in setup.facts}
+        )
         if not setup.decide(swarm, dry_run=options.dry_run):
             return
         setup.install()
@@ -77,8 +79,9 @@ def init(context: typer.Context, options: InitFlags) -> None:
             managers = session(context).control()
         if options.autolock:
             show_unlock_key(session(context))
-        if name not in contexts.names():
-            contexts.write(name, Context(host=founder.address, swarm=_cluster(managers).id))
+        swarm_id = _cluster(managers).id
+        if name not in contexts.names() or contexts.read(name).swarm not in ("", swarm_id):
+            contexts.write(name, Context(host=founder.address, swarm=swarm_id))
         setup.join(managers, name, keep=spec.allow_from)
     contexts.use(name)
     _examine(context, [])
@@ -271,13 +274,13 @@ def _check_unchangeable(wanted: types.ClusterSpec, actual: types.ClusterSpec) ->
             )
 
 
-def _context_name(wanted: str, swarm_id: str, hostname: str, address: str) -> str:
-    """The name of a context that is new or leads to this swarm. Raises AlreadyExists."""
+def _context_name(wanted: str, swarm_id: str, hostname: str, addresses: Set[str]) -> str:
+    """The name of a context that is new, or leads to this swarm or only to its hosts. Raises AlreadyExists."""
     taken, ours = contexts.names(), []
     for name in taken:
         with suppress(InvalidArgument):  # a damaged context
             found = contexts.read(name)
-            if found.swarm == swarm_id if found.swarm else found.host == address:
+            if (swarm_id and found.swarm == swarm_id) or set(found.host.split(",")) <= addresses:
                 ours.append(name)
     if wanted:
         if wanted in taken and wanted not in ours:

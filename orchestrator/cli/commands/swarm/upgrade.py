@@ -36,6 +36,7 @@ from orchestrator.cli.swarm_settings import edit_cluster
 from orchestrator.client import contexts
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
+from orchestrator.servers.hosts import install
 from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, each, fail
 from orchestrator.servers.upgrade import host, plan, settings
@@ -191,7 +192,7 @@ class _Command:
             by_target[needed] = packages.get(needed)
         if planned.steps and not swarm.unfinished:
             self._save_snapshot(version)
-        self._run(planned, version, lambda server, _: host.upgrade(server, by_target[targets[server]]))
+        self._run(planned, version, lambda server, _: install(server, by_target[targets[server]]))
         output.line(f"{'Every host' if len(servers) == len(swarm.nodes) else 'Every other host'} runs {version}.")
         if planned.steps or swarm.unfinished:
             output.line("If all is well, make it final:  swarmctl swarm upgrade --finish")
@@ -247,13 +248,15 @@ def _finish(managers: _Managers, swarm: plan.Swarm, timeout: float, *, dry_run: 
     if dry_run:
         output.line(f"Dry run: the feature level is {swarm.level}, and would be {level}.")
         return
+    finished = swarm.unfinished
     managers.change(settings.end)
     deadline = time.monotonic() + timeout
     while (swarm := managers.read()).level < level:
         if time.monotonic() > deadline:
             raise DeadlineExceeded(f"the feature level is still {swarm.level}; it rises when every manager answers")
         time.sleep(POLL_INTERVAL)
-    output.line(f"The swarm is at feature level {swarm.level}, and no upgrade holds it.")
+    output.line(f"Finished the upgrade to {finished}." if finished else "There is no upgrade to finish.")
+    output.line(f"The swarm is at feature level {swarm.level}.")
     if others := sorted({node.version for node in swarm.nodes} - {VERSION, ""}):
         output.line(f"This client is {VERSION}; nodes run {', '.join(others)}.")
 

@@ -38,6 +38,7 @@ def uninstall(
     context: typer.Context,
     *,
     volumes: Annotated[bool, typer.Option("--volumes", help="Also remove the volumes of this host")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
     force: Annotated[
         bool,
         typer.Option("--force", "-f", help="Do not ask, and continue even if the swarm loses its quorum or its state"),
@@ -52,16 +53,22 @@ def uninstall(
 
     _only_here(context)
     installing.require_root("uninstall swarmd")
-    if not (force or for_dpkg):
+    if not (yes or force or for_dpkg):
         what = "containers, images, networks and VOLUMES" if volumes else "containers, images and networks"
-        typer.confirm(
-            f"This removes swarmd from {socket.gethostname()}, with all {what}. Continue?", abort=True, err=True
-        )
+        question = f"This removes swarmd from {socket.gethostname()}, with all {what}. Continue?"
+        try:
+            typer.confirm(question, abort=True, err=True)
+        except typer.Abort as abort:
+            if isinstance(abort.__context__, EOFError):
+                raise FailedPrecondition("nothing was removed; to skip the question, add --yes") from None
+            raise
     asyncio.run(uninstalling.remove_daemon(force=force, volumes=volumes, say=output.line))
     if not for_dpkg:
         sys.stdout.flush()
         asyncio.run(uninstalling.remove_installation())
         output.line("swarmd is uninstalled.")
+        if any(layout.SNAPSHOTS.glob("*")):
+            output.line(f"Snapshots with the swarm's secrets stay in {layout.SNAPSHOTS}.")
         if (directory := installing.own_directory()).exists():
             output.line(f"The files that pip installed stay in {directory}.")
 

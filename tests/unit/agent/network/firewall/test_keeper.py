@@ -62,10 +62,13 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
 
 @contextlib.asynccontextmanager
 async def running(
-    state: Path, settings: FirewallSettings | None = None, members: Callable[[], Members] = lambda: MEMBERS
+    state: Path,
+    settings: FirewallSettings | None = None,
+    members: Callable[[], Members] = lambda: MEMBERS,
+    now=lambda: 0.0,
 ) -> AsyncIterator[Firewall]:
     """Yields after the first update."""
-    firewall = Firewall(state)
+    firewall = Firewall(state, now)
     if settings is not None:
         firewall.use(settings)
     asked = asyncio.Event()
@@ -103,6 +106,7 @@ async def test_a_join_or_removal_changes_one_element(kernel: Kernel, tmp_path: P
     assert kernel.commands.removeprefix(before).splitlines()[1:] == [
         "delete element inet swarm_firewall members_ip { 192.0.2.2 }",
         "add element inet swarm_firewall members_ip { 192.0.2.3 }",
+        "add element inet swarm_firewall former_ip { 192.0.2.2 }",
     ]
 
 
@@ -133,3 +137,19 @@ async def test_a_host_without_nft_has_a_problem_only_with_the_setting(kernel: Ke
         assert "nft is not installed" in firewall.problems[0].problem
         kernel.has_nft = True
         await until(lambda: not firewall.problems)
+
+
+@pytest.mark.parametrize("is_manager", [True, False])
+async def test_a_removed_node_reaches_managers_for_a_while(tmp_path: Path, kernel: Kernel, is_manager: bool) -> None:
+    members, now = replace(MEMBERS, is_manager=is_manager), 0.0
+
+    async def whole_table() -> str:
+        kernel.commands = ""  # as after a flush
+        await firewall.restore()
+        return kernel.commands
+
+    async with running(tmp_path, ON, lambda: members, lambda: now) as firewall:
+        members = replace(members, others=frozenset())
+        assert ("192.0.2.2" in await whole_table()) == is_manager
+        now = keeper.FORMER_MEMBER_PERIOD
+        assert "192.0.2.2" not in await whole_table()

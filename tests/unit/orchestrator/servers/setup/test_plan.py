@@ -49,7 +49,6 @@ def wish(text: str) -> Wish:
         ({"clock_ahead": -90}, "", "90 s behind"),
         ({"ports": {"2377/tcp": "dockerd"}}, "", "dockerd uses port 2377/tcp"),
         ({"ports": {"4789/udp": "the kernel"}}, "", "port 4789/udp"),
-        ({"program": "25.1.1"}, "", "it has swarmctl 25.1.1"),
         ({"hostname": "a"}, "", "node rm n1"),
         ({"has_record": True}, "", "swarmd does not answer"),
         ({"addresses": []}, "", "no IPv4 address"),
@@ -119,6 +118,20 @@ def test_a_repeated_run_makes_the_same_choices_and_does_what_is_missing() -> Non
     again, _ = plan(hosts, RUNNING)
     assert [(one.role, one.address) for one in again.values()] == [(one.role, one.address) for one in first.values()]
     assert [(one.installs, one.joins) for one in again.values()] == [(False, False), (False, True), *[(True, True)] * 2]
+
+
+@pytest.mark.parametrize(
+    ("installed", "installs"),
+    [
+        ({"version": "25.1.1", "program": "25.1.1", "state": "inactive"}, True),
+        ({"program": "26.1.1"}, True),  # with pip, and without a unit
+        ({"program": "25.1.1", "package": "25.1.1+py311.0"}, True),
+        ({"program": "26.1.1", "package": "26.1.1+py311.0"}, False),  # swarmd is only stopped
+    ],
+)
+def test_a_new_host_gets_the_version_of_the_swarm(installed: dict[str, str], installs: bool) -> None:
+    plans, _ = plan({wish("a"): replace(host("a", "eth0=10.0.0.1/24"), **installed)}, NEW)
+    assert plans[wish("a")].installs == installs
 
 
 def test_the_first_manager() -> None:
