@@ -33,15 +33,16 @@ def _of_variant(snapshot: Snapshot, image: Image, variant: ImageVariant, now: fl
     name = f"{catalog.used_as(snapshot, image)}@{image.id[7:19]}"
     running = [each.spec.name for each in services if catalog.runs(each, image)]
     need = f"service {some_of(running)}" if running else f"a rollback of {some_of([s.spec.name for s in services])}"
+    need = f"services {some_of(running)} need" if len(running) > 1 else f"{need} needs"
     subject = f"for {show_platform(variant.platform)} " if image.index else ""
     others = [each for each in variant.holders if all(each.node_id != node.id for node in holders)]
     if not holders:
         away = [snapshot.nodes.name_of(each.node_id) for each in others if each.confirmed]
         advice = f"bring back node {some_of(away)}; or {_AGAIN}" if away else _AGAIN
-        problem = f"{subject}is on no ready node that keeps it, and {need} needs it"
+        problem = f"{subject}is on no ready node that keeps it, and {need} it"
         yield finding("image", name, "image-lost", problem, advice, severity=CRITICAL if running else WARNING)
         return
-    problem = f"{subject}is only on node {node_name(holders[0])}, and {need} needs it"
+    problem = f"{subject}is only on node {node_name(holders[0])}, and {need} it"
     asked = [each for each in others if not each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
     names = some_of([snapshot.nodes.name_of(each.node_id) for each in asked]) if asked else ""
     if asked and all(now < seconds_of(each.since) + FETCH_TIMEOUT for each in asked):

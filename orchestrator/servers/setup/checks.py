@@ -33,7 +33,10 @@ def problems(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
     if host.has_record and not host.state:
         yield "it is a member of a swarm, but swarmd does not answer; run `systemctl start swarmd` there"
     elif host.cluster_id and host.cluster_id != swarm.id:
-        yield "it is a member of another swarm; run `swarmctl swarm leave` there first"
+        yield (
+            "it is a member of another swarm; add hosts to that swarm with `swarmctl node add`, "
+            "or take this one out of it with `swarmctl swarm leave` there"
+        )
     elif host.state in ("pending", "error"):
         yield f"its membership is in the state {host.state} ({host.message}); see `journalctl -u swarmd` there"
     elif host.node_id:

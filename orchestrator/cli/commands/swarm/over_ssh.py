@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import sys
 from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -168,6 +169,7 @@ class _Setup:
             (server.name, one.facts.hostname, one.address, one.role, _work(one)) for server, one in self.plans.items()
         ]
         output.table(("HOST", "HOSTNAME", "ADDRESS", "ROLE", "TO DO"), rows, whole=True)
+        sys.stdout.flush()  # before the progress, also in a pipe
         if dry_run:
             output.line("This was a dry run: nothing was changed.")
         return not dry_run

@@ -55,9 +55,11 @@ def uninstall(
     installing.require_root("uninstall swarmd")
     if not (yes or force or for_dpkg):
         what = "containers, images, networks and VOLUMES" if volumes else "containers, images and networks"
-        question = f"This removes swarmd from {socket.gethostname()}, with all {what}. Continue?"
+        output.note(f"This removes swarmd from {socket.gethostname()}, with all {what}.")
+        output.note("Images that no other node has and no service uses are lost.")
+        output.note("Services with volumes here stop, unless `swarmctl node drain` has moved them.")
         try:
-            typer.confirm(question, abort=True, err=True)
+            typer.confirm("Continue?", abort=True, err=True)
         except typer.Abort as abort:
             if isinstance(abort.__context__, EOFError):
                 raise FailedPrecondition("nothing was removed; to skip the question, add --yes") from None
