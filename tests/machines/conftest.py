@@ -31,7 +31,11 @@ def swarm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
         ]
         client.append(str(Path(sys.executable).with_name("swarmctl")))
         hosts = [f"--ssh={host.name},advertise-addr=eth1" for host in machines]
-        print(execute([*client, "swarm", "init", *hosts], "swarm init --ssh", timeout=1200).stderr)
+        print(
+            execute(
+                [*client, "swarm", "init", "--dispatcher-heartbeat=20s", *hosts], "swarm init --ssh", timeout=1200
+            ).stderr
+        )
         machines[0].copy_project("compose-examples/web")
         machines[0].run("cd project/compose-examples/web && cp /bin/busybox . && swarmctl image build -t web .")
         yield machines

@@ -18,8 +18,8 @@ from orchestrator.images import catalog
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
 
-INSPECT_TIMEOUT = 3.0  # seconds; the node only reads a few files
-REMOVE_TIMEOUT = 30.0
+CALL_TIMEOUT = 30.0  # seconds
+SEARCH_TIMEOUT = 3.0  # seconds, if the request can go on without that node
 
 
 class Named(NamedTuple):
@@ -34,14 +34,14 @@ async def variant_on(node: types.Node, image_id: str, channel: AgentChannel) -> 
     """Describes an image of the node, which is its holder. Raises NotFound, FailedPrecondition."""
     if level_of_node(node.description) < features.IMAGES:
         raise FailedPrecondition(f'node "{node_name(node)}" cannot send images to other nodes; update its swarmd')
-    return _variant(node, await call_agent(node, lambda node: _inspect(node, image_id, channel)))
+    return _variant(node, await call_agent(node, lambda node: _inspect(node, image_id, channel, CALL_TIMEOUT)))
 
 
 async def newest_named(snapshot: Snapshot, name: str, channel: AgentChannel) -> Named:
     """Asks the managers' hosts for an image to which a user gave this name. Users there are administrators; on workers they
     are not, so workers are never asked."""
     managers = [node for node in snapshot.nodes.managers() if catalog.can_send(node)]
-    responses, silent = await call_agents(managers, lambda node: _inspect(node, name, channel))
+    responses, silent = await call_agents(managers, lambda node: _inspect(node, name, channel, SEARCH_TIMEOUT))
     found = [
         Named(_variant(node, response), response.named_ago, silent)
         for node, response in responses
@@ -55,18 +55,18 @@ async def remove_name(snapshot: Snapshot, image: types.Image, name: str, channel
     """Removes a name of the image from its holders and from the managers' hosts, as far as they let it."""
 
     async def remove(node: types.Node) -> None:
-        if (await _inspect(node, name, channel)).image.id in catalog.digests_of(image):
+        if (await _inspect(node, name, channel, SEARCH_TIMEOUT)).image.id in catalog.digests_of(image):
             request = RemoveImageRequest(reference=name, force=force)
-            await ImagesStub(channel(node)).Remove(request, timeout=REMOVE_TIMEOUT)
+            await ImagesStub(channel(node)).Remove(request, timeout=CALL_TIMEOUT)
 
     ids = {holder.node_id for variant in image.variants for holder in variant.holders}
     ids.update(node.id for node in snapshot.nodes.managers())
     await call_agents(filter(None, map(snapshot.nodes.get, sorted(ids))), remove)
 
 
-async def _inspect(node: types.Node, reference: str, channel: AgentChannel) -> InspectImageResponse:
+async def _inspect(node: types.Node, reference: str, channel: AgentChannel, timeout: float) -> InspectImageResponse:
     request = InspectImageRequest(reference=reference)
-    response: InspectImageResponse = await ImagesStub(channel(node)).Inspect(request, timeout=INSPECT_TIMEOUT)
+    response: InspectImageResponse = await ImagesStub(channel(node)).Inspect(request, timeout=timeout)
     return response
 
 
