@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, Unavailable
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, InvalidArgument, NotFound, Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.specs.references import swarm_name
@@ -33,8 +33,11 @@ class Host(ImagesServicer):
 
     def __init__(self) -> None:
         self.names: dict[str, tuple[str, float | None]] = {}
+        self.delay = 0.0
 
     async def Inspect(self, request: node.InspectImageRequest, context: Any) -> node.InspectImageResponse:
+        if context.time_remaining() < self.delay:
+            raise DeadlineExceeded("it would take longer")
         if request.reference not in (ONE, TWO, ARM, *self.names):
             raise NotFound(f"image {request.reference} is not on this node")
         id_, ago = self.names.get(request.reference, (request.reference, None))
@@ -286,3 +289,9 @@ def test_a_mistyped_name_gets_a_suggestion(swarm: Swarm, typed: str, meant: str)
     swarm.api.images[typed] = Unavailable("no route")
     (warning,) = swarm.served.call("CreateService", control.CreateServiceRequest(spec=web(image=typed))).warnings
     assert {text.partition("; did you mean ")[2] for text in (str(refusal.value), missing, warning)} == {meant}
+
+
+def test_publishing_waits_for_a_slow_node(swarm: Swarm) -> None:
+    swarm.hosts["w1"].delay = 10.0
+    swarm.publish("web", ONE)
+    assert swarm.means(swarm_name("web")) == ONE
