@@ -17,7 +17,6 @@ import logging
 import os
 import signal
 import socket
-import sys
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -25,6 +24,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from swarm.errors import SwarmError
+from swarm.host.python import python
 from swarm.version import VERSION
 
 from agent.host import processes
@@ -45,9 +45,9 @@ DRAIN_INTERVAL = 0.01  # seconds
 Succeed = Callable[[processes.Handle], Awaitable[None]]
 
 
-async def replace_outdated(run: Path, state: Path, interpreter: str = sys.executable) -> None:
-    """Successors run with `interpreter`. A failure is only logged: an outdated process is better than none."""
-    run, python = run.absolute(), (interpreter, "-P")
+async def replace_outdated(run: Path, state: Path, interpreter: str = "") -> None:
+    """Successors run with `interpreter`, or with this one. A failure is only logged: an outdated process beats none."""
+    run, start = run.absolute(), python(interpreter=interpreter)
     running = await asyncio.to_thread(_running, run)
 
     async def replace(module: str, succeed: Succeed | None, stop_timeout: float) -> None:
@@ -74,17 +74,17 @@ async def replace_outdated(run: Path, state: Path, interpreter: str = sys.execut
     await asyncio.gather(
         replace(MANAGER, None, manager_process.STOP_TIMEOUT),
         replace(API, None, DRAIN_TIMEOUT),
-        replace(RESOLVER, partial(_succeed_resolver, python, run, state / "logs" / "resolver.log"), 0),
-        replace(GUARD, partial(_succeed_guard, python, run, state / "logs" / "guard.log"), 0),
+        replace(RESOLVER, partial(_succeed_resolver, start, run, state / "logs" / "resolver.log"), 0),
+        replace(GUARD, partial(_succeed_guard, start, run, state / "logs" / "guard.log"), 0),
     )
 
 
-async def _succeed_guard(python: tuple[str, ...], run: Path, log_path: Path, _: processes.Handle) -> None:
+async def _succeed_guard(start: tuple[str, ...], run: Path, log_path: Path, _: processes.Handle) -> None:
     (run / guard.LOCK).unlink(missing_ok=True)
-    (await processes.start([*python, "-m", GUARD, str(run)], log_path, timeout=START_TIMEOUT)).close()
+    (await processes.start([*start, "-m", GUARD, str(run)], log_path, timeout=START_TIMEOUT)).close()
 
 
-async def _succeed_resolver(python: tuple[str, ...], run: Path, log_path: Path, old: processes.Handle) -> None:
+async def _succeed_resolver(start: tuple[str, ...], run: Path, log_path: Path, old: processes.Handle) -> None:
     """Returns when the successor answers, and the predecessor has no open query."""
     resolv_conf = dict(pairwise(processes.command_line(old.pid)))["--resolv-conf"]
     with ExitStack() as stack:
@@ -100,7 +100,7 @@ async def _succeed_resolver(python: tuple[str, ...], run: Path, log_path: Path, 
                 listening.append(sock.fileno())
             if _is_listening(sock) or sock.family == socket.AF_UNIX:
                 lasting.add(name)
-        command = [*python, str(Path(__file__).with_name("launcher.py")), " ".join(map(str, listening)), RESOLVER]
+        command = [*start, str(Path(__file__).with_name("launcher.py")), " ".join(map(str, listening)), RESOLVER]
         command += ["--run-dir", str(run), "--resolv-conf", resolv_conf]
         (run / protocol.PID).unlink(missing_ok=True)
         try:
