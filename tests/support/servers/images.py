@@ -132,8 +132,9 @@ def laptop() -> list[Path]:
 def wheels() -> list[Path]:
     """A layer with /srv/wheels, which stands in for PyPI: this environment's versions, for both Pythons."""
     wanted = [*requirements(), *FOR_RELEASES]
-    # `pip wheel` comes first, because PyPI has only the source of some pure Python packages.
-    script = f'"$PYTHON" -m pip wheel -q --no-deps --wheel-dir srv/wheels {_pinned(wanted, "3.11")}\n'
+    # `pip wheel` comes first, because PyPI has only the source of some pure Python packages. Debian 12's pip builds
+    # them only with --use-pep517.
+    script = f'"$PYTHON" -m pip wheel -q --use-pep517 --no-deps --wheel-dir srv/wheels {_pinned(wanted, "3.11")}\n'
     for python in PYTHONS.values():
         script += (
             '"$PYTHON" -m pip download -q --no-deps --only-binary :all: --find-links srv/wheels --dest srv/wheels '
