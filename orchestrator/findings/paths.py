@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.finding import finding
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
 
 SETTLED = 30.0  # seconds after a node's return in which all agents have tried it again
@@ -46,6 +46,8 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
     def is_settled(node: types.Node) -> bool:
         return node.status.state == types.NODE_STATE_READY and now - seconds_of(node.status.since) >= SETTLED
 
+    # Older nodes do not answer the probes of tunnels, and the reports about them last a few seconds beyond their upgrade.
+    level = features.level_of(snapshot.cluster)
     found = {}
     for node in snapshot.nodes:
         for closed in node.description.closed_paths:
@@ -53,7 +55,7 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
             use = TUNNEL if closed.protocol == types.PORT_PROTOCOL_UDP else TCP
             if target is None or not (is_settled(node) and is_settled(target)):
                 continue
-            if use == TCP or level_of_node(target.description) >= TUNNEL_ECHO:
+            if use == TCP or min(level, level_of_node(target.description)) >= TUNNEL_ECHO:
                 found[Path(node.id, target.id, closed.port, use)] = closed.error
     return found
 

@@ -78,8 +78,9 @@ async def test_a_silent_agent_is_left_to_its_own_finding_and_an_older_one_is_sti
 def test_status_leaves_out_nodes_that_are_down_have_just_returned_or_cannot_answer() -> None:
     m1, w1, w2, _ = nodes()
 
-    def problems() -> list[str]:
-        return [one.problem for one in all_findings(swarm(m1, w1, w2), managers("m1"), NOW) if "reach" in one.problem]
+    def problems(level: int = 5) -> list[str]:
+        snapshot = swarm(m1, w1, w2, types.Cluster(id="c", feature_level=level))
+        return [one.problem for one in all_findings(snapshot, managers("m1"), NOW) if "reach" in one.problem]
 
     for sender in (m1, w1):
         sender.description.closed_paths.add(
@@ -87,6 +88,7 @@ def test_status_leaves_out_nodes_that_are_down_have_just_returned_or_cannot_answ
         )
         sender.description.closed_paths.add(node_id="removed", port=7946, error="timed out")
     assert problems() == ["cannot be reached at 10.0.0.3:4789/udp from m1, w1 (no answer)"]
+    assert problems(level=4) == [], "w2 may have been upgraded a moment ago"
     w1.status.since.CopyFrom(timestamp(NOW - SETTLED / 2))
     assert problems() == ["cannot be reached at 10.0.0.3:4789/udp from m1 (no answer)"]
     w2.description.feature_level = 4
