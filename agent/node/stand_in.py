@@ -14,6 +14,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from swarm.host.sockets import accepts
+
 from agent.host.processes import Handle
 from agent.node.children import running_daemon
 from agent.node.docker_socket import DockerSocket
@@ -28,7 +30,7 @@ MESSAGE = "swarmd is not running on this host; start it with `systemctl start sw
 def stand_in(options: Options, listening: socket.socket, delay: float = DELAY) -> None:
     docker, responds_at = DockerSocket(options), time.monotonic() + delay
     listening.setblocking(False)
-    while _exists(docker.keeper()[0]) and not _accepts(options.node_socket):
+    while _exists(docker.keeper()[0]) and not accepts(options.node_socket):
         if _exists(running_daemon(options.state)):
             responds_at = time.monotonic() + delay
         if time.monotonic() < responds_at or _exists(docker.server()):
@@ -42,11 +44,6 @@ def _exists(process: Handle | None) -> bool:
     if process is not None:
         process.close()
     return process is not None
-
-
-def _accepts(path: Path) -> bool:
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
-        return probe.connect_ex(str(path)) == 0
 
 
 def _refuse(client: socket.socket) -> None:

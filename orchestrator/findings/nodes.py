@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from swarm.clock import seconds_of
-from swarm.feature_levels import level_of_node
+from swarm.feature_levels import FIREWALL, level_of_node
 from swarm.names import DISK_FULL, HOST_SHUT_DOWN, NODE_LEFT
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -17,7 +17,6 @@ from orchestrator.store import Snapshot
 from orchestrator.store.history import History
 from orchestrator.store.tables import node_name
 
-FIREWALL_LEVEL = 5  # the feature level from which agents apply `ClusterSpec.firewall`
 FLAPS = 3  # losses within FLAP_WINDOW from which a node counts as unstable
 FLAP_WINDOW = 3600.0  # seconds
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
@@ -44,7 +43,7 @@ def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterato
             if (
                 snapshot.cluster is not None
                 and snapshot.cluster.spec.firewall
-                and level_of_node(node.description) < FIREWALL_LEVEL
+                and level_of_node(node.description) < FIREWALL
             ):
                 problem = "runs a version that does not know --firewall, so its cluster ports are not protected"
                 yield finding("node", node_name(node), "firewall", problem, "swarmctl swarm upgrade")

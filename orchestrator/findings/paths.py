@@ -9,6 +9,7 @@ from typing import NamedTuple
 from swarm.addresses import with_default_port
 from swarm.clock import seconds_of
 from swarm.feature_levels import TUNNEL_ECHO, level_of_node
+from swarm.names import some_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -89,5 +90,4 @@ def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Findi
 
 
 def _listed(words: Iterable[str]) -> str:
-    ordered = sorted(words)
-    return ", ".join(ordered[:MAX_NAMED]) + (f" and {len(ordered) - MAX_NAMED} more" if ordered[MAX_NAMED:] else "")
+    return some_of(sorted(words), MAX_NAMED)

@@ -14,13 +14,14 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import FailedPrecondition
-from swarm.names import STATE_DIRECTORY
+from swarm.names import RUN_DIRECTORY, STATE_DIRECTORY
 
 from orchestrator.servers.installation import layout
 from orchestrator.servers.package import describe
 from orchestrator.servers.package.target import DEBIAN_PYTHONS, Target
 from orchestrator.servers.remote import Server
 
+SWARMCTL = f"swarmctl --host unix://{RUN_DIRECTORY}"  # on a server: calls that server itself
 LOCK_TIMEOUT = 900  # seconds to wait for another apt; the first unattended upgrade of a new server takes minutes
 INSTALL_TIMEOUT = LOCK_TIMEOUT + 1800.0
 
@@ -45,7 +46,7 @@ fact groups id -Gn "$login"
 fact package dpkg-query -W -f '${{db:Status-Status}} ${{Version}}' swarmctl
 fact program swarmctl --version
 fact record ls {STATE_DIRECTORY}/node.json
-fact info swarmctl --host unix:///run/swarm info --format json
+fact info {SWARMCTL} info --format json
 """
 
 # apt writes to a file, so that it continues if the connection breaks. Its own timeout covers only the lock of dpkg.

@@ -14,13 +14,14 @@ from swarm.v1.options_pb2 import known_since
 
 FIRST = 1  # of the first release, which knows every field without these options
 OWN_IMAGES = 5  # managers publish images, and nodes send them to each other
+TUNNEL_ECHO = 5  # agents answer the probes that other agents send through the tunnels
+FIREWALL = 5  # agents apply `ClusterSpec.firewall`
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; the level does not rise while it is set
 HEARTBEAT_LABEL = "swarm.upgrade.heartbeat"  # while hosts restart: the heartbeat period to restore, such as `0ms`
 
 FINISH_UPGRADE = "upgrade every manager, run `swarmctl swarm upgrade --finish`, and repeat"  # advice in refusals
-TUNNEL_ECHO = 5  # agents answer the probes that other agents send through the tunnels
 
 
 class Need(NamedTuple):

@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import os
 import shutil
-import socket
 import sysconfig
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +17,7 @@ from pathlib import Path
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, PermissionDenied
 from swarm.host.process import run
 from swarm.host.python import python
+from swarm.host.sockets import accepts
 from swarm.identity.peers import link_atomically, write_atomically
 from swarm.names import NODE_SOCKET, RUN_DIRECTORY, SOCKET_GROUP, STATE_DIRECTORY
 
@@ -182,9 +182,3 @@ async def _until_listening() -> None:
                 await asyncio.sleep(0.05)
     except TimeoutError as error:
         raise DeadlineExceeded(f"swarmd is installed, but did not start in {START_TIMEOUT:g} s; {advice}") from error
-
-
-def accepts(path: Path) -> bool:
-    with socket.socket(socket.AF_UNIX) as probe:
-        probe.setblocking(False)
-        return probe.connect_ex(str(path)) == 0

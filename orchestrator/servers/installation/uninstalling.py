@@ -12,12 +12,13 @@ import grpc
 from swarm.errors import FailedPrecondition, SwarmError, from_rpc
 from swarm.host.process import run
 from swarm.host.python import python
+from swarm.host.sockets import accepts
 from swarm.names import NODE_SOCKET
 from swarm.rpc.channels import open_local
 from swarm.v1 import node_pb2, node_pb2_grpc
 
 from orchestrator.servers.installation import layout
-from orchestrator.servers.installation.installing import Places, accepts, has_systemd, places, systemctl
+from orchestrator.servers.installation.installing import Places, has_systemd, places, systemctl
 
 LEAVE_TIMEOUT = 500.0  # seconds
 REMOVAL_TIMEOUT = 3600.0  # seconds, with the grace periods of containers

@@ -17,7 +17,6 @@ from orchestrator.servers.setup.plan import Plan
 SETTLE_TIMEOUT = 90.0  # seconds for a start or a join that is under way
 MEMBERSHIP_TIMEOUT = 960.0  # longer than that of the command on the host, so that it can report its error
 POLL_INTERVAL = 1.0
-_SWARMCTL = ("swarmctl", "--host", "unix:///run/swarm")
 
 
 def settled_facts(server: Server, unsettled: Collection[str] = ("pending",)) -> Facts:
@@ -41,7 +40,7 @@ def add_to_group(server: Server) -> None:
 
 def create(server: Server, plan: Plan, flags: Sequence[str]) -> None:
     """`flags` are the settings of the swarm."""
-    server.run([*_SWARMCTL, "swarm", "init", *flags, *plan.flags], timeout=MEMBERSHIP_TIMEOUT)
+    server.run([*hosts.SWARMCTL.split(), "swarm", "init", *flags, *plan.flags], timeout=MEMBERSHIP_TIMEOUT)
 
 
 def source_address(server: Server, manager: str) -> str:
@@ -53,5 +52,5 @@ def source_address(server: Server, manager: str) -> str:
 
 
 def join(server: Server, plan: Plan, token: str, managers: Sequence[str]) -> None:
-    words = [*_SWARMCTL, "swarm", "join", "--token=@-", *plan.flags, "--", *managers]
+    words = [*hosts.SWARMCTL.split(), "swarm", "join", "--token=@-", *plan.flags, "--", *managers]
     server.run(words, stdin=token.encode(), timeout=MEMBERSHIP_TIMEOUT)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition
-from swarm.names import RUN_DIRECTORY, STATE_DIRECTORY
+from swarm.names import STATE_DIRECTORY
 
 from orchestrator.servers import hosts
 from orchestrator.servers.installation import layout
@@ -18,7 +18,6 @@ from orchestrator.servers.upgrade.plan import Host, Installed
 
 NEEDED_BYTES = 500 << 20  # for the package, its files and a snapshot
 TIMEOUT = 660.0  # seconds; longer than the timeouts of the commands, so that they can report their errors
-_SWARMCTL = f"swarmctl --host unix://{RUN_DIRECTORY}"
 _DESCRIBE = (
     "from swarm.version import VERSION; from orchestrator.store.features import SUPPORTED; print(VERSION, SUPPORTED)"
 )
@@ -29,7 +28,7 @@ def look(server: Server) -> Host:
     script = f"""
         echo "$(cat {layout.PACKAGED_VERSION})"
         echo "$(tr -d '\\n' <{STATE_DIRECTORY}/node.json)"
-        {_SWARMCTL} info --format json"""
+        {hosts.SWARMCTL} info --format json"""
     return parse_host(server.run(script, timeout=TIMEOUT, check=False).out)
 
 
@@ -75,7 +74,7 @@ def target_of(server: Server) -> Target:
 def save_snapshot(server: Server, name: str) -> Path:
     """On a manager's host, because a snapshot contains the key of the CA."""
     path = layout.SNAPSHOTS / name
-    server.run(f"install -d -m 700 {layout.SNAPSHOTS}; {_SWARMCTL} swarm snapshot save {path}", timeout=TIMEOUT)
+    server.run(f"install -d -m 700 {layout.SNAPSHOTS}; {hosts.SWARMCTL} swarm snapshot save {path}", timeout=TIMEOUT)
     return path
 
 
@@ -87,4 +86,4 @@ def go_back(server: Server, directory: str) -> None:
 
 def unlock(server: Server, key: str) -> None:
     """Does nothing if the manager is not locked, or not running yet."""
-    server.run(f"{_SWARMCTL} swarm unlock", stdin=f"{key}\n".encode(), timeout=TIMEOUT, check=False)
+    server.run(f"{hosts.SWARMCTL} swarm unlock", stdin=f"{key}\n".encode(), timeout=TIMEOUT, check=False)
