@@ -1,4 +1,4 @@
-"""Where an installation has its files.
+"""The paths of an installation.
 
 A *version directory* is a Python environment with `bin/python`, `bin/swarmd` and `bin/swarmctl`: `ROOT/VERSION` for a package,
 and any other place for pip. The unit starts the one that `CURRENT` leads to.

@@ -1,4 +1,4 @@
-"""Which package a host gets in a setup or an upgrade."""
+"""Chooses the package for each host in a setup or an upgrade."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Packages:
         self.version = releases[0] if releases else VERSION
 
     def lack(self, target: Target, version: str) -> str:
-        """Why such a host cannot get this version; empty if it can."""
+        """The reason why no package of this version fits the target. Empty if one fits."""
         if version != self.version:
             return (
                 f"the swarm runs version {version}, and this command brings {self.version}; "

@@ -1,4 +1,4 @@
-"""The client without what only Linux has. tests/cluster/servers/test_setup.py uses such a client with real servers."""
+"""Runs the client without Linux-only modules and functions. tests/cluster/servers/test_setup.py does so with real servers."""
 
 from __future__ import annotations
 

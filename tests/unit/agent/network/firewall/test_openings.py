@@ -1,4 +1,4 @@
-"""Where the rule that accepts our mark goes in other programs' chains."""
+"""The position of our accept rule in other programs' chains."""
 
 from __future__ import annotations
 
