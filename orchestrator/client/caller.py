@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import signal
 import socket
 import threading
 from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
@@ -120,7 +122,9 @@ class Caller(Generic[StubT]):
         """
 
         def start(stub: StubT, _: float) -> tuple[Any, list[ResponseT]]:
-            call = method(stub)(request(), timeout=timeout)
+            message = request()
+            with _interrupt_delayed():
+                call = method(stub)(message, timeout=timeout)
             return call, list(islice(call, 1))  # only the first response shows that the server works
 
         while True:
@@ -159,8 +163,9 @@ class Caller(Generic[StubT]):
                 started.wait()
                 responses.cancel()  # otherwise the server would accept the truncated stream as complete
 
-        responses = method(stub)(guarded(), timeout=timeout)
-        started.set()
+        with _interrupt_delayed():
+            responses = method(stub)(guarded(), timeout=timeout)
+            started.set()
         try:
             yield from responses
         except grpc.RpcError as error:
@@ -218,6 +223,25 @@ class Caller(Generic[StubT]):
             closing = threading.Thread(target=found[0].close, name="close", daemon=True)
             closing.start()
             closing.join(CLOSE_TIMEOUT)
+
+
+@contextmanager
+def _interrupt_delayed() -> Iterator[None]:
+    """Raises the KeyboardInterrupt of a Ctrl-C only after the block, which must not wait.
+
+    gRPC starts a stream in several steps. An exception between them leaves a half-made call that never ends."""
+    is_main = threading.current_thread() is threading.main_thread()
+    if not is_main or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+        yield
+        return
+    caught: list[int] = []
+    signal.signal(signal.SIGINT, lambda number, _: caught.append(number))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        if caught:
+            raise KeyboardInterrupt
 
 
 def _probe(endpoint: Endpoint) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import signal
 import socket
 import threading
 from collections.abc import Callable
@@ -259,3 +260,19 @@ def test_closing_ends_after_an_interrupt_at_the_start_of_a_call(
     closer.start()
     closer.join(60)
     assert not closer.is_alive()
+
+
+@pytest.mark.parametrize("sends_stream", [False, True])
+def test_ctrl_c_waits_until_a_stream_has_started(script: Script, serve: Serve, sends_stream: bool) -> None:
+    started = []
+
+    def start(*_: object, **__: object) -> None:
+        signal.raise_signal(signal.SIGINT)
+        started.append(True)
+
+    with closing(caller(serve(script).control_socket)) as client, pytest.raises(KeyboardInterrupt):
+        if sends_stream:
+            next(client.send_stream(lambda _: start, iter(()), timeout=None))
+        else:
+            next(client.stream(lambda _: start, control.GetRequest))
+    assert started and signal.getsignal(signal.SIGINT) is signal.default_int_handler
