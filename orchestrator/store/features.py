@@ -23,6 +23,7 @@ ATTACHMENTS = 4  # `Node.attachments`: an older leader would give their addresse
 NOTIFICATIONS = 4  # `Cluster.notifications`: an older manager would show the URL to viewers
 CONTENTS = 5  # `VolumeHome.removed` and promotions of other contents than a copy: an older leader would start empty
 IMAGES = OWN_IMAGES  # objects of the kind `image`
+ROUTES = 5  # objects of the kind `site_certificate`
 SUPPORTED = 5  # the highest level that this program reads and writes
 
 

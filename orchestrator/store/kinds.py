@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, Protocol
 
 from swarm.v1 import types_pb2 as types
+from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.store import features, rules, tables
 from orchestrator.store.objects import ObjectT, StoreObject
@@ -127,6 +128,11 @@ SERVICE_LOGINS = declare(
 
 # `dispatcher.assignments.tracker` sends them to their holders.
 IMAGE = declare(Kind("image", types.Image, tables.ImageTable, rules.allow_all, since=features.IMAGES))
+
+# Proxy nodes get those of the domains that have routes.
+SITE_CERTIFICATE = declare(
+    Kind("site_certificate", SiteCertificate, hidden=("private_key_pem",), since=features.ROUTES, on_disk=False)
+)
 
 
 def kind_of(obj: StoreObject) -> Kind[Any]:
