@@ -32,6 +32,7 @@ NEIGHBOURS = 8
 INTERVAL = 5.0  # seconds between two rounds
 FAILURES = 4  # in a row, before a path counts as closed
 CONNECT_TIMEOUT = 3.5  # seconds, in which TCP sends three packets
+TOO_LARGE = "only small packets arrive"
 REFUSED = os.strerror(errno.ECONNREFUSED).lower()
 
 
@@ -97,14 +98,21 @@ class PathWatch:
         closed = {
             port: _message(port, errors[port]) for port, count in sorted(self._failures.items()) if count >= FAILURES
         }
-        if closed.keys() != self.closed.keys():
+        if _essence(closed) != _essence(self.closed):
             self.closed = closed
             self._report()
 
 
+def _essence(closed: dict[Port, types.ClosedPath]) -> dict[Port, bool]:
+    """Without the errors, which may differ in each round."""
+    return {port: path.only_large for port, path in closed.items()}
+
+
 def _message(port: Port, error: str) -> types.ClosedPath:
     protocol = types.PORT_PROTOCOL_UDP if port.mac else types.PORT_PROTOCOL_TCP
-    return types.ClosedPath(node_id=port.node_id, port=port.number, protocol=protocol, error=error)
+    return types.ClosedPath(
+        node_id=port.node_id, port=port.number, protocol=protocol, error=error, only_large=error == TOO_LARGE
+    )
 
 
 class PathProbes:
@@ -115,9 +123,12 @@ class PathProbes:
         self._echo = TunnelEcho(lambda: next((one.bridge for one in overlays() if one.ingress), ""))
 
     async def _attempt(self, port: Port) -> str:
-        if port.mac:
-            return "no answer" if await self._echo.is_lost(mac_bytes(port.mac)) else ""
-        return await connection_error(port.address, port.number)
+        if not port.mac:
+            return await connection_error(port.address, port.number)
+        mtu = next((one.mtu for one in self._overlays() if one.ingress), 1)
+        if not await self._echo.is_lost(mac_bytes(port.mac), mtu):
+            return ""
+        return "no answer" if await self._echo.is_lost(mac_bytes(port.mac)) else TOO_LARGE
 
     async def run(self, watch: PathWatch, neighbours: Callable[[int], list[list[Port]]]) -> None:
         """`neighbours` gets the port of the tunnels, or 0 without an ingress network, which their probes need."""

@@ -19,11 +19,13 @@ from orchestrator.store.tables import node_name
 
 SETTLED = 30.0  # seconds after a node's return in which all agents have tried it again
 MAX_NAMED = 5  # nodes in one sentence
-TCP, TUNNEL, PUBLISHED = "tcp", "tunnel", "published"
+TCP, TUNNEL, MTU, PUBLISHED = "tcp", "tunnel", "mtu", "published"
+MTU_ADVICE = "give the interfaces of all hosts an MTU that the network between them can carry"
 _OPEN = "open {} between all hosts, also in the provider's firewall; `swarmctl swarm update --firewall` does it on the hosts"
 _ADVICE = {
     TCP: _OPEN.format("TCP port {}"),
     TUNNEL: _OPEN.format("UDP port {}"),
+    MTU: MTU_ADVICE,
     PUBLISHED: "the port works on that host itself, so let its firewall forward port {} to the containers; "
     "`swarmctl swarm update --firewall` does it",
 }
@@ -53,7 +55,7 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
     for node in snapshot.nodes:
         for closed in node.description.closed_paths:
             target = snapshot.nodes.get(closed.node_id)
-            use = TUNNEL if closed.protocol == types.PORT_PROTOCOL_UDP else TCP
+            use = MTU if closed.only_large else TUNNEL if closed.protocol == types.PORT_PROTOCOL_UDP else TCP
             if target is None or not (is_settled(node) and is_settled(target)):
                 continue
             if use == TCP or min(level, level_of_node(target.description)) >= TUNNEL_ECHO:
@@ -73,7 +75,7 @@ def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Findi
     for (blamed, outgoing, use, _), paths in sorted(by_port.items()):
         causes[blamed, outgoing, use, frozenset(() if outgoing else (path.sender for path in paths))] += paths
     for (blamed, outgoing, use, senders), paths in causes.items():
-        addresses = {path.address(snapshot) + ("/udp" if use == TUNNEL else ""): path.target for path in paths}
+        addresses = {path.address(snapshot) + ("/udp" if use in (TUNNEL, MTU) else ""): path.target for path in paths}
         if outgoing:
             targets = [f"{snapshot.nodes.name_of(id_)} at {address}" for address, id_ in addresses.items()]
             problem = f"cannot reach {_listed(targets)}"

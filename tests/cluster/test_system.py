@@ -113,16 +113,22 @@ def test_doctor_and_status_name_closed_ports_but_no_service_that_does_not_listen
     )
     forward = "chain through { type filter hook forward priority -5; ct status dnat drop; }"
     nft(lab, "w1", f"add table ip closed {{ {closed}; {forward}; }}")
+    narrow = "chain in { type filter hook input priority -5; udp dport 4789 ip length > 1400 drop; }"
     try:
+        nft(lab, "m3", f"add table ip closed {{ {narrow}; }}")
         found = network_problems(lab)
+        assert "but small ones do" in found
         assert f"do not arrive from m1, m2, m3, w2 at {w1}:4789" in found
         assert f"w1 cannot be reached at {w1}:7946 from w2 (timed out)" in found
-        eventually(lambda: f"{w1}:7946" in (said := status()) and "4789/udp" in said, timeout=180)
+        named = f"{w1}:7946", f"{w1}:4789/udp", "(only small packets arrive)", "an MTU that"
+        eventually(lambda: (said := status()) and all(part in said for part in named), timeout=180)
+        nft(lab, "m3", "flush chain ip closed in")
         nft(lab, "w1", "flush chain ip closed in")
         found = network_problems(lab)
         assert f"w1 cannot be reached at {w1}:8080 from " in found and "8081" not in found
     finally:
-        nft(lab, "w1", "delete table ip closed")
+        for name in ("w1", "m3"):
+            nft(lab, name, "add table ip closed; delete table ip closed")
         eventually(lambda: "reach" not in status(), timeout=120)
 
 

@@ -51,12 +51,12 @@ class TunnelEcho:
             else:
                 self._unanswered.discard(mac)
 
-    async def is_lost(self, mac: bytes) -> bool:
-        """Whether a frame to the bridge with this MAC gets no answer. False if none can be sent."""
+    async def is_lost(self, mac: bytes, size: int = 1) -> bool:
+        """Whether `size` bytes to the bridge with this MAC get no answer. False if none can be sent."""
         if self._socket is None:
             return False
         try:
-            self._socket.sendto(_REQUEST, (self._bridge(), ETHER_TYPE, 0, 0, mac))
+            self._socket.sendto(_REQUEST.ljust(size), (self._bridge(), ETHER_TYPE, 0, 0, mac))
         except OSError:
             return False
         self._unanswered.add(mac)

@@ -9,6 +9,8 @@ from swarm.names import VXLAN_PORT
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.findings.paths import MTU_ADVICE
+
 MAX_SKEW = 1.0  # seconds
 GROUP = 50  # nodes that exchange packets with each other, at most
 
@@ -68,5 +70,5 @@ def tunnel_findings(
         yield Finding(
             type="tunnels",
             problem=f"packets of {max(cut.values())} bytes do not arrive from {', '.join(sorted(cut))}, but small ones do",
-            advice="give the interfaces of all hosts an MTU that the network between them can carry",
+            advice=MTU_ADVICE,
         )
