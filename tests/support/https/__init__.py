@@ -1,0 +1,6 @@
+"""Both ends of a proxy, for tests.
+
+* `application`: a web application that runs as a task, or on loopback. `lab`: deploys it.
+* `site`: a client that reaches a domain at a given address, without DNS.
+* `load`: clients that never retry, and count what is lost.
+"""
