@@ -216,9 +216,9 @@ def reported_volumes(node: Node) -> set[str]:
 
 
 class ServiceTable(Table[Service]):
-    """Services, by name and by the ports that they publish through the routing mesh.
+    """Services, by name, by the ports that they publish through the routing mesh, and by their routes.
 
-    A service that is being removed no longer holds its name and its ports."""
+    A service that is being removed no longer holds its name, its ports and its routes."""
 
     __slots__ = ()
 
@@ -233,6 +233,13 @@ class ServiceTable(Table[Service]):
         """The service that publishes this ingress port."""
         return next(iter(self._find("port", key)), None)
 
+    def routed(self) -> tuple[Service, ...]:
+        """The services that have routes."""
+        return self._find("routed", True)
+
+    def with_domain(self, domain: str) -> tuple[Service, ...]:
+        return self._find("domain", domain)
+
     def is_virtual_ip(self, network_id: str, address: str) -> bool:
         return ("virtual ip", (network_id, address)) in self._index
 
@@ -242,6 +249,8 @@ class ServiceTable(Table[Service]):
         if obj.removing:
             return [*keys, ("removing", obj.spec.name)]
         keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
+        if obj.spec.routes:
+            keys += [("routed", True), *(("domain", domain) for domain in {route.domain for route in obj.spec.routes})]
         for ports in (obj.spec.ports, obj.published_ports):
             keys += [
                 ("port", port_key(port)) for port in ports if port.published_port and port.mode != PUBLISH_MODE_HOST

@@ -14,6 +14,7 @@ from swarm.ids import IdSource
 from swarm.names import PREDEFINED_NETWORKS, capability_name, is_capability, is_container_sysctl
 from swarm.specs.modes import mode_name, replicas_of, set_replicas
 from swarm.specs.ports import PortKey, port_key
+from swarm.specs.routes import route_secrets
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 
@@ -285,6 +286,9 @@ def with_object_ids(snapshot: Snapshot, spec: types_pb2.ServiceSpec) -> types_pb
     for kind, reference in kinds.references(stored.task):
         found = find(snapshot, kind, reference.id or reference.name)
         reference.id, reference.name = found.id, found.spec.name
+    for secret in route_secrets(stored.routes):
+        found = find(snapshot, kinds.SECRET, secret.id or secret.name)
+        secret.id, secret.name = found.id, found.spec.name
     return stored
 
 

@@ -28,9 +28,10 @@ def pairs(
     bare: Iterable[str] = (),
     *,
     lists: Mapping[str, list[str]] | None = None,
+    once: bool = False,
 ) -> dict[str, str]:
     """Parses `a=1,b=2` into a dictionary. Values may be quoted. Keys in `bare` may have no value and then mean true.
-    Keys in `lists` may be repeated; all their values are appended there."""
+    Keys in `lists` may be repeated; all their values are appended there. With `once`, other keys may not."""
     known, bare = tuple(known), tuple(bare)
     found: dict[str, str] = {}
     for word in _separated(text, where):
@@ -44,6 +45,8 @@ def pairs(
             value = "true"
         if lists is not None and key in lists:
             lists[key].append(value)
+        elif once and key in found:
+            raise InvalidArgument(f"{where} {text!r}: {key} is given twice")
         found[key] = value
     return found
 

@@ -21,6 +21,7 @@ from swarm.specs.modes import MAX_REPLICAS, MaxConcurrent, Mode, Replicas, check
 from swarm.specs.networks import SHARED, target_of
 from swarm.specs.platforms import show_platforms
 from swarm.specs.ports import Ports, show_port
+from swarm.specs.routes import Routes
 from swarm.specs.schedules import SCHEDULE
 from swarm.specs.setting import Flag, Given, Many, One, Pairs, Section, Setting, SettingContext, unique
 from swarm.specs.values import Choice, Count, Cpus, Memory, Number, Ratio, Span, Swap, Text
@@ -286,6 +287,7 @@ SECTIONS = (
             title="Endpoint mode", unset="vip"),
         Ports("publish", "ports", "PORTS", "8080:80, 53:53/udp, 127.0.0.1:8080:80 or published=8080,target=80,mode=host",
             noun="a published port", short="p", title="Port", show=show_port, maximum=MAX_PORTS, lines=True),
+        Routes(),
     )),
 )  # fmt: skip
 

@@ -1,0 +1,279 @@
+"""The routes of a service: `shop.example.com`, `shop.example.com/api,port=8080`, `name=shop.example.com,sticky`. Pure.
+
+Proxies write these values into their configuration, so `check_route` accepts only the stored form of each.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.names import PREDEFINED_NETWORKS, some_of
+from swarm.specs import quantities
+from swarm.specs.checks import check_count, check_name, in_field, refuse
+from swarm.specs.domains import MAX_SUBNETS, WILDCARD, check_stored, parse_domain, parse_subnet
+from swarm.specs.fields import pairs
+from swarm.specs.modes import is_job
+from swarm.specs.networks import SHARED, target_of
+from swarm.specs.setting import Flag, Given, Many, SettingContext, exclude, unique, value_at
+from swarm.specs.values import Count, Number, Span, Text
+from swarm.v1 import routes_pb2
+from swarm.v1.routes_pb2 import Route, RouteSecret
+from swarm.v1.types_pb2 import ServiceSpec
+
+MAX_PATH = 255  # characters
+MAX_RATE = 1_000_000  # requests a second
+MAX_TIMEOUT = 24 * 3600.0  # seconds
+MAX_SECRET_NAME = 255  # characters; the secret must exist, which is the stricter check
+_MAX_QUOTED = 100  # characters of the user's text in an error
+_SEGMENT = re.compile(r"[A-Za-z0-9._~@+-]+")
+
+
+def route_name(route: Route) -> str:
+    """`shop.example.com/api`. It is unique in the swarm."""
+    return route.domain + route.path
+
+
+def route_secrets(routes: Iterable[Route]) -> Iterator[RouteSecret]:
+    """The references of these routes to secrets."""
+    return (secret for route in routes for secret in (route.certificate, route.basic_auth) if secret.name)
+
+
+def default_port(spec: ServiceSpec) -> int:
+    """The port of the routes that name none. 0 if the image does not expose exactly one."""
+    return spec.image_ports[0] if len(spec.image_ports) == 1 else 0
+
+
+def _parse_path(text: str) -> str:
+    segments = text.removeprefix("/").removesuffix("/").split("/") if text not in ("", "/") else []
+    path = "".join(f"/{segment}" for segment in segments)
+    if len(path) > MAX_PATH:
+        raise InvalidArgument(f"the path has {len(path)} characters; at most {MAX_PATH} are allowed")
+    if not all(_SEGMENT.fullmatch(segment) and segment.strip(".") for segment in segments):
+        raise InvalidArgument(f"{text!r} is not a path prefix; write it as /api/v1, with letters, digits and ._~@+-")
+    return path
+
+
+def _parse_target(text: str) -> str:
+    domain, path = _parse_name(text)
+    if path or domain.startswith(WILDCARD):
+        raise InvalidArgument(f"a redirect leads to one domain and keeps the path, so it cannot lead to {text!r}")
+    return domain
+
+
+def _parse_name(text: str) -> tuple[str, str]:
+    """The domain and the path of `shop.example.com/api`, also if it was copied from a browser."""
+    if text.lower().startswith("http://"):
+        raise InvalidArgument("routes serve HTTPS and redirect HTTP there; leave out http://")
+    domain, slash, path = re.sub(r"(?i)^https://", "", text).partition("/")
+    return parse_domain(domain), _parse_path(slash + path)
+
+
+class _Stored(Text):
+    """Text that has one stored form."""
+
+    def __init__(self, stored: Callable[[str], str]) -> None:
+        self._stored = stored
+
+    def parse(self, text: str, where: str) -> str:
+        return self._stored(text)
+
+    def check(self, field: str, value: str) -> None:
+        check_stored(value, self._stored(value))
+
+
+class _Word(Text):
+    """One of two words. The first is the default."""
+
+    def __init__(self, default: str, other: str, number: int) -> None:
+        self._numbers = {default: 0, other: number}
+
+    def parse(self, text: str, where: str) -> int:
+        if text not in self._numbers:
+            raise InvalidArgument(f"{where} {text!r} is not known; write {' or '.join(self._numbers)}")
+        return self._numbers[text]
+
+    def check(self, field: str, value: int) -> None:
+        self.parse(self.show(value), field)
+
+    def show(self, value: int) -> str:
+        return next((word for word, number in self._numbers.items() if number == value), str(value))
+
+
+class _Truth(Text):
+    def parse(self, text: str, where: str) -> bool:
+        return quantities.truth(text, where)
+
+    def check(self, field: str, value: bool) -> None:
+        pass
+
+    def show(self, value: bool) -> str:
+        return "true"
+
+
+class _Size(Count):
+    def parse(self, text: str, where: str) -> int:
+        return quantities.byte_count(text, where)
+
+    def show(self, value: int) -> str:
+        """Exact, because Docker's clients send it back."""
+        units = (("g", 1 << 30), ("m", 1 << 20), ("k", 1 << 10), ("", 1))
+        return next(f"{value // size}{unit}" for unit, size in units if value % size == 0)
+
+
+class _Secret(Text):
+    def parse(self, text: str, where: str) -> RouteSecret:
+        return RouteSecret(name=text)
+
+    def check(self, field: str, value: RouteSecret) -> None:
+        check_name(field, value.name, dots=True, maximum=MAX_SECRET_NAME)
+
+    def show(self, value: RouteSecret) -> str:
+        return value.name
+
+
+class _Option(NamedTuple):
+    field: str  # of `Route`
+    type: Text
+    needs_tasks: bool = True  # a redirect cannot have it
+
+
+_OPTIONS = {
+    "port": _Option("port", Number(1, 65535)),
+    "strip-path": _Option("strip_path", _Truth("")),
+    "protocol": _Option("protocol", _Word("http", "h2c", routes_pb2.ROUTE_PROTOCOL_H2C)),
+    "redirect": _Option("redirect", _Stored(_parse_target), needs_tasks=False),
+    "issuer": _Option("issuer", _Word("auto", "internal", routes_pb2.ROUTE_ISSUER_INTERNAL), needs_tasks=False),
+    "certificate": _Option("certificate", _Secret(""), needs_tasks=False),
+    "basic-auth": _Option("basic_auth", _Secret("")),
+    "allow": _Option("allow", _Stored(parse_subnet)),
+    "sticky": _Option("sticky", _Truth("")),
+    "max-body": _Option("max_body_bytes", _Size()),
+    "timeout": _Option("timeout", Span(1, MAX_TIMEOUT)),
+    "rate": _Option("rate", Count(MAX_RATE)),
+}
+
+
+def parse_route(text: str, where: str = "--domain") -> Route:
+    """Parses and checks one route. Raises InvalidArgument."""
+    text = text.strip()
+    try:
+        route = _parsed(text)
+        _check_options(route)
+    except InvalidArgument as error:
+        quoted = text if len(text) <= _MAX_QUOTED else f"{text[:_MAX_QUOTED]}…"
+        raise InvalidArgument(f"{where} {quoted!r}: {error}") from None
+    return route
+
+
+def _parsed(text: str) -> Route:
+    allowed: list[str] = []
+    named = text if re.match(r'"?[\w -]+=', text) else f"name={text}"
+    try:
+        given = pairs(named, "", ("name", "path", *_OPTIONS), {"domain": "name"}, ("strip-path", "sticky"),
+                      lists={"allow": allowed}, once=True)  # fmt: skip
+    except InvalidArgument as error:  # the caller quotes the text
+        raise InvalidArgument(str(error).removeprefix(f" {named!r}").lstrip(": ")) from None
+    given = {key: value.strip() for key, value in given.items()}
+    if not given.get("name"):
+        raise InvalidArgument("the domain is missing; write it first, as in shop.example.com,port=8080")
+    domain, path = _parse_name(given.pop("name"))
+    if path and "path" in given:
+        raise InvalidArgument("it has two paths; write one route for each")
+    path = path or _parse_path(given.pop("path", ""))
+    values = {_OPTIONS[key].field: _OPTIONS[key].type.parse(value, key) for key, value in given.items()}
+    values["allow"] = list(dict.fromkeys(map(parse_subnet, allowed)))
+    if "timeout" in values and not values["timeout"].ByteSize():
+        raise InvalidArgument("a timeout cannot be 0; write up to 24h, or leave it out for the default")
+    return Route(domain=domain, path=path, **values)
+
+
+def _options(route: Route) -> Iterator[tuple[str, Any]]:
+    """The options that the route has, with their values."""
+    for key, option in _OPTIONS.items():
+        value = value_at(route, option.field)
+        if value is not None:
+            yield from ((key, each) for each in (value if key == "allow" else [value]))
+
+
+def show_route(route: Route) -> str:
+    """The text that `parse_route` turns into this route."""
+    return ",".join([route_name(route), *(f"{key}={_OPTIONS[key].type.show(value)}" for key, value in _options(route))])
+
+
+def check_route(field: str, route: Route) -> None:
+    """Raises InvalidArgument unless every field has a value that proxies can use as it is."""
+    with in_field(field):
+        check_stored(route.domain, parse_domain(route.domain))
+        check_stored(route.path, _parse_path(route.path))
+    with in_field(f"{field}[{route_name(route)}]"):
+        _check_options(route)
+
+
+def _check_options(route: Route) -> None:
+    check_count("allow", len(route.allow), MAX_SUBNETS)
+    for key, value in _options(route):
+        _OPTIONS[key].type.check(key, value)
+        if route.redirect and _OPTIONS[key].needs_tasks:
+            raise InvalidArgument(f"a redirect reaches no task, so {key} has no effect; leave it out")
+    if route.redirect == route.domain:
+        raise InvalidArgument("it would redirect to itself; name another domain")
+    if route.strip_path and not route.path:
+        raise InvalidArgument("strip-path needs a path, as in shop.example.com/api,strip-path")
+    if route.issuer and route.certificate.name:
+        raise InvalidArgument("issuer and certificate exclude each other; leave one out")
+
+
+class Routes(Many):
+    """The routes of a service. In an update, `--domain` replaces all of them."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "domain", "routes", "DOMAIN",
+            "Serve it at https://DOMAIN[/PATH]; options follow, as in shop.example.com,port=8080: "
+            + ", ".join(_OPTIONS),
+            noun="a domain", title="Domain", parse=parse_route, key=route_name, show=show_route, check=check_route,
+            lines=True,
+        )  # fmt: skip
+
+    def flags(self, *, new: bool) -> Sequence[Flag]:
+        replace = Flag(self.flag, self.metavar, "Replace all domains", repeated=True)
+        return [*(() if new else (replace,)), *super().flags(new=new)]
+
+    def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
+        if given.get(self.flag):
+            exclude(given, self.flag, (self.add, self.rm))
+            del spec.routes[:]
+        super().apply(spec, given, context)
+
+    def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
+        routes = super().parsed(texts, where, context)
+        unique(where, map(route_name, routes), "{} is named twice")
+        return routes
+
+    def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
+        """`shop.example.com` removes all routes of this domain, and `shop.example.com/` only the one without a path."""
+        named = parse_route(word, f"--{self.rm}")
+        paths = (named.path,) if named.path or word.partition(",")[0].endswith("/") else None
+        left = [route for route in items if route.domain != named.domain or (paths and route.path not in paths)]
+        if len(left) == len(items):
+            there = f"; it has {some_of([route_name(route) for route in items], 5)}" if items else ""
+            raise FailedPrecondition(f"--{self.rm} {word}: the service has no such route{there}")
+        return left
+
+    def check(self, spec: ServiceSpec) -> None:
+        super().check(spec)
+        if not spec.routes:
+            return
+        unique(self.path, map(route_name, spec.routes), "{} is named twice")
+        if is_job(spec):
+            raise refuse(self.path, "a job cannot have a domain, because its tasks exit; use a long-running service")
+        for network in map(target_of, spec.task.networks):
+            if network in PREDEFINED_NETWORKS or network.startswith(SHARED):
+                raise refuse(
+                    self.path,
+                    f"a service with the network {network} cannot have a domain: its tasks have no address of their "
+                    "own for the proxy",
+                )
