@@ -17,6 +17,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, retry_conflicts
+from orchestrator.cli.proxy_flags import ProxyFlags
 from orchestrator.client.session import Session
 
 _MAX_UINT32 = 2**32 - 1
@@ -36,7 +37,7 @@ Listen = Annotated[str, typer.Option("--listen-addr", metavar="IP", help="Addres
 
 
 @dataclass
-class ClusterFlags:
+class ClusterFlags(ProxyFlags):
     """The settings of the swarm itself, of `swarm init` and `swarm update`."""
 
     cert_expiry: Annotated[
@@ -110,6 +111,7 @@ class ClusterFlags:
         removed = {parse_source(each, "--allow-from-rm") for each in self.allow_from_rm or ()}
         added = {parse_source(each, "--allow-from") for each in self.allow_from or ()}
         spec.allow_from[:] = sorted((set(spec.allow_from) - removed) | added)
+        self.apply_proxy(spec)
         for key in self.label_rm or ():
             spec.labels.pop(key, None)
         spec.labels.update(labels(self.label_add or (), "--label-add"))

@@ -10,6 +10,7 @@ from swarm.specs.checks import (
     check_range,
     refuse,
 )
+from swarm.specs.proxies import check_proxy_spec
 from swarm.specs.references import parse_image_reference
 from swarm.specs.sources import MAX_SOURCES, parse_source
 from swarm.v1 import types_pb2
@@ -33,6 +34,7 @@ def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
     check_count("allow_from", len(spec.allow_from), MAX_SOURCES)
     for source in spec.allow_from:
         parse_source(source, "allow_from")
+    check_proxy_spec(spec.proxy)
     if spec.data_path_port:
         check_range("data_path_port", spec.data_path_port, 1024, 49151)  # the registered ports
         if 30000 <= spec.data_path_port <= 32767:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from swarm.specs.checks import check_count, in_field, refuse
 from swarm.specs.constraints import parse_constraint
+from swarm.specs.domains import MAX_SUBNETS, check_stored, parse_subnet
+from swarm.specs.services import MAX_CONSTRAINTS, check_constraint
 from swarm.v1.routes_pb2 import ProxySpec
 from swarm.v1.types_pb2 import Node
 
@@ -13,3 +16,19 @@ DEFAULT_CONSTRAINTS = ("node.role==manager",)
 def is_proxy_node(proxy: ProxySpec, node: Node) -> bool:
     """Whether the constraints select the node, whatever its state and availability."""
     return all(parse_constraint(text).allows(node) for text in proxy.constraints or DEFAULT_CONSTRAINTS)
+
+
+def check_proxy_spec(proxy: ProxySpec) -> None:
+    """Raises InvalidArgument for the first invalid field."""
+    check_count("proxy.constraints", len(proxy.constraints), MAX_CONSTRAINTS)
+    for text in proxy.constraints:
+        check_constraint("proxy.constraints", text)
+    check_count("proxy.trusted", len(proxy.trusted), MAX_SUBNETS)
+    for subnet in proxy.trusted:
+        with in_field("proxy.trusted"):
+            check_stored(subnet, parse_subnet(subnet))
+    if proxy.proxy_protocol and not proxy.trusted:
+        raise refuse(
+            "proxy.proxy_protocol",
+            "only trusted load balancers may send a PROXY header; name them with --proxy-trusted",
+        )

@@ -13,6 +13,7 @@ import pytest
 from swarm.specs.services import flags, name_of_image
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.routes_pb2 import Route
 
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.store import features
@@ -132,6 +133,7 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--depends-on", "db=healthy", "--depends-on", "cache"], {
         "depends_on": [{"service": "db", "condition": "healthy"}, {"service": "cache", "condition": "started"}]}),
     (["--rebalance", "auto"], {"rebalance": "auto"}),
+    (["--domain", "shop.test,port=81"], {"routes": [as_json(Route(domain="shop.test", port=81))]}),
     (["--oom-score-adj", "-500"], {f"{BOX}.oom_score_adj": -500}),
     (["--hostname", "box"], {f"{BOX}.hostname": "box"}),
     (["--host", "db:10.0.0.9"], {f"{BOX}.hosts": ["10.0.0.9 db"]}),
@@ -316,6 +318,7 @@ def existing() -> types.ServiceSpec:
         target_port=80, published_port=8080, protocol=types.PORT_PROTOCOL_TCP, mode=types.PUBLISH_MODE_INGRESS
     )
     spec.depends_on.add(service="cache", condition=types.DEPENDENCY_CONDITION_HEALTHY)
+    spec.routes.add(domain="shop.test")
     return spec
 
 
@@ -325,6 +328,9 @@ UPDATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--args", ""], {f"{BOX}.args": []}),
     (["--depends-on-add", "cache"], {"depends_on": [{"service": "cache", "condition": "started"}]}),
     (["--depends-on-rm", "cache"], {"depends_on": []}),
+    (["--domain", "new.test"], {"routes": [as_json(Route(domain="new.test"))]}),
+    (["--domain-add", "shop.test,sticky"], {"routes": [as_json(Route(domain="shop.test", sticky=True))]}),
+    (["--domain-rm", "shop.test"], {"routes": []}),
     (["--force"], {f"{TASK}.force_update": 1}),
     (["--replicas", "5"], {"mode.replicated.replicas": 5}),
     (["--publish-add", "9090:90"], {"ports": [tcp(8080, 80), tcp(9090, 90)]}),

@@ -1,0 +1,96 @@
+"""The flags of `swarm init` and `swarm update` for the proxies."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+from swarm.errors import FailedPrecondition
+from swarm.specs.checks import in_field
+from swarm.specs.domains import parse_subnet
+from swarm.v1 import types_pb2 as types
+from swarm.v1.routes_pb2 import ProxySpec
+
+
+@dataclass
+class ProxyFlags:
+    proxy_constraint: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--proxy-constraint",
+            "--proxy-constraint-add",
+            metavar="EXPRESSION",
+            help="Which nodes serve the domains: node.labels.edge==true (default: the managers)",
+        ),
+    ] = None
+    proxy_constraint_rm: Annotated[
+        list[str] | None,
+        typer.Option("--proxy-constraint-rm", metavar="EXPRESSION", help="Remove an entry of --proxy-constraint"),
+    ] = None
+    proxy_trusted: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--proxy-trusted",
+            "--proxy-trusted-add",
+            metavar="CIDR",
+            help="Load balancers in front of the proxies, which may name the client's address",
+        ),
+    ] = None
+    proxy_trusted_rm: Annotated[
+        list[str] | None, typer.Option("--proxy-trusted-rm", metavar="CIDR", help="Remove an entry of --proxy-trusted")
+    ] = None
+    proxy_protocol: Annotated[
+        bool | None,
+        typer.Option(
+            "--proxy-protocol/--no-proxy-protocol", help="Whether trusted load balancers send the PROXY protocol"
+        ),
+    ] = None
+    proxy_access_log: Annotated[
+        bool | None,
+        typer.Option("--proxy-access-log/--no-proxy-access-log", help="Whether proxies log each request (default no)"),
+    ] = None
+
+    def apply_proxy(self, spec: types.ClusterSpec) -> None:
+        """Raises InvalidArgument, FailedPrecondition."""
+        proxy = ProxySpec()
+        proxy.CopyFrom(spec.proxy)
+        proxy.constraints[:] = _changed(
+            proxy.constraints, self.proxy_constraint, self.proxy_constraint_rm, "--proxy-constraint", _constraint
+        )
+        proxy.trusted[:] = _changed(
+            proxy.trusted, self.proxy_trusted, self.proxy_trusted_rm, "--proxy-trusted", parse_subnet
+        )
+        if self.proxy_protocol is not None:
+            proxy.proxy_protocol = self.proxy_protocol
+        if self.proxy_access_log is not None:
+            proxy.access_log = self.proxy_access_log
+        if proxy != spec.proxy:  # even an empty message needs managers that know it
+            spec.proxy.CopyFrom(proxy)
+
+
+def _constraint(text: str) -> str:
+    from swarm.specs.constraints import parse_constraint
+
+    found = parse_constraint(text)
+    return f"{found.key}{'==' if found.equal else '!='}{found.value}"
+
+
+def _changed(
+    present: Sequence[str],
+    added: Iterable[str] | None,
+    removed: Iterable[str] | None,
+    flag: str,
+    parse: Callable[[str], str],
+) -> list[str]:
+    with in_field(flag):
+        kept, new = list(map(parse, present)), list(map(parse, added or ()))
+    with in_field(f"{flag}-rm"):
+        gone = list(map(parse, removed or ()))
+    for entry in gone:
+        if entry not in kept:
+            raise FailedPrecondition(
+                f"{flag}-rm {entry}: the swarm has no such entry; it has {', '.join(kept) or 'none'}"
+            )
+    return list(dict.fromkeys([*(entry for entry in kept if entry not in gone), *new]))
