@@ -1,4 +1,4 @@
-"""The gRPC service `Overview`, which serves the swarm's events and findings."""
+"""The gRPC service `Overview`, which serves the swarm's events, findings and traffic."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ from swarm.ids import IdSource
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.servers import RpcServer
-from swarm.v1 import overview_pb2, types_pb2
+from swarm.v1 import overview_pb2, traffic_pb2, types_pb2
 from swarm.v1.overview_pb2_grpc import OverviewServicer, OverviewStub, add_OverviewServicer_to_server
 
 from orchestrator.api.events import list_events
 from orchestrator.api.forwarding.forwarder import Forwarder
+from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.services.explain import explain_service
+from orchestrator.api.traffic import read_traffic
 from orchestrator.consensus import Consensus, Member
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.findings import Observed, all_findings
@@ -50,6 +52,7 @@ class OverviewService(OverviewServicer):
     clock: Clock
     observer: Observer
     notifier: Notifier
+    agent_channel: AgentChannel
 
     def register(self, server: RpcServer, forwarder: Forwarder) -> None:
         """Serves all methods on `server`."""
@@ -65,6 +68,9 @@ class OverviewService(OverviewServicer):
     ) -> overview_pb2.GetStatusResponse:
         snapshot = self.store.snapshot() if request.stale else await self._read()
         return await in_thread(snapshot, partial(status_of, observed=self.observer.observed(), now=self.clock.wall()))
+
+    async def GetTraffic(self, request: traffic_pb2.TrafficRequest, context: Context) -> traffic_pb2.Traffic:
+        return await read_traffic(self.store.snapshot(), self.agent_channel, request.seconds, request.service_ids)
 
     async def Notify(self, request: overview_pb2.NotifyRequest, context: Context) -> overview_pb2.NotifyResponse:
         if request.off:

@@ -228,6 +228,7 @@ class Manager:
             clock=self._clock,
             observer=self._observer,
             notifier=self._notifier,
+            agent_channel=channels.to_agent,
         )
         inside = InsideService(self.store, self.consensus, channels.to_agent, self._events.record)
         to_self = partial(channels.to, self._member.address, self._node_id)  # its forwarder finds the leader

@@ -121,7 +121,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "RemoveVolumeCopy", "PublishImage", "UnpublishImage",
         )
     },
-    **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "ExplainService", "ListEvents")},
+    **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "GetTraffic", "ExplainService", "ListEvents")},
     "/swarm.v1.Overview/RecordEvent": _MANAGER,
     "/swarm.v1.Overview/Notify": _WRITE,
     "/swarm.v1.ManagerLock/Unlock": _LOCAL,
@@ -133,6 +133,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     **{"/swarm.v1.RaftMembership/" + method: _MANAGER for method in ("Join", "Leave", "List")},
     "/swarm.v1.Enrolment/Join": _ANONYMOUS,
     "/swarm.v1.NodeAgent/TaskLogs": _MANAGER_OR_LOCAL,
+    "/swarm.v1.NodeProxy/GetTraffic": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeCopies/Receive": _NODE,
     **{"/swarm.v1.ImageTracker/" + method: _NODE for method in ("Locate", "ResolveName", "AuthorizeTransfer")},
     "/swarm.v1.ImageTracker/Permit": _MANAGER,

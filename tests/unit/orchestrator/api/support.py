@@ -86,6 +86,7 @@ class Api:
             clock=self.clock,
             observer=self.observer,
             notifier=self.notifier,
+            agent_channel=agent_channel,
         )
         self.health = HealthHistory()
         self.service = ControlService(

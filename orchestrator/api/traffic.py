@@ -1,0 +1,47 @@
+"""Asks all proxies what they have counted.
+
+Each agent remembers its last minutes, so a manager keeps no counters, and a new leader knows as much as the old one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.errors import SwarmError
+from swarm.specs.proxies import is_proxy_node
+from swarm.traffic import WINDOW, add_service
+from swarm.v1 import types_pb2 as types
+from swarm.v1.traffic_pb2 import Traffic, TrafficRequest
+from swarm.v1.traffic_pb2_grpc import NodeProxyStub
+
+from orchestrator.api.nodes.agents import AgentChannel, call_agents
+from orchestrator.store import Snapshot
+from orchestrator.store.tables import node_name
+
+TIMEOUT = 2.0  # seconds for one proxy
+
+
+def proxy_nodes(snapshot: Snapshot) -> list[types.Node]:
+    """The nodes that must run a proxy, also those that are down."""
+    if snapshot.cluster is None or not snapshot.services.routed():
+        return []
+    return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster.spec.proxy, node)]
+
+
+async def read_traffic(
+    snapshot: Snapshot, agent_channel: AgentChannel, seconds: float = WINDOW, service_ids: Iterable[str] = ()
+) -> Traffic:
+    """The responses of the last `seconds`, summed over the proxies that answer. The others are in `missing`."""
+    request = TrafficRequest(seconds=seconds, service_ids=service_ids)
+    responses, missing = await call_agents(
+        proxy_nodes(snapshot), lambda node: NodeProxyStub(agent_channel(node)).GetTraffic(request, timeout=TIMEOUT)
+    )
+    found = Traffic(missing=missing)
+    for node, response in responses:
+        if isinstance(response, SwarmError):
+            found.missing.append(f'node "{node_name(node)}" does not answer: {response}')
+            continue
+        found.seconds = max(found.seconds, response.seconds)
+        for service_id, traffic in response.services.items():
+            add_service(found.services[service_id], traffic)
+    return found
