@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from swarm.clock import timestamp
 from swarm.v1.overview_pb2 import Finding
@@ -17,6 +18,17 @@ NOTE = "note"
 SEVERITIES = (CRITICAL, WARNING, NOTE)
 
 
+class Failing(NamedTuple):
+    """A service that answers mostly with server errors. Times are wall-clock times."""
+
+    since: float
+    seen_at: float
+    revisions: frozenset[str]  # ids of those that served then
+    errors: int
+    requests: int
+    is_silent: bool  # the proxies made all these responses
+
+
 @dataclass(frozen=True)
 class Observed:
     """What only the leader knows."""
@@ -24,6 +36,7 @@ class Observed:
     consensus: ConsensusStatus
     losses: Mapping[str, int] = field(default_factory=dict)  # node id → how often the node went down recently
     undelivered: str = ""  # why notifications do not arrive
+    failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
 
 
 def finding(

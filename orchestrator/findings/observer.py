@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from swarm.clock import Clock
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.consensus import Consensus
 from orchestrator.findings import Observed, all_findings
+from orchestrator.findings.finding import Failing
 from orchestrator.findings.nodes import losses
-from orchestrator.store import Store
+from orchestrator.findings.traffic import failing_services
+from orchestrator.store import Snapshot, Store
 from orchestrator.store.threads import in_thread
+
+TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
 
 
 class Observer:
@@ -22,10 +29,19 @@ class Observer:
         self._consensus = consensus
         self._clock = clock
         self.undelivered = ""
+        self._failing: dict[str, Failing] = {}
 
     def observed(self) -> Observed:
         lost = losses(self._store.history, self._clock.wall())
-        return Observed(self._consensus.status(), losses=lost, undelivered=self.undelivered)
+        return Observed(self._consensus.status(), losses=lost, undelivered=self.undelivered, failing=self._failing)
+
+    async def watch_traffic(self, read: Callable[[Snapshot], Awaitable[Traffic]]) -> None:
+        """Runs on every manager, so that a new leader has the same findings as the old one."""
+        while True:
+            traffic = await read(self._store.snapshot())
+            decide = partial(failing_services, traffic=traffic, before=self._failing, now=self._clock.wall())
+            self._failing = await in_thread(self._store.snapshot(), decide)
+            await asyncio.sleep(TRAFFIC_INTERVAL)
 
     async def findings(self) -> list[Finding]:
         """The most urgent first."""

@@ -44,6 +44,7 @@ from orchestrator.api.nodes.inside import InsideService
 from orchestrator.api.nodes.proxy import NodeCalls
 from orchestrator.api.nodes.system import SystemService
 from orchestrator.api.overview import EventRecorder, OverviewService
+from orchestrator.api.traffic import read_traffic
 from orchestrator.consensus import Leadership, Member
 from orchestrator.controllers.loop import ControlLoop
 from orchestrator.dispatcher.service import DispatcherService
@@ -327,6 +328,7 @@ class Manager:
                 Joining(self.consensus, options.join, self._tls, self._rng).run(),
                 self._health.watch(self.store, self._clock),
                 self._health.keep(),
+                self._observer.watch_traffic(partial(read_traffic, agent_channel=self._channels.to_agent)),
                 footprint.keep_small(),
                 self._notifier.watch_leader(self._node_id),
                 AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run(),

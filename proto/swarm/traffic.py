@@ -66,7 +66,10 @@ def summary(responses: Responses, seconds: float) -> str:
     if not number:
         return "no requests"
     rate = number / max(seconds, 1.0)
-    parts = [f"{rate:.0f}/s" if rate >= 10 else f"{rate:.2g}/s", f"{round(100 * errors(responses) / number, 1):g} % 5xx"]
+    parts = [
+        f"{rate:.0f}/s" if rate >= 10 else f"{rate:.2g}/s",
+        f"{round(100 * errors(responses) / number, 1):g} % 5xx",
+    ]
     if (latency := percentile(responses, 0.95)) is not None:
         parts.append(f"p95 {latency:.1f} s" if latency >= 1 else f"p95 {max(1, round(latency * 1000))} ms")
     return ", ".join(parts)

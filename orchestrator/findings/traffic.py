@@ -1,0 +1,61 @@
+"""Services that run, but answer most requests with a server error.
+
+Only the responses of revisions that still serve count. So the finding clears as soon as an update has replaced the bad tasks,
+and the proxy's own 503 for a service without tasks is left to the findings about tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from swarm.traffic import count, errors, total
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.traffic_pb2 import Traffic
+
+from orchestrator.findings.finding import CRITICAL, Failing, finding
+from orchestrator.store import Snapshot
+from orchestrator.store.states import is_serving
+
+MIN_REQUESTS = 20  # in the window; fewer are no verdict
+RAISED_ABOVE, CLEARED_BELOW = 0.5, 0.25  # shares of 5xx; the gap keeps the finding from flapping
+HELD_FOR = 300.0  # seconds for which the finding outlasts its last request
+
+
+def failing_services(
+    snapshot: Snapshot, traffic: Traffic, before: Mapping[str, Failing], now: float
+) -> dict[str, Failing]:
+    """The failing services by id. `before` is the last result, and `now` the wall-clock time."""
+    found = {}
+    for service in snapshot.services.routed():
+        if service.id not in traffic.services and service.id not in before:
+            continue
+        revisions = frozenset(task.revision_id for task in snapshot.tasks.of_service(service.id) if is_serving(task))
+        counted = traffic.services[service.id].revisions if service.id in traffic.services else {}
+        responses = total(counted[revision] for revision in revisions if revision in counted)
+        requests, failed = count(responses), errors(responses)
+        known = before.get(service.id)
+        if known is not None and not known.revisions & revisions:
+            known = None
+        seen = Failing(now, now, revisions, failed, requests, is_silent=not responses.latency)
+        if known is None:
+            if requests >= MIN_REQUESTS and failed > requests * RAISED_ABOVE:
+                found[service.id] = seen
+        elif not requests:
+            if now - known.seen_at < HELD_FOR:
+                found[service.id] = known
+        elif failed >= requests * CLEARED_BELOW:
+            found[service.id] = seen._replace(since=known.since)
+    return found
+
+
+def traffic_findings(snapshot: Snapshot, failing: Mapping[str, Failing]) -> Iterator[Finding]:
+    for service in sorted(snapshot.services.routed(), key=lambda service: service.spec.name):
+        if (seen := failing.get(service.id)) is None:
+            continue
+        name = service.spec.name
+        problem = f"runs, but {seen.errors} of its last {seen.requests} requests got a server error (5xx)"
+        advice = f"swarmctl service logs {name}"
+        if seen.is_silent:
+            problem += ", because its tasks do not respond"
+            advice = f"check that they listen on the route's port, on all addresses; {advice}"
+        yield finding("service", name, "server-errors", problem, advice, severity=CRITICAL, since=seen.since)
