@@ -1,0 +1,77 @@
+"""The commands of HAProxy's runtime API that turn one configuration into another. Pure.
+
+The order keeps every route served: new tasks come first, and old ones leave last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from agent.proxy.configuration import CERTIFICATES, Configuration, Server, certificate_file
+
+MAX_CERTIFICATES = 50  # a reload reads more of them faster, and without delaying requests
+
+
+class Command(NamedTuple):
+    text: str
+    success: str = ""  # a part of the answer. HAProxy has no status codes; most commands succeed with an empty answer
+
+    def succeeded(self, answer: str) -> bool:
+        return self.success in answer if self.success else not answer.strip()
+
+
+def commands_between(old: Configuration, new: Configuration, retired: Mapping[str, Server]) -> list[Command] | None:
+    """None if the change needs a reload. `retired`: servers that earlier commands disabled, but HAProxy still has."""
+    present = {**{path: Server(one.settings, one.weight, False) for path, one in retired.items()}, **old.servers}
+    renewed = [domain for domain, pem in new.certificates.items() if old.certificates.get(domain) != pem]
+    if (
+        (old.fixed_files, old.backends) != (new.fixed_files, new.backends)
+        or old.certificates.keys() - new.certificates.keys()  # HAProxy cannot remove its first certificate
+        or len(renewed) > MAX_CERTIFICATES
+        or any(present.get(path, server).settings != server.settings for path, server in new.servers.items())
+    ):
+        return None
+    changed = {path: server for path, server in new.servers.items() if present.get(path) != server}
+    leaving = [path for path, one in old.servers.items() if one.enabled and not _is_enabled(new, path)]
+    return [
+        *(one for domain in renewed for one in _load(domain, new.certificates[domain], domain in old.certificates)),
+        *(
+            one
+            for path, server in sorted(changed.items(), key=lambda item: -item[1].weight)
+            for one in _serve(path, present.get(path), server)
+        ),
+        *(one for name, entries in new.maps.items() for one in _update_map(name, old.maps[name], entries)),
+        *(Command(f"disable server {path}") for path in leaving),
+    ]
+
+
+def _is_enabled(configuration: Configuration, path: str) -> bool:
+    return path in configuration.servers and configuration.servers[path].enabled
+
+
+def _load(domain: str, pem: str, exists: bool) -> Iterator[Command]:
+    file = certificate_file(domain)
+    if not exists:
+        yield Command(f"new ssl cert {file}", "New empty certificate store")
+    yield Command(f"set ssl cert {file} <<\n{pem}", "Transaction")
+    yield Command(f"commit ssl cert {file}", "Success!")
+    if not exists:
+        yield Command(f"add ssl crt-list {CERTIFICATES} <<\n{file} {domain}\n", "Success!")
+
+
+def _serve(path: str, old: Server | None, new: Server) -> Iterator[Command]:
+    if old is None:
+        yield Command(f"add server {path} {new.settings} weight {new.weight}", "New server registered")
+        yield Command(f"enable health {path}")
+    elif old.weight != new.weight:
+        yield Command(f"set weight {path} {new.weight}")
+    if new.enabled and not (old and old.enabled):
+        yield Command(f"enable server {path}")
+
+
+def _update_map(name: str, old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[Command]:
+    for key, value in new.items():
+        if old.get(key) != value:
+            yield Command(f"{'set' if key in old else 'add'} map {name} {key} {value}")
+    yield from (Command(f"del map {name} {key}") for key in old if key not in new)

@@ -1,0 +1,333 @@
+"""HAProxy's configuration as a pure function of the checked routes.
+
+A frontend finds the route in two maps, first the domain and then the longest path. Each route is a backend, which has
+the rules for its options. So a request pays only for the options of its own route.
+
+Servers, maps and certificates can change while HAProxy runs (`commands`). All else needs a reload: a new process takes
+over the ports, and the old one finishes its open requests and WebSockets. The old process still has idle connections
+of clients. It passes their next request to the new process, so it never uses its outdated routes and tasks.
+
+All paths are relative to the proxy's directory.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from swarm.clock import seconds_of
+from swarm.specs.proxies import PROXY_PORTS
+from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, ProxySpec, Route
+
+from agent.proxy.sites import Site, Sites
+
+MAIN = "haproxy.cfg"
+CERTIFICATES = "certificates.list"
+CHROOT = "root"
+SOCKET_VARIABLE = "SWARM_PROXY_SOCKET"  # in HAProxy's environment: the descriptor of the runtime API's socket
+CLOSING = "proc.closing"  # a variable of HAProxy; if it is set, the health path fails
+HEALTH_PATH = "/.well-known/swarm/health"
+PLACEHOLDER = "wait"  # a server that refuses connections, so that requests are retried until a task serves
+
+_CANARY_CHOICES = 16  # requests that ask for the canary are spread over at most this many of its tasks
+_CHALLENGES = "/.well-known/acme-challenge/"
+_TRUSTED = "{ src -f trusted.list }"
+_TRUSTED_HOPS = 3  # outer load balancers in a row
+_UNAVAILABLE = "The service is not available. Try again later."
+
+_GLOBAL = (
+    "quiet",
+    f"chroot {CHROOT}",
+    "noreuseport",  # or a port that another program has would be shared with it
+    "fd-hard-limit 131072",
+    f'stats socket "fd@${{{SOCKET_VARIABLE}}}" level admin expose-fd listeners',
+    "ssl-default-bind-options ssl-min-ver TLSv1.2",
+    "ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
+)
+_DEFAULTS = (
+    "mode http",
+    "balance roundrobin",
+    "option idle-close-on-response",  # a client may be sending a request while its idle connection is closed
+    "timeout http-request 30s",
+    "timeout http-keep-alive 2m",  # longer than that of common outer load balancers
+    "timeout client 1h",
+    "timeout client-fin 30s",
+    "timeout server 1h",
+    "timeout tunnel 24h",
+    # Only connections are retried, because a task may have processed a request. Without another task, each retry
+    # waits for the connect timeout.
+    "timeout connect 1s",
+    "retries 10",
+    "option redispatch 1",
+    # A task's node may die without closing its connections.
+    "option srvtcpka",
+    "srvtcpka-idle 10s",
+    "srvtcpka-intvl 5s",
+    "srvtcpka-cnt 3",
+    "errorfile 503 503.http",
+)
+# The managers decide which tasks serve. The check only takes out a task that stopped accepting connections, so it is
+# rare until a connection fails. Servers that are added at run time reuse no connections without the pool's options.
+_SERVER = (
+    "check inter 10m fastinter 1s downinter 500ms rise 1 fall 2 observe layer4 error-limit 1 on-error fail-check "
+    "pool-max-conn 1000 pool-purge-delay 500ms"
+)
+
+
+@dataclass(frozen=True)
+class Host:
+    """What the configuration needs to know about the host."""
+
+    uid: int
+    gid: int
+    addresses: Sequence[str] = ("0.0.0.0",)
+    ports: tuple[int, int] = PROXY_PORTS  # HTTP and HTTPS
+
+
+@dataclass(frozen=True)
+class Server:
+    settings: str  # the address and the options
+    weight: int = 1
+    enabled: bool = True
+
+
+@dataclass(frozen=True)
+class Configuration:
+    # A change of these two needs a reload.
+    fixed_files: Mapping[str, str]
+    backends: Mapping[str, str]  # their sections without the servers
+    servers: Mapping[str, Server]  # by BACKEND/NAME
+    maps: Mapping[str, Mapping[str, str]]  # by the name of the file
+    certificates: Mapping[str, str] = field(repr=False)  # by domain
+
+    def files(self) -> dict[str, str]:
+        """The content of each file, by its name."""
+        sections = {name: [text] for name, text in self.backends.items()}
+        for path, server in self.servers.items():
+            backend, name = path.split("/")
+            state = "" if server.enabled else " disabled"
+            sections[backend].append(f"  server {name} {server.settings} weight {server.weight}{state}\n")
+        return {
+            **self.fixed_files,
+            MAIN: self.fixed_files[MAIN] + "".join(text for section in sections.values() for text in section),
+            CERTIFICATES: "".join(f"{certificate_file(domain)} {domain}\n" for domain in sorted(self.certificates)),
+            **{certificate_file(domain): pem for domain, pem in self.certificates.items()},
+            **{name: "".join(f"{key} {value}\n" for key, value in map_.items()) for name, map_ in self.maps.items()},
+        }
+
+
+def certificate_file(domain: str) -> str:
+    """It has no suffix, because a domain may be almost as long as the name of a file."""
+    return f"certificates/{domain.replace('*', '_')}"
+
+
+def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration:
+    routes = [site for _, site in sorted(sites.routes.items())]
+    by_domain = defaultdict(list)
+    for site in routes:
+        by_domain[site.route.domain].append(site)
+    main = [
+        _section("global", *_GLOBAL, f"uid {host.uid}", f"gid {host.gid}"),
+        _section("defaults", *_DEFAULTS),
+        *(_section(f"frontend {scheme}", *_frontend(scheme, sites, spec, host)) for scheme in ("http", "https")),
+        *(_section(f"backend next-{scheme}", *_successor(scheme)) for scheme in ("http", "https")),
+        *(_section(f"userlist {site.backend}", *_users(site)) for site in routes if site.users),
+    ]
+    certified = {
+        domain: "yes"
+        for domain in by_domain
+        if domain in sites.certificates or f"*.{domain.partition('.')[2]}" in sites.certificates
+    }
+    return Configuration(
+        fixed_files={
+            MAIN: "".join(main),
+            "503.http": _page("503 Service Unavailable", _UNAVAILABLE),
+            "trusted.list": "".join(f"{subnet}\n" for subnet in sites.trusted),
+            "domains.map": "".join(f"{domain} {domain}\n" for domain in by_domain),
+            "routes.map": "".join(f"{site.route.domain}{site.route.path}/ {site.backend}\n" for site in routes),
+        },
+        backends={
+            site.backend: _section(f"backend {site.backend}", *_backend(site, by_domain[site.route.domain]))
+            for site in routes
+        },
+        servers={f"{site.backend}/{name}": server for site in routes for name, server in _servers(site)},
+        maps={"certified.map": certified, "tasks.map": dict(entry for site in routes for entry in _choices(site))},
+        certificates=sites.certificates,
+    )
+
+
+def _section(title: str, *lines: str) -> str:
+    return f"\n{title}\n" + "".join(f"  {line}\n" for line in lines)
+
+
+def _page(status: str, text: str) -> str:
+    headers = f"content-type: text/plain\r\ncache-control: no-cache\r\ncontent-length: {len(text) + 1}"
+    return f"HTTP/1.1 {status}\r\n{headers}\r\n\r\n{text}\n"
+
+
+def _answer(status: int, text: str) -> str:
+    return f'http-request return status {status} content-type text/plain string "{text}\\n"'
+
+
+def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: Host) -> Iterator[str]:
+    secure = scheme == "https"
+    tls = f" ssl crt-list {CERTIFICATES} strict-sni alpn h2,http/1.1" if secure else ""
+    for address in host.addresses:
+        yield f"bind {address}:{host.ports[secure]}{' v6only' if ':' in address else ''}{tls}"
+    yield f"bind unix@{CHROOT}/{scheme}.sock accept-proxy uid {host.uid} mode 600"
+    yield "option clitcpka"
+    if spec.proxy_protocol and sites.trusted:
+        yield f"tcp-request connection expect-proxy layer4 if {_TRUSTED}"
+    yield "http-request allow if { stopping }"  # skips all rules, so the request has no route
+    yield f"acl health path {HEALTH_PATH}"
+    yield f"{_answer(503, 'shutting down')} if health {{ var({CLOSING}) -m found }}"
+    yield f"{_answer(200, 'ok')} if health"
+    if sites.thumbprint and not secure:
+        yield (
+            f'http-request return status 200 content-type text/plain lf-string "%[path,field(-1,/)].{sites.thumbprint}"'
+            f" if {{ path_reg '^{re.escape(_CHALLENGES)}[A-Za-z0-9_-]+$' }}"
+        )
+    yield from _client(scheme, trusting=bool(sites.trusted))
+    yield from _routing(wildcards=any(name.startswith("*") for name in sites.routes))
+    if not secure:
+        plain = "{ req.hdr(x-forwarded-proto) -m str http }"
+        waiting = _answer(503, "This site has no certificate yet. Try again later.")
+        yield f"{waiting} if {plain} !{{ var(txn.domain),map_str(certified.map) -m found }}"
+        yield f"http-request redirect prefix https://%[var(txn.host)] code 308 if {plain}"
+    yield "use_backend %[var(txn.route)]"
+    yield f"default_backend next-{scheme}"
+
+
+def _client(scheme: str, *, trusting: bool) -> Iterator[str]:
+    """Finds the client's address, and replaces the headers that a client could forge."""
+    if trusting:
+        yield f"http-request set-var(txn.proto) req.hdr(x-forwarded-proto,-1),lower if {_TRUSTED}"
+        yield f"http-request set-var(txn.outer_host) req.hdr(x-forwarded-host,-1) if {_TRUSTED}"
+        for hop in range(1, _TRUSTED_HOPS + 1):
+            yield f"http-request set-src req.hdr_ip(x-forwarded-for,-{hop}) if {_TRUSTED}"
+    # Many frameworks read an underscore in a header's name as a hyphen.
+    yield "http-request del-header '^(x[-_]forwarded[-_]|x[-_]real[-_]ip$|forwarded$)' -m reg"
+    yield "http-request add-header x-forwarded-for %[src]"
+    yield "http-request add-header x-real-ip %[src]"
+    yield "http-request add-header x-forwarded-host %[req.hdr(host)]"
+    yield f"http-request add-header x-forwarded-proto {scheme}"
+    if trusting:
+        yield "http-request set-header x-forwarded-proto https if { var(txn.proto) -m str https }"
+        yield "http-request set-header x-forwarded-host %[var(txn.outer_host)] if { var(txn.outer_host) -m found }"
+
+
+def _routing(*, wildcards: bool) -> Iterator[str]:
+    """Sets `txn.route`. The domain is looked up alone, because a Host header could contain a path."""
+    yield "http-request set-var(txn.host) req.hdr(host),field(1,:),lower,rtrim(.)"
+    yield "http-request set-var(txn.domain) var(txn.host),map_str(domains.map)"
+    if wildcards:
+        wildcard = "var(txn.host),regsub('^[a-z0-9_-]+[.]','*.'),map_str(domains.map)"
+        yield f'http-request set-var(txn.domain) "{wildcard}" unless {{ var(txn.domain) -m found }}'
+    yield "http-request set-var(txn.path) path"
+    yield "http-request set-var(txn.route) var(txn.domain),concat(,txn.path,/),map_beg(routes.map)"
+    yield f"{_answer(404, 'No site has this address.')} unless {{ var(txn.route) -m found }}"
+
+
+def _successor(scheme: str) -> Iterator[str]:
+    """Leads to the newest process. It has the same path, as seen from the chroot."""
+    yield "timeout server 24h"
+    yield "http-reuse never"
+    yield "use-server h2 if { fc_http_major eq 2 } !{ req.hdr(upgrade) -m found }"
+    yield f"server h1 unix@/{scheme}.sock send-proxy-v2"
+    yield f"server h2 unix@/{scheme}.sock send-proxy-v2 proto h2 weight 0"
+
+
+def _users(site: Site) -> Iterator[str]:
+    return (f"user '{name}' password '{hashed}'" for name, hashed in sorted(site.users.items()))
+
+
+def _backend(site: Site, of_domain: Sequence[Site]) -> Iterator[str]:
+    route = site.route
+    if site.closed:
+        return
+    if any(other.route.path for other in of_domain):
+        yield from _unambiguous_path(site, of_domain)
+    if route.redirect:
+        yield "http-request set-var(txn.port) req.hdr(host),field(2,:),add(0) if { req.hdr(host) -m reg ':[0-9]+$' }"
+        yield f"http-request redirect prefix https://{route.redirect} code 308 unless {{ var(txn.port) -m found }}"
+        yield f"http-request redirect prefix https://{route.redirect}:%[var(txn.port)] code 308"
+        return
+    yield from _limits(route)
+    if site.users:
+        yield f"http-request auth realm {route.domain} unless {{ http_auth({site.backend}) }}"
+    if route.strip_path:
+        yield f"http-request replace-path '^.{{{len(route.path)}}}/?(.*)' '/\\1'"
+        yield f"http-request add-header x-forwarded-prefix {route.path}"
+    if route.timeout.ByteSize():
+        yield f"timeout server {round(seconds_of(route.timeout) * 1000)}ms"
+    yield from _task_choice(site)
+    yield "option tcp-check"
+    yield "tcp-check connect linger"  # many servers log a connection that is reset
+
+
+def _unambiguous_path(site: Site, of_domain: Sequence[Site]) -> Iterator[str]:
+    """Refuses paths that a task could read as those of another route, as in `/a/../admin`, `//admin` or `/%41dmin`.
+
+    Other paths reach the task unchanged."""
+    refuse = _answer(400, "The path is ambiguous.")
+    separators = r"regsub('[;#?][^/\x5c]*','',g),regsub('[/\x5c]+','/',g)".replace("\\", "\\\\")
+    yield f'http-request set-var(txn.plain) "path,url_dec,lower,concat(/),{separators}"'
+    yield f"{refuse} if !{{ var(txn.plain) -m found }} || {{ var(txn.plain) -m sub /../ /./ }} || {{ path_sub %00 }}"
+    for other in of_domain:
+        prefix = f"{other.route.path.lower()}/"
+        guarded = other.closed or other.users or other.route.allow
+        if guarded and other is not site and prefix.startswith(f"{site.route.path.lower()}/"):
+            yield f"{refuse} if {{ var(txn.plain) -m beg {prefix} }}"
+
+
+def _limits(route: Route) -> Iterator[str]:
+    if route.allow:
+        yield from (f"acl allowed src {subnet}" for subnet in route.allow)
+        yield f"{_answer(403, 'Your address is not allowed.')} unless allowed"
+    if route.rate:
+        yield "stick-table type ipv6 size 100k expire 10s store gpc0,gpc0_rate(1s)"
+        yield "http-request track-sc0 src"
+        yield f"{_answer(429, 'Too many requests.')} hdr retry-after 1 if {{ sc0_gpc0_rate ge {route.rate} }}"
+        yield "http-request sc-inc-gpc0(0)"  # refused requests do not count
+    if route.max_body_bytes:
+        too_large = _answer(413, f"The body is larger than {route.max_body_bytes} bytes.")
+        yield f"{too_large} if {{ req.hdr_val(content-length) gt {route.max_body_bytes} }}"
+        # HAProxy cannot count a body while it passes. In HTTP/2, only the first byte shows that there is one.
+        no_length = _answer(411, "The request needs a Content-Length.")
+        yield "acl sized req.hdr(content-length) -m found"
+        yield f"{no_length} if {{ req.hdr(transfer-encoding) -m found }}"
+        yield "http-request wait-for-body time 30s at-least 1 if !sized !{ req.hdr(upgrade) -m found }"
+        yield f"{no_length} if !sized {{ req.body_len gt 0 }}"
+
+
+def _task_choice(site: Site) -> Iterator[str]:
+    """Lets a request choose its task among those of `_choices`."""
+    choose = "http-request set-var(txn.task) {},concat(@" + site.backend + "),map_str(tasks.map)"
+    if site.route.sticky:
+        cookie = f"swarm-{site.backend.rpartition('.')[2]}"
+        attributes = f"Path={site.route.path or '/'}; Secure; HttpOnly; SameSite=Lax"
+        yield f"http-request set-var(txn.cookie) req.cook({cookie})"
+        yield choose.format("var(txn.cookie)")
+        yield f'http-response add-header set-cookie "{cookie}=%s; {attributes}" unless {{ srv_name,strcmp(txn.cookie) eq 0 }}'
+    asked = "{ req.hdr(swarm-canary) -m str always } || { req.cook(swarm-canary) -m str always }"
+    yield f"{choose.format(f'rand({_CANARY_CHOICES})')} if {asked}"
+    yield f"{_answer(503, _UNAVAILABLE)} if {{ var(txn.task) -m str {PLACEHOLDER} }}"
+    yield "use-server %[var(txn.task)] if { var(txn.task) -m found }"
+
+
+def _choices(site: Site) -> Iterator[tuple[str, str]]:
+    """The entries of `tasks.map`: the task for a sticky cookie, and for a random number if the canary is asked for."""
+    if site.route.sticky:
+        yield from ((f"{one.task_id}@{site.backend}", one.task_id) for one in site.targets if one.weight)
+    if site.has_canary:
+        canaries = [one.task_id for one in site.targets if one.canary] or [PLACEHOLDER]
+        yield from ((f"{number}@{site.backend}", canaries[number % len(canaries)]) for number in range(_CANARY_CHOICES))
+
+
+def _servers(site: Site) -> Iterator[tuple[str, Server]]:
+    protocol = " proto h2" if site.route.protocol == ROUTE_PROTOCOL_H2C else ""
+    yield PLACEHOLDER, Server("unix@/nothing backup", enabled=site.has_tasks)
+    for target in site.targets:
+        yield target.task_id, Server(f"{target.address}{protocol} {_SERVER}", target.weight)

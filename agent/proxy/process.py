@@ -1,0 +1,145 @@
+"""Starts, finds and stops HAProxy's processes. They outlive the agent.
+
+There is no master process, because it would stay root. Each process has a socket for its runtime API, named
+`PID.sock`. When another process has taken over, the name becomes `PID.old`. A new agent finds them by these names.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+from swarm.errors import FailedPrecondition, InternalError, Unavailable
+from swarm.host.sockets import accepts
+
+from agent.host import processes
+from agent.host.disk import text_or_empty
+from agent.proxy.configuration import MAIN, SOCKET_VARIABLE
+
+ACTIVE, RETIRED = ".sock", ".old"
+COMMAND_TIMEOUT = 10.0  # seconds
+START_TIMEOUT = 120.0  # seconds; reading thousands of certificates is slow
+_POLL_INTERVAL = 0.005  # seconds
+
+
+class NotInstalled(FailedPrecondition):
+    pass
+
+
+class Process:
+    """One HAProxy process. It may have exited."""
+
+    def __init__(self, socket_path: Path) -> None:
+        self.pid = int(socket_path.stem)
+        self._socket = socket_path
+
+    def handle(self) -> processes.Handle | None:
+        """None if it has exited. Raises InternalError."""
+        return processes.find(self.pid, lambda pid: str(self._socket.with_name(MAIN)) in processes.command_line(pid))
+
+    def send(self, number: int) -> bool:
+        """Sends a signal. Returns whether the process is alive."""
+        handle = self.handle()
+        if handle is not None:
+            with handle:
+                handle.send(number)
+        return handle is not None
+
+    async def exited(self, timeout: float) -> bool:
+        """Whether it exits within `timeout` seconds."""
+        handle = self.handle()
+        if handle is None:
+            return True
+        with handle, contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await handle.exited()
+                return True
+        return False
+
+    async def ask(self, command: str, timeout: float = COMMAND_TIMEOUT) -> str:
+        """The answer of the runtime API. Raises Unavailable."""
+        try:
+            async with asyncio.timeout(timeout):
+                with _short(self._socket) as path:
+                    reader, writer = await asyncio.open_unix_connection(path)
+                with contextlib.closing(writer):
+                    writer.write(f"{command}\n".encode())
+                    return (await reader.read()).decode(errors="replace")
+        except OSError as error:
+            raise Unavailable(f"HAProxy does not answer: {error.strerror or 'timed out'}") from error
+
+    async def retire(self, timeout: float = COMMAND_TIMEOUT) -> None:
+        """Makes it close its ports, and exit after its last connection. On return it routes no further request."""
+        self.send(signal.SIGUSR1)
+        try:
+            async with asyncio.timeout(timeout):
+                with _short(self._socket) as path:
+                    while accepts(path):  # noqa: ASYNC110 – HAProxy reports this in no other way
+                        await asyncio.sleep(_POLL_INTERVAL)
+        except TimeoutError:
+            self.send(signal.SIGKILL)
+        self._socket = self._socket.replace(self._socket.with_suffix(RETIRED))
+
+
+@contextlib.contextmanager
+def _short(path: Path) -> Iterator[Path]:
+    """Another name of the path. That of a socket has at most 107 bytes."""
+    directory = os.open(path.parent, os.O_PATH)
+    try:
+        yield Path(f"/proc/self/fd/{directory}/{path.name}")
+    finally:
+        os.close(directory)
+
+
+def find(directory: Path, suffix: str) -> list[Process]:
+    """The living processes that are ACTIVE or RETIRED, the oldest first. Removes the sockets of the others."""
+    found = []
+    for path in sorted(directory.glob(f"[0-9]*{suffix}"), key=lambda path: path.stat().st_mtime_ns):
+        process = Process(path)
+        if process.send(0):
+            found.append(process)
+        else:
+            path.unlink()
+    return found
+
+
+async def start(directory: Path, predecessor: Process | None, timeout: float = START_TIMEOUT) -> Process:
+    """Starts HAProxy and waits until it serves. It shares the listening sockets of `predecessor`, so no connection
+    is refused. Raises NotInstalled, InternalError or OSError."""
+    program = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin:/usr/local/sbin")
+    if program is None:
+        raise NotInstalled("HAProxy is not installed")
+    output, new = directory / "start.log", directory / "new.sock"
+    new.unlink(missing_ok=True)
+    with socket.socket(socket.AF_UNIX) as api, output.open("wb") as log, _short(new) as path:
+        api.bind(str(path))
+        new.chmod(0o600)
+        api.listen()
+        api.setblocking(False)
+        child = subprocess.Popen(  # noqa: ASYNC220 – its exit is awaited through a pidfd
+            [program, "-f", directory / MAIN, *(("-x", f"./{predecessor.pid}{ACTIVE}") if predecessor else ())],
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+            pass_fds=(api.fileno(),),
+            cwd=directory,
+            env={SOCKET_VARIABLE: str(api.fileno())},
+        )
+        child.returncode = 0  # without this, Popen warns that the child still runs
+        process = Process(new.replace(directory / f"{child.pid}{ACTIVE}"))
+    with processes.Handle(child.pid, os.pidfd_open(child.pid)) as handle:
+        with contextlib.suppress(Unavailable):
+            if await process.ask("show version", timeout):  # the connection waits in the socket's queue
+                return process
+        handle.send(signal.SIGKILL)
+        ending = await handle.exited()
+    alerts = [line.partition(" : ")[2] for line in text_or_empty(output).splitlines() if line.startswith("[ALERT]")]
+    raise InternalError(f"HAProxy did not start: {alerts[0][:300] if alerts else ending}")

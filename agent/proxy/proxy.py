@@ -1,0 +1,294 @@
+"""Keeps HAProxy running with the configuration of the newest snapshot.
+
+The files are written first. Then commands of the runtime API make the same change in the running process. A reload
+is the answer to everything else: a change that has no command, a command that fails, and an adopted process whose
+state is not known.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import pwd
+import signal
+import socket
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from pathlib import Path
+
+from swarm.errors import FailedPrecondition, InternalError, SwarmError, Unavailable
+from swarm.rpc.cancellation import carried_through
+from swarm.v1.types_pb2 import HostProblem
+
+from agent.network.kernel.listeners import find_programs
+from agent.proxy import process
+from agent.proxy.commands import Command, commands_between
+from agent.proxy.configuration import CLOSING, Configuration, Host, Server, configuration_of
+from agent.proxy.directory import Directory, usable_pem
+from agent.proxy.sites import sites_of
+from agent.proxy.snapshot import ProxySnapshot
+
+log = logging.getLogger(__name__)
+
+PROXY = "proxy"  # the kind of its host problems
+INTERVAL = 2.0  # seconds between two retries, and between two rounds of clean-up
+GRACE_PERIOD = 5.0  # seconds for open requests when the proxy stops
+MAX_RETIRED = 32  # replaced processes that still have connections; beyond that, the oldest is stopped
+_NOBODY = 65534
+_MIN_LIFETIME = 0.2  # seconds between two starts of a process that keeps crashing
+
+
+class PortTaken(FailedPrecondition):
+    pass
+
+
+_ADVICE: Mapping[type[Exception], str] = {
+    PortTaken: "free the port, or choose other nodes with `swarmctl swarm update --proxy-constraint-add`",
+    process.NotInstalled: "install it on that host: `apt-get install haproxy`",
+}
+
+
+def this_host() -> Host:
+    """HAProxy runs as the user that its package creates."""
+    try:
+        account = pwd.getpwnam("haproxy")
+        uid, gid = account.pw_uid, account.pw_gid
+    except KeyError:
+        uid = gid = _NOBODY
+    return Host(uid, gid, [address for address in ("0.0.0.0", "::") if _bind(address, 0) == 0])
+
+
+def _bind(address: str, port: int) -> int:
+    """0 if a process could listen there, or else the errno."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trying:
+            trying.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if ":" in address:
+                trying.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            trying.bind((address, port))
+    except OSError as error:
+        return error.errno or errno.EINVAL
+    return 0
+
+
+async def _none_published() -> Mapping[int, str]:
+    return {}
+
+
+class Proxy:
+    """`published` maps the TCP ports that containers get by NAT on this host to their owners, as in `service web`."""
+
+    def __init__(
+        self,
+        directory: Path,
+        published: Callable[[], Awaitable[Mapping[int, str]]] = _none_published,
+        *,
+        host: Callable[[], Host] = this_host,
+        interval: float = INTERVAL,
+        grace_period: float = GRACE_PERIOD,
+    ) -> None:
+        self._directory = Directory(directory.absolute())
+        self._published = published
+        self._host = host
+        self._interval = interval
+        self._grace_period = grace_period
+        self._lock = asyncio.Lock()
+        self._process: process.Process | None = None
+        self._wanted: Configuration | None = None
+        self._applied: Configuration | None = None  # None: the state of the process is not known
+        self._retired: dict[str, Server] = {}  # disabled servers that may still have connections
+        self._pems: dict[bytes, str] = {}
+        self._closing = False
+        self._error: SwarmError | None = None
+        self._left_out: Sequence[str] = ()
+        self.snapshot: ProxySnapshot | None = None
+        self.before_reload: list[Callable[[], Awaitable[None]]] = []  # also before servers are deleted
+
+    @property
+    def pid(self) -> int:
+        """Of the process that has the ports, or 0."""
+        return self._process.pid if self._process else 0
+
+    def problems(self) -> list[HostProblem]:
+        if self._error is not None:
+            text = f"cannot {'update' if self._process else 'run'} its proxy: {self._error}"
+            advice = _ADVICE.get(type(self._error), "the log of swarmd on that host says more; swarmd keeps trying")
+        elif self._left_out:
+            more = f" (and {len(self._left_out) - 1} more)" if self._left_out[1:] else ""
+            text = f"has a proxy that cannot use {self._left_out[0]}{more}"
+            advice = "correct it with `swarmctl service update`; the other routes work"
+        else:
+            return []
+        return [HostProblem(kind=PROXY, problem=text, advice=advice)]
+
+    async def ask(self, command: str) -> str:
+        """The answer of HAProxy's runtime API. Raises Unavailable."""
+        if self._process is None:
+            raise Unavailable("this node runs no proxy")
+        return await self._process.ask(command)
+
+    async def apply(self, snapshot: ProxySnapshot | None) -> None:
+        """On return, no further request goes to a task that does not serve in `snapshot`. None stops the proxy.
+
+        Raises SwarmError if a running proxy could not be changed. If none can start, `problems` says why."""
+        async with self._lock:
+            if snapshot is None:
+                await self._stop()
+                return
+            self._wanted = await asyncio.to_thread(self._configure, snapshot)
+            self.snapshot = snapshot
+            await carried_through(self._attempt())
+            if self._error is not None and self._process is not None:
+                raise self._error
+
+    async def fail_health_checks(self) -> None:
+        """Makes outer load balancers send no further clients here. Requests are still served."""
+        self._closing = True
+        async with self._lock:
+            for active in process.find(self._directory.path, process.ACTIVE):
+                try:
+                    await active.ask(f"set var {CLOSING} bool(1)")
+                except Unavailable as error:
+                    log.warning("the proxy's health path does not fail: %s", error)
+
+    async def run(self) -> None:
+        """Adopts HAProxy, restarts it and retries what failed. Until the first snapshot, it keeps its configuration."""
+        while True:
+            async with self._lock:
+                await carried_through(self._attempt(clean_up=True))
+            try:
+                exited = self._process is not None and await self._process.exited(self._interval)
+            except InternalError:  # short of file descriptors
+                exited = False
+            if exited or self._process is None:
+                await asyncio.sleep(_MIN_LIFETIME if exited else self._interval)
+
+    def _configure(self, snapshot: ProxySnapshot) -> Configuration:
+        known, self._pems = self._pems, {}
+
+        def checked_once(data: bytes) -> str:
+            return self._pems.setdefault(data, known.get(data) or self._pems.get(data) or usable_pem(data))
+
+        sites = sites_of(snapshot, checked_once)
+        for problem in set(sites.problems).difference(self._left_out):
+            log.warning("the proxy cannot use %s", problem)
+        self._left_out = sites.problems
+        return configuration_of(sites, snapshot.settings.spec, self._host())
+
+    async def _attempt(self, *, clean_up: bool = False) -> None:
+        try:
+            await self._reconcile()
+            if clean_up:
+                await self._clean_up()
+        except (SwarmError, OSError) as failure:
+            error = failure if isinstance(failure, SwarmError) else InternalError(str(failure))
+            if str(error) != str(self._error):
+                log.error("the proxy is not up to date, retrying: %s", error)
+            self._error = error
+        else:
+            self._error = None
+
+    async def _reconcile(self) -> None:
+        active = process.find(self._directory.path, process.ACTIVE)
+        if [one.pid for one in active] != [self.pid]:
+            if self._process is not None and not active:
+                log.warning("HAProxy (pid %d) has exited", self.pid)
+            self._process, self._applied, self._retired = active[-1] if active else None, None, {}
+        wanted, applied = self._wanted, self._applied
+        if wanted is None:
+            if not active and self._directory.has_configuration():
+                await self._reload(active)
+            return
+        if wanted is applied or wanted == applied:
+            self._applied = wanted
+            return
+        files = wanted.files()
+        if applied is None and len(active) == 1 and self._directory.is_applied(self.pid, files):
+            self._applied = wanted
+            return
+        self._applied = None
+        await asyncio.to_thread(self._directory.write, files)
+        commands = commands_between(applied, wanted, self._retired) if applied else None
+        if applied and commands is not None and await self._execute(commands):
+            present = {**self._retired, **applied.servers}
+            self._retired = {path: server for path, server in present.items() if path not in wanted.servers}
+        else:
+            await self._reload(process.find(self._directory.path, process.ACTIVE))
+        self._directory.mark_applied(self.pid, files)
+        self._applied = wanted
+
+    async def _execute(self, commands: Sequence[Command]) -> bool:
+        """Whether all succeeded."""
+        for command in commands:
+            try:
+                answer = await self.ask(command.text)
+                if command.succeeded(answer):
+                    continue
+            except Unavailable as error:
+                answer = str(error)
+            # The lines after the first may hold a private key.
+            log.warning("reloading HAProxy, because `%s` failed: %s", command.text.partition("\n")[0], answer.strip())
+            return False
+        return True
+
+    async def _reload(self, active: Sequence[process.Process]) -> None:
+        if active and not await self._answers(active[-1]):
+            log.warning("HAProxy (pid %d) does not answer and is killed", active[-1].pid)
+            for one in active:
+                one.send(signal.SIGKILL)
+                await one.exited(self._grace_period)
+            active = ()
+        if not active:
+            self._process = None
+            await self._check_ports()
+        started = await process.start(self._directory.path, active[-1] if active else None)
+        if self._closing:
+            await started.ask(f"set var {CLOSING} bool(1)")
+        if active:
+            await self._notify()
+        self._process, self._retired = started, {}
+        for one in active:
+            await one.retire()
+        log.info("HAProxy %s (pid %d)", "was reloaded" if active else "started", started.pid)
+
+    async def _answers(self, one: process.Process) -> bool:
+        try:
+            return bool(await one.ask("show version"))
+        except Unavailable:
+            return False
+
+    async def _check_ports(self) -> None:
+        """Raises PortTaken."""
+        host, published = self._host(), await self._published()
+        for port in host.ports:
+            if port in published:
+                raise PortTaken(f"port {port} is published by {published[port]}")
+            if any(_bind(address, port) == errno.EADDRINUSE for address in host.addresses):
+                programs = await asyncio.to_thread(find_programs, {("tcp", port)})
+                raise PortTaken(f"port {port} is used by {programs.get(('tcp', port), 'another program')}")
+
+    async def _notify(self) -> None:
+        for callback in self.before_reload:
+            await callback()
+
+    async def _clean_up(self) -> None:
+        for oldest in process.find(self._directory.path, process.RETIRED)[:-MAX_RETIRED]:
+            log.warning("too many replaced HAProxy processes still have connections; stopping pid %d", oldest.pid)
+            oldest.send(signal.SIGTERM)
+        if self._retired:
+            await self._notify()
+        for path in list(self._retired):
+            if "Server deleted" in await self.ask(f"del server {path}"):  # refused while it has connections
+                del self._retired[path]
+
+    async def _stop(self) -> None:
+        self.snapshot = self._wanted = self._applied = self._process = self._error = None
+        self._left_out, self._pems, self._retired = (), {}, {}
+        path = self._directory.path
+        try:
+            running = process.find(path, process.ACTIVE) + process.find(path, process.RETIRED)
+            for number in (signal.SIGUSR1, signal.SIGKILL):
+                await asyncio.gather(*(one.exited(self._grace_period) for one in running if one.send(number)))
+            self._directory.remove()
+        except OSError as error:
+            raise InternalError(f"the proxy cannot be removed: {error}") from error

@@ -1,0 +1,146 @@
+"""Checks a snapshot, and chooses the tasks of each route and the certificate of each domain. Pure.
+
+The managers validate what users write, but all text is checked again here before it reaches HAProxy. One line that
+HAProxy refuses would stop all routes. So a bad part is left out, and named in `Sites.problems`.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+
+from swarm.errors import InvalidArgument
+from swarm.specs.domains import check_stored, parse_domain, parse_subnet
+from swarm.specs.route_secrets import users_of
+from swarm.specs.routes import check_route, route_name
+from swarm.v1.dispatcher_pb2 import Endpoint
+from swarm.v1.proxy_pb2 import RoutedService
+from swarm.v1.routes_pb2 import Route, RouteSecret
+
+from agent.proxy.snapshot import ProxySnapshot, backend_name
+
+MAX_WEIGHT = 256  # HAProxy's limit
+_WORD = re.compile(r"[A-Za-z0-9_-]{1,64}")  # ids, and the thumbprint
+
+
+@dataclass(frozen=True)
+class Target:
+    """A serving task of a route."""
+
+    task_id: str
+    address: str  # with the port
+    weight: int
+    canary: bool
+
+
+@dataclass(frozen=True)
+class Site:
+    """A route that HAProxy can load."""
+
+    service_id: str
+    route: Route
+    targets: Sequence[Target] = ()
+    users: Mapping[str, str] = field(default_factory=dict)  # hashes of passwords, by name
+    has_tasks: bool = False  # also if they only start or stop
+    has_canary: bool = False
+    closed: bool = False  # its options are unusable. It stays, so that its requests do not reach a shorter path
+
+    @property
+    def backend(self) -> str:
+        return backend_name(self.service_id, self.route)
+
+
+@dataclass
+class Sites:
+    routes: dict[str, Site] = field(default_factory=dict)  # by domain and path
+    certificates: dict[str, str] = field(default_factory=dict, repr=False)  # chain and key as PEM, by domain
+    trusted: list[str] = field(default_factory=list)
+    thumbprint: str = ""
+    problems: list[str] = field(default_factory=list)
+
+    @contextmanager
+    def checking(self, what: str) -> Iterator[None]:
+        """Skips the rest of the block after InvalidArgument, and records it."""
+        try:
+            yield
+        except InvalidArgument as error:
+            self.problems.append(f"{what}: {error}")
+
+
+def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sites:
+    """`usable_pem` returns a chain and its key as HAProxy needs them, or raises InvalidArgument."""
+    sites = Sites()
+    for subnet in snapshot.settings.spec.trusted:
+        with sites.checking("a trusted source"):
+            sites.trusted.append(parse_subnet(subnet))
+    if snapshot.settings.acme_thumbprint:
+        with sites.checking("the ACME account"):
+            sites.thumbprint = _word(snapshot.settings.acme_thumbprint)
+    for certificate in snapshot.certificates:
+        domain = certificate.spec.name
+        with sites.checking(f"the certificate of {domain!r}"):
+            check_stored(domain, parse_domain(domain))
+            if certificate.chain_pem:
+                sites.certificates[domain] = usable_pem(certificate.chain_pem + b"\n" + certificate.private_key_pem)
+    endpoints = defaultdict(list)
+    for endpoint in sorted(snapshot.endpoints, key=lambda one: one.task_id):
+        endpoints[endpoint.service_id].append(endpoint)
+    for service in sorted(snapshot.services, key=lambda one: one.id):
+        for route in service.routes:
+            name = route_name(route)
+            with sites.checking(f"the route {name!r}"):
+                bare = Route(domain=route.domain, path=route.path)
+                check_route("route", bare)
+                sites.routes[name] = Site(_word(service.id), bare, closed=True)
+                check_route("route", route)
+                users = users_of(_data(snapshot, route.basic_auth)) if route.basic_auth.name else {}
+                tasks = endpoints[service.id]
+                targets = _targets(service, route, tasks)
+                sites.routes[name] = Site(service.id, route, targets, users, bool(tasks), service.HasField("canary"))
+                if route.certificate.name:
+                    sites.certificates[route.domain] = usable_pem(_data(snapshot, route.certificate))
+    return sites
+
+
+def _word(text: str) -> str:
+    if not _WORD.fullmatch(text):
+        raise InvalidArgument(f"{text[:80]!r} is not an id")
+    return text
+
+
+def _data(snapshot: ProxySnapshot, secret: RouteSecret) -> bytes:
+    if secret.id not in snapshot.secrets:
+        raise InvalidArgument(f"the secret {secret.name!r} has not arrived")
+    return snapshot.secrets[secret.id]
+
+
+def _targets(service: RoutedService, route: Route, endpoints: Sequence[Endpoint]) -> list[Target]:
+    found = []
+    for endpoint in endpoints:
+        port = route.port or service.default_ports.get(endpoint.revision_id, 0)
+        if endpoint.serving and 0 < port < 1 << 16 and not route.redirect:
+            canary = service.HasField("canary") and endpoint.revision_id == service.canary.revision_id
+            found.append((_word(endpoint.task_id), f"{_address(endpoint.address)}:{port}", canary))
+    canaries = sum(canary for _, _, canary in found)
+    weights = _weights(len(found) - canaries, canaries, min(service.canary.percent, 100))
+    return [Target(task_id, address, weights[canary], canary) for task_id, address, canary in found]
+
+
+def _address(text: str) -> ipaddress.IPv4Address:
+    try:
+        return ipaddress.IPv4Address(text)
+    except ValueError:
+        raise InvalidArgument(f"{text[:80]!r} is not the address of a task") from None
+
+
+def _weights(others: int, canaries: int, percent: int) -> tuple[int, int]:
+    """The weight of each other task and of each canary. If only one kind serves, it gets all requests."""
+    if not others or not canaries:
+        return MAX_WEIGHT, MAX_WEIGHT
+    shares = (100 - percent) / others, percent / canaries
+    other, canary = (max(1, round(MAX_WEIGHT * share / max(shares))) if share else 0 for share in shares)
+    return other, canary

@@ -1,0 +1,29 @@
+"""All that the managers assigned to the proxy of this node."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from swarm.specs.routes import route_name
+from swarm.v1.dispatcher_pb2 import Endpoint
+from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
+from swarm.v1.routes_pb2 import Route
+from swarm.v1.site_certificates_pb2 import SiteCertificate
+
+
+@dataclass(frozen=True)
+class ProxySnapshot:
+    """The protobuf messages are shared: never modify them."""
+
+    settings: ProxySettings
+    services: tuple[RoutedService, ...] = ()
+    endpoints: tuple[Endpoint, ...] = ()  # of the ingress network, also those that do not serve
+    certificates: tuple[SiteCertificate, ...] = field(default=(), repr=False)
+    secrets: Mapping[str, bytes] = field(default_factory=dict, repr=False)  # the data, by id
+
+
+def backend_name(service_id: str, route: Route) -> str:
+    """HAProxy's name for a route. The servers of this backend are named by the ids of their tasks."""
+    return f"{service_id}.{hashlib.sha256(route_name(route).encode()).hexdigest()[:12]}"

@@ -1,0 +1,196 @@
+"""How the agent runs and changes the real HAProxy."""
+
+import contextlib
+import os
+import shutil
+import signal
+import socket
+import ssl
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from swarm.errors import SwarmError
+
+from agent.proxy import process
+from agent.proxy import proxy as proxy_module
+from agent.proxy.proxy import this_host
+from agent.proxy.snapshot import ProxySnapshot, backend_name
+from tests.support.https.load import Requests, load, web_socket
+from tests.support.lab import eventually
+from tests.unit.agent.proxy.support import Node, certificate, service, snapshot, task
+
+pytestmark = pytest.mark.root
+
+
+def shop(port: int, *more: str, name: str = "a1") -> ProxySnapshot:
+    return snapshot([service("a", "shop.test", *more)], [task("a", name, port)])
+
+
+def der(domain: str, version: int = 1) -> bytes:
+    return ssl.PEM_cert_to_DER_cert(certificate(domain, version).chain_pem.decode())
+
+
+def test_it_runs_without_root_and_leaves_nothing(node: Node, one: int) -> None:
+    node.apply(shop(one))
+    status = dict(line.split(":", 1) for line in Path(f"/proc/{node.proxy.pid}/status").read_text().splitlines())
+    assert "0" not in (status["Uid"] + status["Gid"] + status["Groups"]).split()
+    assert int(status["CapPrm"], 16) == 0
+    assert Path(f"/proc/{node.proxy.pid}/root").readlink() == node.directory / "root"
+    assert node.directory.is_mount()
+    assert {path.stat().st_mode & 0o777 for path in node.directory.glob("certificates/*")} == {0o600}
+    with web_socket(node.site("shop.test"), Requests()):
+        node.apply(shop(one, "other.test"))
+        running = process.find(node.directory, process.ACTIVE) + process.find(node.directory, process.RETIRED)
+        node.stop_agent()
+        node.start_agent()
+        node.apply(None)
+    assert [each.send(0) for each in running] == [False, False]
+    assert not node.directory.exists()
+
+
+def test_it_listens_on_ipv6_where_the_host_has_it(node: Node, one: int) -> None:
+    addresses = [{"0.0.0.0": "127.0.0.1", "::": "::1"}[address] for address in this_host().addresses]
+    node.host = replace(node.host, addresses=addresses)
+    node.apply(shop(one))
+    for address in addresses:
+        assert replace(node.site("shop.test"), address=address).request().json()["headers"]["x-real-ip"] == address
+
+
+def test_tasks_and_certificates_change_without_a_reload(node: Node, one: int, two: int) -> None:
+    services = [service("a", "shop.test", "*.app.test")]
+    node.apply(snapshot(services, certificates=[]))
+    pid = node.proxy.pid
+    node.apply(snapshot(services, [task("a", "t0", one)]))
+    assert node.http("/", {"Host": "shop.test"}).status == 308
+    assert node.site("x.app.test").certificate() == der("*.app.test")
+    with load(node.site("shop.test"), pause=0.005) as requests:
+        for number, port in enumerate((two, one, two), 1):
+            certificates = [certificate("shop.test", number), certificate("*.app.test")]
+            node.apply(
+                snapshot(
+                    services, [task("a", f"t{number % 3}", port if number < 3 else one)], certificates=certificates
+                )
+            )
+            assert node.site("shop.test").certificate() == der("shop.test", number)
+            requests.wait(1)
+        assert node.site("shop.test").request().json()["version"] == "one"
+    assert (requests.lost, requests.closed, node.proxy.pid) == ([], [], pid)
+    with pytest.raises(ssl.SSLError):
+        node.site("unknown.test").certificate()
+    eventually(lambda: " t1 " not in node.call(node.proxy.ask("show servers state")))
+
+
+def test_a_reload_loses_nothing(node: Node, one: int, two: int) -> None:
+    node.apply(shop(one))
+    pids = {node.proxy.pid}
+    with load(node.site("shop.test"), pause=0.005) as requests:
+        for number in range(4):
+            node.apply(shop((two, one)[number % 2], f"other{number}.test", name=f"t{number}"))
+            pids.add(node.proxy.pid)
+            requests.wait(1)
+    assert (requests.lost, requests.closed, len(pids)) == ([], [], 5)
+    eventually(lambda: not list(node.directory.glob(f"*{process.RETIRED}")))
+
+
+def test_idle_connections_get_the_new_routes_after_a_reload(node: Node, one: int, two: int) -> None:
+    node.apply(shop(one))
+    with contextlib.closing(node.site("shop.test").connection()) as idle:
+        idle.request("GET", "/")
+        idle.getresponse().read()
+        node.apply(shop(one, "other.test"))
+        node.apply(shop(two, "shop.test/new,strip-path", name="a2"))
+        idle.request("GET", "/new/x")
+        answer = idle.getresponse().read()
+    for part in (b'"version": "two"', b'"path": "/x"', b'"x-real-ip": "127.0.0.1"', b'"x-forwarded-proto": "https"'):
+        assert part in answer
+
+
+def test_the_number_of_replaced_processes_is_bounded(node: Node, one: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(proxy_module, "MAX_RETIRED", 1)
+    node.apply(shop(one))
+    with web_socket(node.site("shop.test"), Requests()):
+        node.apply(shop(one, "second.test"))
+        second = node.proxy.pid
+        with web_socket(node.site("shop.test"), Requests()) as echo:
+            node.apply(shop(one, "third.test"))
+            eventually(lambda: [path.stem for path in node.directory.glob(f"*{process.RETIRED}")] == [str(second)])
+            assert echo(b"still open")
+
+
+def test_a_new_agent_adopts_it_and_restarts_it_from_its_files(node: Node, one: int, two: int) -> None:
+    node.apply(shop(one))
+    node.apply(shop(two, name="a2"))
+    pid, site = node.proxy.pid, node.site("shop.test")
+    node.stop_agent()
+    assert site.request().json()["version"] == "two"
+    node.start_agent()
+    node.apply(shop(two, name="a2"))
+    node.apply(shop(one, name="a3"))
+    assert (node.proxy.pid, site.request().json()["version"]) == (pid, "one")
+
+    node.stop_agent()
+    os.kill(pid, signal.SIGKILL)
+    node.start_agent()
+    assert eventually(lambda: site.request().json()["version"]) == "one"
+    node.apply(shop(two, name="a4"))
+    assert site.request().json()["version"] == "two"
+    os.kill(node.proxy.pid, signal.SIGKILL)
+    assert eventually(lambda: site.request().json()["version"]) == "two"
+
+
+def test_a_failed_command_causes_a_reload(node: Node, one: int, two: int) -> None:
+    wanted = shop(two, name="a2")
+    node.apply(shop(one))
+    node.call(node.proxy.ask(f"add server {backend_name('a', wanted.services[0].routes[0])}/a2 127.0.0.1:{one}"))
+    node.apply(wanted)
+    assert node.site("shop.test").request().json()["version"] == "two"
+
+
+def test_a_taken_port_stays_with_its_owner(node: Node, one: int) -> None:
+    http, https = node.host.ports
+    node.published[http] = "service traefik"
+    with socket.create_server(("127.0.0.1", https), reuse_port=True):
+        node.apply(shop(one))
+        assert node.problems() == f"cannot run its proxy: port {http} is published by service traefik"
+        node.published.clear()
+        eventually(lambda: f"port {https} is used by" in node.problems() and f"(pid {os.getpid()})" in node.problems())
+        assert node.proxy.pid == 0
+    eventually(lambda: node.site("shop.test").request().status == 200 and not node.problems())
+    with pytest.raises(OSError, match="in use"):
+        socket.create_server(("127.0.0.1", https), reuse_port=True)
+
+
+def test_a_start_that_fails_is_reported_and_retried(node: Node, one: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "which", lambda *_, **__: None)
+        node.apply(shop(one))
+        assert "apt-get install haproxy" in node.proxy.problems()[0].advice
+    eventually(lambda: node.proxy.pid and not node.problems())
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "which", lambda *_, **__: "/bin/false")
+        with pytest.raises(SwarmError, match="did not start: exit code 1"):
+            node.apply(shop(one, "other.test"))
+        assert node.site("shop.test").request().status == 200
+    eventually(lambda: node.site("other.test").request().status == 200 and not node.problems())
+
+
+def test_bad_secrets_affect_only_their_routes(node: Node, one: int) -> None:
+    own, other = certificate("own.test", 7), certificate("other.test")
+    secrets = {
+        "own": b"\xef\xbb\xbf" + (own.private_key_pem + b"\nsome text\n" + own.chain_pem).replace(b"\n", b"\r\n"),
+        "mixed": own.chain_pem + other.private_key_pem,
+        "broken": b"ann:$apr1$x$y",
+    }
+    routes = (
+        "own.test,certificate=own",
+        "mixed.test,certificate=mixed",
+        "own.test/a,basic-auth=broken",
+        "own.test/b,basic-auth=lost",
+    )
+    node.apply(snapshot([service("a", *routes)], [task("a", "a1", one)], secrets=secrets, certificates=[]))
+    site = node.site("own.test")
+    assert site.certificate() == der("own.test", 7)
+    assert [site.request(path).status for path in ("/", "/a", "/b", "//a")] == [200, 503, 503, 400]
+    assert "mixed.test" in node.problems()
+    assert "2 more" in node.problems()
