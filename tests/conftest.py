@@ -21,6 +21,7 @@ def pytest_configure() -> None:
     """A script's background commands ignore SIGINT, and so would every process that the tests start."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     os.environ["SWARM_CONTEXT"] = "default"  # no test may reach the swarm that the developer uses
+    os.environ["SWARM_IN_LAB"] = "1"  # nor a public ACME authority
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:

@@ -14,6 +14,7 @@ from orchestrator.api import views
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.hidden import shown
 from orchestrator.api.images import saving
+from orchestrator.api.site_calls import check_acme_change
 from orchestrator.api.volumes import backups
 from orchestrator.identity import rotation, unlock_key
 from orchestrator.identity.authority import Subject, join_token
@@ -54,6 +55,7 @@ class ClusterCalls(Calls):
             cluster = copy_of(require_cluster(snapshot))
             check_may_allow_snapshots(cluster.spec, request.spec, current_peer())
             backups.check_swarm_plan(snapshot, cluster.spec, request.spec, current_peer())
+            check_acme_change(snapshot, cluster.spec.acme, request.spec.acme)
             if request.spec.data_path_port != cluster.spec.data_path_port:
                 raise InvalidArgument("data_path_port: only `swarm init` chooses it; it cannot change")
             cluster.spec.CopyFrom(request.spec)

@@ -24,6 +24,7 @@ from orchestrator.api.images.calls import ImageCalls
 from orchestrator.api.lookup import find, find_network, find_node, find_task
 from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.services.calls import ServiceCalls
+from orchestrator.api.site_calls import SiteCalls
 from orchestrator.api.volumes import backups, moves
 from orchestrator.store import Change, Snapshot, kinds
 from orchestrator.validation.clusters import check_node_spec
@@ -37,7 +38,7 @@ _ROUTES = {
 }
 
 
-class ControlService(ClusterCalls, ImageCalls, ServiceCalls):
+class ControlService(ClusterCalls, ImageCalls, ServiceCalls, SiteCalls):
     """The servicer."""
 
     def register(self, server: RpcServer) -> None:

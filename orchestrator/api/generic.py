@@ -19,7 +19,7 @@ from swarm.specs.checks import check_labels, check_name
 from swarm.specs.volumes import check_volume_spec
 from swarm.v1 import control_pb2
 
-from orchestrator.api import credentials
+from orchestrator.api import credentials, site_calls
 from orchestrator.api.hidden import keep_hidden, shown, values_at
 from orchestrator.api.in_use import check_unused
 from orchestrator.api.listing import Predicate, matching, page
@@ -40,6 +40,11 @@ def _check_name(name: str) -> None:
     check_name("name", name, dots=True, maximum=MAX_NAME)
 
 
+def _check_secret_removal(snapshot: Snapshot, secret: Any) -> None:
+    backups.check_secret_removal(snapshot, secret)
+    site_calls.check_secret_removal(snapshot, secret)
+
+
 @dataclass(frozen=True)
 class Checks:
     """The checks for one kind, in addition to those of labels. Each raises a SwarmError."""
@@ -56,7 +61,7 @@ PLAIN: dict[Kind[Any], Checks] = {
     kinds.SECRET: Checks(
         spec=check_file_spec(1, MAX_SECRET_BYTES),
         update=backups.check_secret_update,
-        removal=backups.check_secret_removal,
+        removal=_check_secret_removal,
     ),
     kinds.CONFIG: Checks(spec=check_file_spec(0, MAX_CONFIG_BYTES)),
     kinds.VOLUME: Checks(

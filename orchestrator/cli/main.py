@@ -82,6 +82,13 @@ GROUPS: dict[str, Group] = {
             "rm": Entry(".service.listing:rm", "Remove services"),
         },
     ),
+    "route": Group(
+        "Manage the domains of services, and their certificates",
+        {
+            "ca": Entry(".site_certificates:ca", "Print the certificate of the internal CA"),
+            "renew": Entry(".site_certificates:renew", "Renew certificates now, or retry their orders"),
+        },
+    ),
     "stack": Group(
         "Run the services of Compose files",
         {

@@ -15,6 +15,7 @@ from swarm.specs.sources import parse_source
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.cli.acme_flags import AcmeFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, retry_conflicts
 from orchestrator.cli.proxy_flags import ProxyFlags
@@ -37,7 +38,7 @@ Listen = Annotated[str, typer.Option("--listen-addr", metavar="IP", help="Addres
 
 
 @dataclass
-class ClusterFlags(ProxyFlags):
+class ClusterFlags(AcmeFlags, ProxyFlags):
     """The settings of the swarm itself, of `swarm init` and `swarm update`."""
 
     cert_expiry: Annotated[
@@ -112,6 +113,7 @@ class ClusterFlags(ProxyFlags):
         added = {parse_source(each, "--allow-from") for each in self.allow_from or ()}
         spec.allow_from[:] = sorted((set(spec.allow_from) - removed) | added)
         self.apply_proxy(spec)
+        self.apply_acme(spec)
         for key in self.label_rm or ():
             spec.labels.pop(key, None)
         spec.labels.update(labels(self.label_add or (), "--label-add"))

@@ -123,25 +123,10 @@ class RootAuthority:
                 x509.NameAttribute(NameOID.ORGANIZATION_NAME, cluster_id),
             ]
         )
-        certificate = (
-            x509.CertificateBuilder()
-            .subject_name(name)
-            .issuer_name(name)
-            .public_key(key.public_key())
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(_utc(now - BACKDATED_SECONDS))
-            .not_valid_after(_utc(now + CA_VALIDITY))
-            .add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)  # for a cross-signed successor
-            .add_extension(_key_usage(certificate_authority=True), critical=True)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-            .sign(key, hashes.SHA256())
-        )
+        # The path length allows a cross-signed successor.
+        builder = begin_certificate(name, name, key.public_key(), now, now + CA_VALIDITY, is_ca=True, path_length=1)
         return cls(
-            cluster_id,
-            certificate.public_bytes(serialization.Encoding.PEM),
-            key.private_bytes(
-                serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-            ),
+            cluster_id, builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM), key_pem(key)
         )
 
     @classmethod
@@ -213,26 +198,17 @@ class RootAuthority:
         public_key = public_key_of_request(csr_pem)
         # A certificate without alternative names belongs to a user and must not work for a server.
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH] + ([ExtendedKeyUsageOID.SERVER_AUTH] if names else [])
+        owner = x509.Name(
+            [
+                x509.NameAttribute(NameOID.COMMON_NAME, name),
+                x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, subject.role.value),
+                x509.NameAttribute(NameOID.ORGANIZATION_NAME, self.cluster_id),
+            ]
+        )
+        until = min(now + validity, self._certificate.not_valid_after_utc.timestamp())
         builder = (
-            x509.CertificateBuilder()
-            .subject_name(
-                x509.Name(
-                    [
-                        x509.NameAttribute(NameOID.COMMON_NAME, name),
-                        x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, subject.role.value),
-                        x509.NameAttribute(NameOID.ORGANIZATION_NAME, self.cluster_id),
-                    ]
-                )
-            )
-            .issuer_name(self._certificate.subject)
-            .public_key(public_key)
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(_utc(now - BACKDATED_SECONDS))
-            .not_valid_after(min(_utc(now + validity), self._certificate.not_valid_after_utc))
-            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_key_usage(certificate_authority=False), critical=True)
+            begin_certificate(owner, self._certificate.subject, public_key, now, until, is_ca=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
             .add_extension(_authority_key(self._certificate), critical=False)
         )
         if names:
@@ -240,6 +216,38 @@ class RootAuthority:
             builder = builder.add_extension(alternatives, critical=False)
         certificate = builder.sign(self._key, hashes.SHA256())
         return certificate.public_bytes(serialization.Encoding.PEM) + self._cross_signed_pem + self.certificate_pem
+
+
+def begin_certificate(
+    subject: x509.Name,
+    issuer: x509.Name,
+    key: CertificatePublicKeyTypes,
+    now: float,
+    until: float,
+    *,
+    is_ca: bool,
+    path_length: int | None = None,
+) -> x509.CertificateBuilder:
+    """The fields that every certificate for a new key has."""
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(_utc(now - BACKDATED_SECONDS))
+        .not_valid_after(_utc(until))
+        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=path_length), critical=True)
+        .add_extension(_key_usage(certificate_authority=is_ca), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+    )
+
+
+def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    """Unencrypted."""
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
 
 
 def join_token(ca_pem: bytes, secret: str) -> str:

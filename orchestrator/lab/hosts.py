@@ -22,6 +22,7 @@ from pathlib import Path
 
 import grpc
 from swarm.errors import DeadlineExceeded, InternalError, SwarmError, from_rpc
+from swarm.host.labs import IN_LAB
 from swarm.host.python import python
 from swarm.identity.peers import write_atomically
 from swarm.rpc.channels import open_local
@@ -78,7 +79,7 @@ async def start_daemon(host: LabHost, *options: str, log_level: str = "info") ->
         "--docker-socket", str(host.docker_socket),
         *options,
     ]  # fmt: skip
-    daemon = spawn(arguments, namespace=host.namespace_path, log=host.log)
+    daemon = spawn(arguments, namespace=host.namespace_path, log=host.log, environment={IN_LAB: "1"})
     try:
         async with asyncio.timeout(SOCKET_TIMEOUT):
             while await daemon_state(host) is None:

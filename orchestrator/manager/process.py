@@ -22,6 +22,7 @@ from functools import partial
 from swarm.clock import SystemClock
 from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
 from swarm.host import footprint
+from swarm.host.labs import in_lab
 from swarm.identity.peers import Peer, Role, check_authority, check_not_revoked, write_atomically
 from swarm.identity.tokens import new_secret
 from swarm.ids import id_source, stocked_id_source
@@ -49,6 +50,7 @@ from orchestrator.consensus import Leadership, Member
 from orchestrator.controllers.loop import ControlLoop
 from orchestrator.dispatcher.service import DispatcherService
 from orchestrator.findings.observer import Observer
+from orchestrator.https.keeper import CertificateKeeper
 from orchestrator.identity.certificates import UnlistedCertificates
 from orchestrator.identity.enrolment import CertificatesService, EnrolmentService
 from orchestrator.identity.membership import join_host_port
@@ -135,6 +137,9 @@ class Manager:
                 self._notifier.run,
                 self._unlisted.run,
                 self._tracker.run,
+                CertificateKeeper(
+                    self.store, self._transactions, clock=self._clock, ids=id_source(), in_lab=in_lab()
+                ).run,
                 ScheduledBackups(
                     self.store, self._transactions, self._channels.to_agent, self._backups.saved, self._clock
                 ).run,

@@ -68,7 +68,7 @@ CLUSTER = declare(
         types.Cluster,
         tables.ClusterTable,
         rules.check_cluster,
-        hidden=("ca.private_key_pem", "join_secrets", "unlock_key", "notifications.url"),
+        hidden=("ca.private_key_pem", "join_secrets", "unlock_key", "notifications.url", "site_keys"),
         since=features.FIRST,
     )
 )
@@ -129,7 +129,7 @@ SERVICE_LOGINS = declare(
 # `dispatcher.assignments.tracker` sends them to their holders.
 IMAGE = declare(Kind("image", types.Image, tables.ImageTable, rules.allow_all, since=features.IMAGES))
 
-# Proxy nodes get those of the domains that have routes.
+# Proxy nodes get those that are in use.
 SITE_CERTIFICATE = declare(
     Kind("site_certificate", SiteCertificate, hidden=("private_key_pem",), since=features.ROUTES, on_disk=False)
 )

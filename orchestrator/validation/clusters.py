@@ -15,6 +15,7 @@ from swarm.specs.references import parse_image_reference
 from swarm.specs.sources import MAX_SOURCES, parse_source
 from swarm.v1 import types_pb2
 
+from orchestrator.validation.acme import check_acme_spec
 from orchestrator.validation.networks import LONGEST_PREFIX, parse_subnet
 
 MAX_POOLS = 64
@@ -35,6 +36,7 @@ def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
     for source in spec.allow_from:
         parse_source(source, "allow_from")
     check_proxy_spec(spec.proxy)
+    check_acme_spec(spec.acme)
     if spec.data_path_port:
         check_range("data_path_port", spec.data_path_port, 1024, 49151)  # the registered ports
         if 30000 <= spec.data_path_port <= 32767:

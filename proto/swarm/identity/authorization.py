@@ -106,14 +106,14 @@ ALLOWED: dict[str, frozenset[Role]] = {
         for method in (
             "GetInfo", "GetCluster", "ListNodes", "GetNode", "ListServices", "GetService", "WatchService", "ServiceLogs",
             "ListTasks", "GetTask", "ListRevisions", "ListNetworks", "GetNetwork", "ListObjects", "GetObject",
-            "ListVolumes", "ListServiceHealth", "ListPublishedImages", "ListImageHosts",
+            "ListVolumes", "ListServiceHealth", "ListPublishedImages", "ListImageHosts", "GetSiteAuthority",
         )
     },
     **{
         _CONTROL + method: _WRITE
         for method in (
             "UpdateCluster", "GetJoinTokens", "RotateJoinToken", "GetUnlockKey", "RotateUnlockKey", "IssueCertificate",
-            "RevokeCertificate", "SaveSnapshot",
+            "RevokeCertificate", "RenewSiteCertificate", "SaveSnapshot",
             "UpdateNode", "RemoveNode", "CreateService", "UpdateService", "RemoveService", "CreateNetwork", "RemoveNetwork",
             "CheckImages", "CheckStack", "CheckLogin",
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",

@@ -1,0 +1,57 @@
+"""The calls about the certificates of routes, and the checks of their settings."""
+
+from __future__ import annotations
+
+from swarm.errors import FailedPrecondition, InUse, NotFound
+from swarm.host.labs import in_lab
+from swarm.v1 import control_pb2, types_pb2
+from swarm.v1.routes_pb2 import AcmeSpec
+from swarm.v1.site_certificates_pb2 import SiteCertificate
+
+from orchestrator.api.calls import Calls, Context, require_written
+from orchestrator.api.hidden import shown
+from orchestrator.https import internal_ca, orders
+from orchestrator.https.issuers import directory_of
+from orchestrator.identity.membership import require_cluster
+from orchestrator.store import Snapshot, kinds
+from orchestrator.validation.acme import OFF
+
+
+def check_acme_change(snapshot: Snapshot, old: AcmeSpec, new: AcmeSpec) -> None:
+    """Raises NotFound and FailedPrecondition if a new setting would have no effect."""
+    if new.dns_secret not in ("", old.dns_secret) and not snapshot.table(kinds.SECRET).named(new.dns_secret):
+        raise NotFound(f'acme.dns_secret: there is no secret "{new.dns_secret}"; `swarmctl secret create` makes one')
+    if new.directory not in ("", OFF, old.directory) and not directory_of(new, in_lab=in_lab()):
+        raise FailedPrecondition("acme.directory: a lab calls no public authority; use one with a private address")
+
+
+def check_secret_removal(snapshot: Snapshot, secret: types_pb2.Secret) -> None:
+    """Raises InUse if the secret names the DNS provider."""
+    name = secret.spec.name
+    if name == require_cluster(snapshot).spec.acme.dns_secret:
+        raise InUse(
+            f"""secret "{name}" is used for wildcards; end that first: swarmctl swarm update --acme-dns-secret ''"""
+        )
+
+
+class SiteCalls(Calls):
+    """A part of `ControlService`."""
+
+    async def GetSiteAuthority(
+        self, request: control_pb2.GetSiteAuthorityRequest, context: Context
+    ) -> control_pb2.GetSiteAuthorityResponse:
+        await self._read()
+        await self._write(types_pb2.Cluster, "", lambda snapshot: internal_ca.missing_keys(snapshot, self.clock.wall()))
+        keys = require_cluster(self.store.snapshot()).site_keys
+        return control_pb2.GetSiteAuthorityResponse(certificate_pem=keys.ca_pem)
+
+    async def RenewSiteCertificate(
+        self, request: control_pb2.RenewSiteCertificateRequest, context: Context
+    ) -> SiteCertificate:
+        written = await self._write(
+            SiteCertificate,
+            request.request_id,
+            lambda snapshot: orders.renew_now(snapshot, request.domain, self.clock.wall()),
+        )
+        certificate: SiteCertificate = shown(require_written(written))
+        return certificate

@@ -1,0 +1,51 @@
+"""Decides who signs a domain: an ACME authority, named by the URL of its directory, or the internal CA. Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+from urllib.parse import urlsplit
+
+from swarm.specs.domains import WILDCARD
+from swarm.v1.routes_pb2 import AcmeSpec
+
+from orchestrator.validation.acme import OFF
+
+INTERNAL = "internal"
+LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
+
+# Reserved names (RFC 6761, 6762, 7686, 8375, 9476), and top-level domains that are common in private networks.
+_PRIVATE_ENDINGS = (
+    ".localhost", ".test", ".example", ".invalid", ".local", ".onion", ".arpa", ".alt", ".internal",
+    ".lan", ".home", ".corp", ".intranet", ".private", ".localdomain",
+)  # fmt: skip
+
+
+def directory_of(spec: AcmeSpec, *, in_lab: bool) -> str:
+    """The URL of the swarm's ACME authority. Empty if it has none.
+
+    A lab has no public one, even if it was restored from the snapshot of a real swarm."""
+    url = spec.directory or LETS_ENCRYPT
+    return "" if url == OFF or (in_lab and not is_private(host_of(url))) else url
+
+
+def issuer_of(domain: str, directory: str) -> str:
+    """The issuer of a domain whose routes name none."""
+    return directory if directory and not is_private(domain) else INTERNAL
+
+
+def is_private(host: str) -> bool:
+    """Whether a name or an address has no meaning on the internet."""
+    try:
+        return not ipaddress.ip_address(host).is_global
+    except ValueError:
+        return "." not in host or host.endswith(_PRIVATE_ENDINGS)
+
+
+def host_of(issuer: str) -> str:
+    """What users see of an issuer."""
+    return urlsplit(issuer).hostname or issuer
+
+
+def wildcard_of(domain: str) -> str:
+    """The wildcard that covers a domain."""
+    return WILDCARD + domain.partition(".")[2]

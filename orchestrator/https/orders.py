@@ -1,0 +1,187 @@
+"""Decides when to check a domain and when to order its certificate, and records the results. Pure.
+
+An order needs a check that passed after the order became due. Checks cost nothing at the authority, so a failed one is
+repeated within a minute. A failed order waits for its backoff. Each order is stored before it starts, so it counts
+against the limits even if the leader dies. The next leader then simply orders again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+
+from swarm.clock import rfc3339, seconds_of, timestamp
+from swarm.errors import NotFound, ResourceExhausted
+from swarm.v1.acme_pb2 import AcmeResult
+from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteOrder, SiteProblem
+
+from orchestrator.https.issuers import INTERNAL, LETS_ENCRYPT, wildcard_of
+from orchestrator.https.upkeep import RATE_LIMIT, end_backoff, install
+from orchestrator.identity.authority import DAY
+from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
+
+MINUTE, HOUR, WEEK = 60.0, 3600.0, 7 * DAY
+BACKOFF = (MINUTE, 10 * MINUTE, 100 * MINUTE, DAY)
+UNREACHABLE = "authority-unreachable"  # the kind of a failure that the authority did not see
+CHECK_PERIOD = 12 * HOUR  # of a domain without problems
+CHECK_LIFE = 10 * MINUTE  # an order that waited longer for its turn needs a new check
+
+
+@dataclass(frozen=True)
+class _Limit:
+    orders: int
+    period: float
+    of: str  # completes "N … " in a message
+    counts: Callable[[SiteOrder], bool]
+    group: Callable[[SiteCertificate], str]
+    holds_renewals: bool = True
+
+
+# Those of Let's Encrypt. Other authorities state theirs in refusals. An order with an unknown result counts as a success.
+_LIMITS = (
+    _Limit(300, 3 * HOUR, "orders in 3 hours", lambda _: True, lambda _: ""),
+    _Limit(5, HOUR, "failed orders of a domain in an hour", lambda o: o.failed, lambda c: c.id),
+    _Limit(5, WEEK, "certificates for a domain in a week", lambda o: not o.failed, lambda c: c.id),
+    _Limit(
+        50,
+        WEEK,
+        "new certificates below a registered domain in a week",
+        lambda o: not o.failed and not o.renewal,
+        lambda c: c.registered_domain,
+        holds_renewals=False,
+    ),
+)
+
+
+@dataclass(frozen=True)
+class Due:
+    """Domains to check and to order now, the most urgent first."""
+
+    checks: list[str]
+    orders: list[str]
+
+
+def due(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str], now: float) -> Due:
+    """`checked` says when this leader last began to check each domain. `busy` are the domains with a running order."""
+    checks, orders = [], []
+    for certificate in snapshot.table(kinds.SITE_CERTIFICATE):
+        domain = certificate.spec.name
+        if not certificate.in_use or certificate.wanted_issuer == INTERNAL or domain in busy:
+            continue
+        last, order_at = checked.get(domain, -math.inf), _order_at(certificate)
+        if certificate.HasField("check"):
+            period = min(MINUTE, max(1.0, (last - seconds_of(certificate.check.since)) / 4))
+        else:
+            period = CHECK_LIFE if order_at <= now else CHECK_PERIOD
+        is_outdated = any(last < at <= now for at in (order_at, seconds_of(certificate.retry_at)))
+        if is_outdated or last + period <= now:
+            checks.append((last, domain))
+        elif order_at <= now and not certificate.HasField("check"):
+            orders.append((seconds_of(certificate.expires_at), domain))
+    return Due([domain for _, domain in sorted(checks)], [domain for _, domain in sorted(orders)])
+
+
+def _order_at(certificate: SiteCertificate) -> float:
+    renew_at = seconds_of(certificate.renew_at) if _is_renewal(certificate) else 0.0
+    return max(renew_at, seconds_of(certificate.retry_at))
+
+
+def _is_renewal(certificate: SiteCertificate) -> bool:
+    return certificate.issuer == certificate.wanted_issuer
+
+
+def after_check(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
+    certificate.registered_domain = result.registered_domain or certificate.registered_domain
+    if result.HasField("problem"):
+        _set_problem(certificate.check, result.problem, now)
+    elif certificate.HasField("check"):  # the fault that was mended may also have failed the last order
+        certificate.ClearField("check")
+        if certificate.HasField("failure"):
+            end_backoff(certificate, now)
+    if _is_renewal(certificate) and 0 < result.renew < seconds_of(certificate.renew_at):
+        certificate.renew_at.CopyFrom(timestamp(result.renew))
+
+
+def begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: float) -> bool:
+    """Records an order. Returns False, and records the delay instead, if the order would exceed a limit."""
+    order = SiteOrder(at=timestamp(now), renewal=_is_renewal(certificate))
+    until, limit = _held_until(snapshot, certificate, order)
+    if until > now:
+        problem = f"Let's Encrypt allows only {limit}"
+        _fail(certificate, SiteProblem(kind=RATE_LIMIT, problem=problem), until, now)
+        return False
+    recent = [each for each in certificate.orders if seconds_of(each.at) > now - WEEK]
+    certificate.ClearField("orders")
+    certificate.orders.extend([*recent, order])
+    certificate.retry_at.CopyFrom(timestamp(now))
+    return True
+
+
+def _held_until(snapshot: Snapshot, certificate: SiteCertificate, order: SiteOrder) -> tuple[float, str]:
+    held = [(0.0, "")]
+    for limit in _LIMITS if certificate.wanted_issuer == LETS_ENCRYPT else ():
+        if order.renewal and not limit.holds_renewals:
+            continue
+        times = sorted(
+            seconds_of(each.at)
+            for other in snapshot.table(kinds.SITE_CERTIFICATE)
+            if limit.group(other) == limit.group(certificate)
+            for each in other.orders
+            if limit.counts(each)
+        )
+        if len(times) >= limit.orders:
+            held.append((times[-limit.orders] + limit.period, f"{limit.orders} {limit.of}"))
+    return max(held)
+
+
+def after_order(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
+    """A failure keeps the present chain."""
+    if result.HasField("issued"):
+        install(certificate, result.issued, certificate.wanted_issuer, now)
+        certificate.ClearField("failure")
+        certificate.failures = 0
+        return
+    delay = BACKOFF[min(certificate.failures, len(BACKOFF) - 1)]
+    if _is_renewal(certificate):  # a certificate with a short life must not expire during one delay
+        delay = min(delay, max(BACKOFF[2], (seconds_of(certificate.expires_at) - now) / 2))
+    if result.problem.kind == UNREACHABLE:
+        delay = min(delay, BACKOFF[1])
+        del certificate.orders[-1:]
+    elif certificate.orders:
+        certificate.orders[-1].failed = True
+    certificate.failures += 1
+    _fail(certificate, result.problem, now + max(delay, min(result.retry_after, WEEK)), now)
+
+
+def _fail(certificate: SiteCertificate, problem: SiteProblem, retry_at: float, now: float) -> None:
+    _set_problem(certificate.failure, problem, now)
+    certificate.retry_at.CopyFrom(timestamp(retry_at))
+
+
+def _set_problem(stored: SiteProblem, found: SiteProblem, now: float) -> None:
+    stored.kind, stored.problem, stored.advice = found.kind, found.problem, found.advice
+    if not stored.HasField("since"):
+        stored.since.CopyFrom(timestamp(now))
+
+
+def serving(snapshot: Snapshot, domain: str) -> SiteCertificate | None:
+    """The certificate that proxies show for a domain, unless its routes name a secret."""
+    found = map(snapshot.table(kinds.SITE_CERTIFICATE).by_name, (domain, wildcard_of(domain)))
+    return next((each for each in found if each is not None and each.in_use), None)
+
+
+def renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Change]:
+    """Raises NotFound, and ResourceExhausted while a rate limit applies."""
+    stored = serving(snapshot, domain)
+    if stored is None:
+        raise NotFound(
+            f"the swarm issues no certificate for {domain!r}; `swarmctl route ls` shows the domains and their issuers"
+        )
+    if stored.failure.kind == RATE_LIMIT and seconds_of(stored.retry_at) > now:
+        until = rfc3339(stored.retry_at.seconds, 0)
+        raise ResourceExhausted(f"{domain} cannot be ordered before {until}: {stored.failure.problem}")
+    changed = copy_of(stored)
+    changed.renew_at.CopyFrom(timestamp(now))
+    end_backoff(changed, now)
+    return [Update(changed)]

@@ -1,0 +1,105 @@
+"""The internal CA, and what callers see of it."""
+
+from __future__ import annotations
+
+import contextlib
+import ssl
+from pathlib import Path
+
+import pytest
+from swarm.errors import FailedPrecondition, NotFound
+from swarm.v1 import control_pb2 as control
+from swarm.v1.routes_pb2 import AcmeSpec
+from swarm.v1.site_certificates_pb2 import SiteCertificate
+
+from orchestrator.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of, issuer_of
+from orchestrator.store import Update, copy_of, kinds
+from tests.unit.orchestrator.api.support import CONTEXT, Api
+from tests.unit.orchestrator.https.support import Sites
+
+LONG = f"{'a' * 63}.{'b' * 63}.test"
+
+
+async def authority(api: Api) -> bytes:
+    return (await api.service.GetSiteAuthority(control.GetSiteAuthorityRequest(), CONTEXT)).certificate_pem
+
+
+def shake_hands(certificate: SiteCertificate, ca_pem: bytes, domain: str, directory: Path) -> None:
+    """With the strict checks of Python 3.13. Raises SSLCertVerificationError."""
+    (directory / "site.pem").write_bytes(certificate.chain_pem + certificate.private_key_pem)
+    serving, trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context(cadata=ca_pem.decode())
+    serving.load_cert_chain(directory / "site.pem")
+    trusting.verify_flags |= ssl.VERIFY_X509_STRICT
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client, server = trusting.wrap_bio(down, up, server_hostname=domain), serving.wrap_bio(up, down, server_side=True)
+    for side in (client, server):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    client.do_handshake()
+
+
+async def test_a_lab_signs_every_domain_with_a_ca_of_its_own(tmp_path: Path) -> None:
+    sites = Sites(api := await Api().start())
+    ca_pem = await authority(api)
+    async with sites.leading():
+        await sites.route("web", "shop.example.com", "web.localhost", "*.app.test", LONG)
+        await sites.route("many", *(f"site{number}.test" for number in range(500)))
+        await sites.until(lambda: len(api.snapshot.table(kinds.SITE_CERTIFICATE)) == 504)
+
+    assert await authority(api) == ca_pem
+    for domain in ("shop.example.com", "web.localhost", "*.app.test", LONG):
+        shake_hands(sites.stored(domain), ca_pem, domain.replace("*", "any"), tmp_path)
+        assert (sites.state(domain).issuer, sites.state(domain).state) == (INTERNAL, "valid")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shake_hands(sites.stored(LONG), api.authority.certificate_pem, LONG, tmp_path)
+
+
+async def test_renewal_on_request_shows_no_key() -> None:
+    sites = Sites(api := await Api().start())
+    async with sites.leading():
+        await sites.route("web", "web.test")
+        await sites.until(lambda: sites.stored("web.test").in_use)
+        first = sites.stored("web.test")
+        response = await api.service.RenewSiteCertificate(
+            control.RenewSiteCertificateRequest(domain="web.test"), CONTEXT
+        )
+        await sites.until(lambda: sites.stored("web.test").private_key_pem != first.private_key_pem)
+    cluster = await api.service.GetCluster(control.GetClusterRequest(), CONTEXT)
+
+    seen = [response.SerializeToString(), cluster.SerializeToString(), *api.store.history.after(0)]
+    assert not any(b"PRIVATE KEY" in data for data in seen)
+    with pytest.raises(NotFound, match="route ls"):
+        await api.service.RenewSiteCertificate(control.RenewSiteCertificateRequest(domain="other.test"), CONTEXT)
+
+
+async def test_no_keys_are_written_below_their_feature_level() -> None:
+    api = await Api().start()
+    cluster = copy_of(api.snapshot.cluster)
+    cluster.feature_level = 4
+    await api.transactions.commit([Update(cluster)])
+
+    with pytest.raises(FailedPrecondition, match="needs feature level 5"):
+        await authority(api)
+
+
+@pytest.mark.parametrize(
+    "domain", ["web", "a.localhost", "*.a.test", "nas.home.arpa", "a.b.internal", "printer.local", "router.lan"]
+)
+def test_no_public_authority_is_asked_for_a_private_name(domain: str) -> None:
+    assert issuer_of(domain, LETS_ENCRYPT) == INTERNAL
+
+
+@pytest.mark.parametrize(
+    ("given", "real", "lab"),
+    [
+        ("", LETS_ENCRYPT, False),
+        ("off", "", False),
+        ("https://acme.example.org/test", "https://acme.example.org/test", False),
+        ("https://1.2.3.4/dir", "https://1.2.3.4/dir", False),
+        ("https://10.0.0.1:14000/dir", "https://10.0.0.1:14000/dir", True),
+        ("https://localhost:14000/dir", "https://localhost:14000/dir", True),
+    ],
+)
+def test_a_lab_uses_only_private_authorities(given: str, real: str, lab: bool) -> None:
+    assert directory_of(AcmeSpec(directory=given), in_lab=False) == real
+    assert directory_of(AcmeSpec(directory=given), in_lab=True) == (real if lab else "")
