@@ -84,6 +84,7 @@ class Host:
     gid: int
     addresses: Sequence[str] = ("0.0.0.0",)
     ports: tuple[int, int] = PROXY_PORTS  # HTTP and HTTPS
+    closed_port: int = 1  # nothing listens there on loopback; only root could
 
 
 @dataclass(frozen=True)
@@ -152,7 +153,7 @@ def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration
             site.backend: _section(f"backend {site.backend}", *_backend(site, by_domain[site.route.domain]))
             for site in routes
         },
-        servers={f"{site.backend}/{name}": server for site in routes for name, server in _servers(site)},
+        servers={f"{site.backend}/{name}": server for site in routes for name, server in _servers(site, host)},
         maps={"certified.map": certified, "tasks.map": dict(entry for site in routes for entry in _choices(site))},
         certificates=sites.certificates,
     )
@@ -326,8 +327,8 @@ def _choices(site: Site) -> Iterator[tuple[str, str]]:
         yield from ((f"{number}@{site.backend}", canaries[number % len(canaries)]) for number in range(_CANARY_CHOICES))
 
 
-def _servers(site: Site) -> Iterator[tuple[str, Server]]:
+def _servers(site: Site, host: Host) -> Iterator[tuple[str, Server]]:
     protocol = " proto h2" if site.route.protocol == ROUTE_PROTOCOL_H2C else ""
-    yield PLACEHOLDER, Server("unix@/nothing backup", enabled=site.has_tasks)
+    yield PLACEHOLDER, Server(f"127.0.0.1:{host.closed_port} backup", enabled=site.has_tasks)
     for target in site.targets:
         yield target.task_id, Server(f"{target.address}{protocol} {_SERVER}", target.weight)

@@ -35,6 +35,7 @@ INTERVAL = 2.0  # seconds between two retries, and between two rounds of clean-u
 GRACE_PERIOD = 5.0  # seconds for open requests when the proxy stops
 MAX_RETIRED = 32  # replaced processes that still have connections; beyond that, the oldest is stopped
 _NOBODY = 65534
+_FAIL_HEALTH_CHECKS = f"experimental-mode on; set var {CLOSING} bool(1)"  # HAProxy 2.6 needs the mode
 _MIN_LIFETIME = 0.2  # seconds between two starts of a process that keeps crashing
 
 
@@ -147,7 +148,7 @@ class Proxy:
         async with self._lock:
             for active in process.find(self._directory.path, process.ACTIVE):
                 try:
-                    await active.ask(f"set var {CLOSING} bool(1)")
+                    await active.ask(_FAIL_HEALTH_CHECKS)
                 except Unavailable as error:
                     log.warning("the proxy's health path does not fail: %s", error)
 
@@ -243,7 +244,7 @@ class Proxy:
             await self._check_ports()
         started = await process.start(self._directory.path, active[-1] if active else None)
         if self._closing:
-            await started.ask(f"set var {CLOSING} bool(1)")
+            await started.ask(_FAIL_HEALTH_CHECKS)
         if active:
             await self._notify()
         self._process, self._retired = started, {}

@@ -9,8 +9,8 @@ from tests.unit.agent.proxy.support import Node, reserved_port, running_applicat
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
     """The path of its directory is longer than that of a socket may be, and has a space."""
-    with reserved_port() as http, reserved_port() as https:
-        made = Node(tmp_path / f"run {'x' * 100}" / "proxy", (http, https))
+    with reserved_port() as http, reserved_port() as https, reserved_port() as closed:
+        made = Node(tmp_path / f"run {'x' * 100}" / "proxy", (http, https), closed)
         yield made
         made.close()
 

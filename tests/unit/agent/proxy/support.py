@@ -121,9 +121,9 @@ def reserved_port() -> Iterator[int]:
 class Node:
     """A `Proxy` on an event loop in another thread, so that tests can use blocking clients."""
 
-    def __init__(self, directory: Path, ports: tuple[int, int]) -> None:
+    def __init__(self, directory: Path, ports: tuple[int, int], closed_port: int) -> None:
         self.directory = directory
-        self.host = replace(this_host(), addresses=("127.0.0.1",), ports=ports)
+        self.host = replace(this_host(), addresses=("127.0.0.1",), ports=ports, closed_port=closed_port)
         self.published: dict[int, str] = {}
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
