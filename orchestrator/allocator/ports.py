@@ -20,9 +20,9 @@ def is_ingress(port: PortConfig) -> bool:
     return port.mode != PUBLISH_MODE_HOST
 
 
-def has_ingress_ports(service: Service) -> bool:
-    """Whether the service's tasks need an address on the ingress network."""
-    return any(is_ingress(port) for port in service.spec.ports)
+def needs_ingress(service: Service) -> bool:
+    """Whether the service's tasks need an address on the ingress network: for published ports, or for proxies."""
+    return bool(service.spec.routes) or any(is_ingress(port) for port in service.spec.ports)
 
 
 def publish(

@@ -3,7 +3,8 @@
 * Networks get a VNI and a subnet.
 * Services get their published ports and a virtual IP on each of their networks.
 * Standalone containers get an address on the networks that they request.
-* Tasks get an address on each of their networks, and on the ingress network if their service publishes ports there.
+* Tasks get an address on each of their networks, and on the ingress network if their service has routes or
+  publishes ports there.
 
 A task whose allocation fails stays NEW, and its status says why. If a network is full, a task may wait for the
 address of its predecessor. The controllers then stop that task first, and nothing else gets the address.
@@ -34,7 +35,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.allocator.attachments import attach_containers
 from orchestrator.allocator.networks import AddressPool, allocate_network, needs_allocation
-from orchestrator.allocator.ports import has_ingress_ports, host_mode_ports, publish
+from orchestrator.allocator.ports import host_mode_ports, needs_ingress, publish
 from orchestrator.allocator.rotation import Rotation
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
@@ -181,7 +182,7 @@ class _Allocation:
         if revision.id not in self._networks:
             self._networks[revision.id] = networks_of(self.snapshot, revision.spec.task)
         wanted = list(self._networks[revision.id])
-        if service.spec.ports and has_ingress_ports(service):
+        if needs_ingress(service):
             ingress = self.snapshot.networks.ingress()
             if ingress is None:
                 yield from waiting_because(self.now, task, "waits for the ingress network, which does not exist")

@@ -8,7 +8,7 @@ from swarm.names import DEFAULT_NETWORK
 from swarm.v1 import types_pb2
 
 from orchestrator.allocator.hosts import node_within
-from orchestrator.allocator.ports import has_ingress_ports
+from orchestrator.allocator.ports import needs_ingress
 from orchestrator.api.in_use import check_unused
 from orchestrator.store import Change, Create, Remove, Snapshot, kinds
 from orchestrator.store.tables import node_name
@@ -49,9 +49,10 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
     if name == DEFAULT_NETWORK or (network.spec.ingress and not force):
         raise FailedPrecondition(f'network "{name}" belongs to the swarm itself and cannot be removed')
     for service in snapshot.services if network.spec.ingress else ():
-        if not service.removing and has_ingress_ports(service):
+        if not service.removing and needs_ingress(service):
+            carried = "routes" if service.spec.routes else "published ports"
             raise FailedPrecondition(
-                f'network "{name}" carries the published ports of service "{service.spec.name}"; remove them first'
+                f'network "{name}" carries the {carried} of service "{service.spec.name}"; remove them first'
             )
     check_unused(snapshot, f'network "{name}"', lambda task: any(used.network == network.id for used in task.networks))
     for task in snapshot.tasks.on_network(network.id):

@@ -34,7 +34,7 @@ from swarm.v1.types_pb2 import (
     TaskStatus,
 )
 
-from orchestrator.allocator.ports import has_ingress_ports, is_ingress
+from orchestrator.allocator.ports import is_ingress, needs_ingress
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.scheduler.volumes.contents import conflict_on
 from orchestrator.scheduler.volumes.placement import has_slot_volumes, volumes_with_primary
@@ -90,7 +90,7 @@ class ServiceState:
     @cached_property
     def _ingress_id(self) -> str:
         """The id of the ingress network if the service's tasks need an address on it. Empty otherwise."""
-        ingress = self.snapshot.networks.ingress() if has_ingress_ports(self.service) else None
+        ingress = self.snapshot.networks.ingress() if needs_ingress(self.service) else None
         return "" if ingress is None else ingress.id
 
     def slots(self, keys: Iterable[SlotKey] | None = None) -> list[Slot]:
@@ -194,7 +194,7 @@ class ServiceState:
         return self.spec_is_old(task.revision_id) or self._ports_moved(task)
 
     def _ports_moved(self, task: Task) -> bool:
-        """Whether the service's ports changed so that this task has the wrong host ports or no ingress address."""
+        """Whether ports or routes changed so that this task has the wrong host ports or no ingress address."""
         wanted, has_ports = self._host_ports, task.host_ports
         if not (wanted or has_ports or self._ingress_id) or task.status.state < TASK_STATE_PENDING:
             return False

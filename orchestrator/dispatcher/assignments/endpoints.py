@@ -71,7 +71,7 @@ def _phase(
 
 
 def endpoints_of(
-    task: types.Task, node: types.Node | None, revision: types.ServiceRevision | None, *, serving: bool
+    task: types.Task, node: types.Node | None, revision: types.ServiceRevision | None, ingress_id: str, *, serving: bool
 ) -> Iterator[dispatcher.Endpoint]:
     """The task's endpoint on each of its networks."""
     hostname = _hostname(task, node, revision)
@@ -87,6 +87,7 @@ def endpoints_of(
                 serving=serving,
                 hostname=hostname,
                 slot=task.slot,
+                revision_id=task.revision_id if attachment.network_id == ingress_id else "",
             )
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.packing import packed
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.assignments import wire
@@ -22,7 +21,7 @@ def wire_key(key: Key) -> wire.Key:
         return wire.revision_key(id_)
     if kind is kinds.NETWORK:
         return wire.network_key(id_)
-    return wire.Key(dispatcher.ASSIGNED_KIND_OTHER, f"{kind.message.DESCRIPTOR.full_name}/{id_}")
+    return wire.other_key(kind.message, id_)
 
 
 def fragment_of(snapshot: Snapshot, key: Key) -> bytes:
@@ -35,4 +34,4 @@ def fragment_of(snapshot: Snapshot, key: Key) -> bytes:
         return wire.changed(dispatcher.AssignedObject(revision=obj))
     if kind is kinds.NETWORK:
         return wire.changed(dispatcher.AssignedObject(network=obj))
-    return wire.changed(dispatcher.AssignedObject(other=packed(obj), memory_only=not kind.on_disk))
+    return wire.changed_other(obj, memory_only=not kind.on_disk)

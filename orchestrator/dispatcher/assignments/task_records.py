@@ -50,9 +50,10 @@ class _Tally:
 class TaskRecords:
     """Writes the needs and endpoints of tasks to `needs` and `contents`."""
 
-    def __init__(self, needs: Needs, contents: Contents) -> None:
+    def __init__(self, needs: Needs, contents: Contents, ingress_id: str) -> None:
         self._needs = needs
         self._contents = contents
+        self._ingress_id = ingress_id
         self._records: dict[str, _Record] = {}
         self._tallies: dict[str, _Tally] = {}  # by service
         self._stopping: dict[str, int] = {}  # node → number of stopping tasks
@@ -170,7 +171,7 @@ class TaskRecords:
         serving = record.phase.serving or (record.phase.leaving and self._tallies[record.uses.service_id].serve_on)
         node, revision = snapshot.nodes.get(record.node_id), snapshot.revisions.get(task.revision_id)
         named = revision is not None and bool(revision.spec.task.container.hostname)
-        for endpoint in endpoints_of(task, node, revision, serving=serving):
+        for endpoint in endpoints_of(task, node, revision, self._ingress_id, serving=serving):
             self._contents.put_endpoint(endpoint, record.node_id, named=named)
 
     def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: Phase) -> _Uses:

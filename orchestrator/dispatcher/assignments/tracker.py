@@ -7,6 +7,7 @@ A node's *mirror* contains:
 * the networks of the node's standalone containers;
 * the volumes that have their primary or a copy on the node (`volumes`);
 * the swarm's own images that the node keeps;
+* on proxy nodes, the routes with their certificates and secrets (`proxies`);
 * the ingress network;
 * all endpoints and services on these networks, but only `samples` of large services;
 * every other node, as a peer.
@@ -41,6 +42,7 @@ from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.assignments.needs import Needs
 from orchestrator.dispatcher.assignments.networks import Contents, Group, GroupChange
 from orchestrator.dispatcher.assignments.objects import fragment_of, wire_key
+from orchestrator.dispatcher.assignments.proxies import Proxies
 from orchestrator.dispatcher.assignments.samples import Moves, Reader, Samples
 from orchestrator.dispatcher.assignments.sections import Digests, Section
 from orchestrator.dispatcher.assignments.task_records import TaskRecords
@@ -67,14 +69,22 @@ class Mirrors:
         self._needs = Needs()
         self._contents = Contents()
         self.samples = Samples(self._contents, self._rng)
-        self._tasks = TaskRecords(self._needs, self._contents)
+        self._tasks = TaskRecords(self._needs, self._contents, self._ingress_id)
+        self._proxies = Proxies(self._needs)
         self._service_networks: dict[str, tuple[str, ...]] = {}
         self._peers: dict[str, Section] = {}  # by name
         # node → its standalone containers, with their networks
         self._attachments: dict[str, frozenset[tuple[str, str]]] = {}
         self._volume_places = VolumeLocations()
         self._image_holders: dict[str, set[str]] = {}
-        followed: tuple[Kind[Any], ...] = (kinds.NODE, kinds.VOLUME, kinds.IMAGE, kinds.SERVICE, kinds.TASK)
+        followed: list[Kind[Any]] = [
+            kinds.NODE,
+            kinds.VOLUME,
+            kinds.IMAGE,
+            kinds.SERVICE,
+            kinds.TASK,
+            kinds.SITE_CERTIFICATE,
+        ]
         self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
         self._needs.take()
         self._contents.take(partial(self._threshold.large_size, snapshot))
@@ -124,6 +134,7 @@ class Mirrors:
         for key in self._needs.of(node_id):
             if key[0] is not kinds.NETWORK:
                 fragments += self._content(key).values()
+        fragments += self._proxies.complete(node_id)
         fragments += [wire.changed_task(task) for task in self.snapshot.tasks.on_node(node_id) if is_assigned(task)]
         return fragments
 
@@ -155,6 +166,9 @@ class Mirrors:
         for service_id in touched.get(kinds.SERVICE, ()):
             self._follow_service(service_id)
         self._tasks.apply(self.snapshot, touched.get(kinds.TASK, ()), node_ids, diff)
+        for node_id, fragments in self._proxies.apply(self.snapshot, touched).items():
+            if diff is not None:
+                _send(fragments, [node_id], diff)
 
     def _follow_peer(self, node_id: str, diff: MirrorDiff | None) -> None:
         node = self.snapshot.nodes.get(node_id)

@@ -15,7 +15,9 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
+from google.protobuf.message import Message
 from swarm.limited_ports import separated
+from swarm.packing import packed as packed_any
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -64,9 +66,18 @@ def peer_key(node_id: str) -> Key:
     return Key(dispatcher.ASSIGNED_KIND_PEER, node_id)
 
 
+def other_key(type_: type[Message], id_: str) -> Key:
+    return Key(dispatcher.ASSIGNED_KIND_OTHER, f"{type_.DESCRIPTOR.full_name}/{id_}")
+
+
 def changed(object_: dispatcher.AssignedObject) -> bytes:
     """The fragment for a new or changed object."""
     return _field(_CHANGE_TAG, separated(object_).SerializeToString())
+
+
+def changed_other(message: Message, *, memory_only: bool) -> bytes:
+    """Like `changed`, for a type that has no field of its own."""
+    return changed(dispatcher.AssignedObject(other=packed_any(message), memory_only=memory_only))
 
 
 def changed_task(task: types.Task) -> bytes:

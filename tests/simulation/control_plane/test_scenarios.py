@@ -264,6 +264,23 @@ def test_publishing_another_port_gives_tasks_an_address_on_the_ingress_network()
     assert len({task.node_id for task in serving}) == 2
 
 
+def test_only_the_first_route_replaces_tasks() -> None:
+    world = World(12)
+    web = world.create_service("web", service_spec(2))
+    world.run(10)
+
+    def add_route(domain: str) -> set[str]:
+        world.update_service(web, lambda spec: spec.routes.add(domain=domain, port=80))
+        world.run(60)
+        for task in world.serving(web):
+            assert {attachment.network_id for attachment in task.attachments} == {"net-default", "net-ingress"}
+        return {task.id for task in world.serving(web)}
+
+    routed = add_route("a.test")
+    assert len(routed) == 2
+    assert add_route("b.test") == routed
+
+
 def test_a_port_that_closes_to_others_does_so_in_both_modes() -> None:
     world = World(12)
     spec = service_spec(2)

@@ -38,5 +38,5 @@ def test_a_tasks_own_host_name_is_sent_with_its_placeholders_filled_in() -> None
         id="t", service_name="web", slot=3, node_id="n", revision_id="r",
         attachments=[types.NetworkAttachment(network_id="default", address="10.0.0.5/20")],
     )  # fmt: skip
-    assert [endpoint.hostname for endpoint in endpoints_of(task, node, revision, serving=True)] == ["host-a-3"]
-    assert [endpoint.hostname for endpoint in endpoints_of(task, node, None, serving=True)] == ["web.3"]
+    assert [endpoint.hostname for endpoint in endpoints_of(task, node, revision, "", serving=True)] == ["host-a-3"]
+    assert [endpoint.hostname for endpoint in endpoints_of(task, node, None, "", serving=True)] == ["web.3"]

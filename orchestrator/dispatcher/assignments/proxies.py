@@ -1,0 +1,143 @@
+"""Follows the proxy nodes and what they hold: the proxy's settings, and the routes with their certificates and secrets.
+
+All proxy nodes hold the same, so each object is serialized once. Secrets go through `Needs`, because a task of the node
+may use them as well. A drained node stays a proxy node, because DNS still names it. Pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
+
+from swarm.feature_levels import level_of_node
+from swarm.specs.proxies import is_proxy_node
+from swarm.specs.routes import default_port, route_secrets
+from swarm.v1 import types_pb2 as types
+from swarm.v1.proxy_pb2 import CanaryTraffic, ProxySettings, RoutedService
+from swarm.v1.routes_pb2 import ProxySpec
+from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
+
+from orchestrator.dispatcher.assignments import wire
+from orchestrator.dispatcher.assignments.needs import Needs
+from orchestrator.dispatcher.assignments.sections import Section
+from orchestrator.dispatcher.assignments.wire import Fragments
+from orchestrator.store import Key, Kind, Snapshot, features, kinds, states
+
+SETTINGS_ID = "proxy"
+
+
+class Proxies:
+    """Writes the secrets that proxy nodes need to `needs`."""
+
+    def __init__(self, needs: Needs) -> None:
+        self._needs = needs
+        self._spec: ProxySpec | None = None
+        self._nodes: set[str] = set()
+        self._held = Section("proxies")
+        self._changes: Fragments = {}
+        self._routed: set[str] = set()  # services
+        self._service_of: dict[str, str] = {}  # by revision
+        self._used = Needs()  # the secrets of each service
+        self._secrets: set[Key] = set()
+
+    def complete(self, node_id: str) -> Iterable[bytes]:
+        return self._held.fragments.values() if node_id in self._nodes else ()
+
+    def apply(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> dict[str, Fragments]:
+        """Takes the objects that may have changed. Returns what each node must get."""
+        for service_id in self._touched_services(snapshot, touched):
+            self._follow_service(snapshot, service_id)
+        for key, _, _ in self._used.take():
+            self._follow_secret(key)
+        for id_ in touched.get(kinds.SITE_CERTIFICATE, ()):
+            stored = snapshot.table(kinds.SITE_CERTIFICATE).get(id_)
+            self._put(SiteCertificate, id_, _for_proxies(stored) if stored is not None and stored.in_use else None)
+        cluster = snapshot.cluster or types.Cluster()
+        self._put(ProxySettings, SETTINGS_ID, _settings(cluster) if self._routed else None)
+
+        changes, self._changes = self._changes, {}
+        sent = dict.fromkeys(self._nodes, changes) if changes else {}
+        node_ids = touched.get(kinds.NODE, [])
+        if cluster.spec.proxy != self._spec:
+            self._spec, node_ids = cluster.spec.proxy, [*node_ids, *snapshot.nodes.ids()]
+        for node_id in node_ids:
+            node = snapshot.nodes.get(node_id)
+            selected = node is not None and _runs_proxy(cluster, node)
+            if selected and node_id not in self._nodes:
+                self._nodes.add(node_id)
+                self._needs.add(node_id, self._secrets)
+                sent[node_id] = self._held.fragments
+            elif not selected and node_id in self._nodes:
+                self._nodes.remove(node_id)
+                self._needs.remove(node_id, self._secrets)
+                sent[node_id] = {key: wire.removed(key) for key in (*self._held.fragments, *changes)}
+        return sent
+
+    def _touched_services(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Collection[str]:
+        """The services that changed, or that got or lost a revision."""
+        service_ids = dict.fromkeys(touched.get(kinds.SERVICE, ()))
+        for revision_id in touched.get(kinds.REVISION, ()):
+            if (revision := snapshot.revisions.get(revision_id)) is not None:
+                service_ids[revision.service_id] = None
+            elif revision_id in self._service_of:
+                service_ids[self._service_of.pop(revision_id)] = None
+        return service_ids
+
+    def _follow_service(self, snapshot: Snapshot, service_id: str) -> None:
+        service, routed = snapshot.services.get(service_id), None
+        self._used.remove(service_id, list(self._used.of(service_id)))
+        self._routed.discard(service_id)
+        if service is not None and service.spec.routes and not service.removing:  # its domains are free already
+            routed = routed_service(service, snapshot.revisions.of_service(service_id))
+            self._routed.add(service_id)
+            self._service_of.update(dict.fromkeys(routed.default_ports, service_id))
+            self._used.add(service_id, {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)})
+        self._put(RoutedService, service_id, routed)
+
+    def _follow_secret(self, key: Key) -> None:
+        is_used = bool(self._used.holders(key))
+        if is_used != (key in self._secrets):
+            self._secrets ^= {key}
+            for node_id in self._nodes:
+                (self._needs.add if is_used else self._needs.remove)(node_id, [key])
+
+    def _put(self, type_: Any, id_: str, message: Any) -> None:
+        """None removes the object."""
+        key = wire.other_key(type_, id_)
+        change = self._held.put(key, wire.changed_other(message, memory_only=True) if message is not None else None)
+        if change is not None:
+            self._changes[key] = change
+
+
+def routed_service(service: types.Service, revisions: Iterable[types.ServiceRevision]) -> RoutedService:
+    routed = RoutedService(id=service.id, name=service.spec.name, routes=service.spec.routes)
+    if service.HasField("canary"):
+        routed.canary.CopyFrom(
+            CanaryTraffic(revision_id=service.canary.revision_id, percent=states.canary_percent(service))
+        )
+    if any(not route.port for route in routed.routes):
+        for revision in revisions:
+            # Tasks may be older than the route. Their revision need not know the ports of its image.
+            if port := default_port(revision.spec) or default_port(service.spec):
+                routed.default_ports[revision.id] = port
+    return routed
+
+
+def _runs_proxy(cluster: types.Cluster, node: types.Node) -> bool:
+    return level_of_node(node.description) >= features.ROUTES and is_proxy_node(cluster.spec.proxy, node)
+
+
+def _settings(cluster: types.Cluster) -> ProxySettings:
+    return ProxySettings(id=SETTINGS_ID, spec=cluster.spec.proxy, acme_thumbprint=cluster.site_keys.acme_thumbprint)
+
+
+def _for_proxies(certificate: SiteCertificate) -> SiteCertificate:
+    """The certificate without the state of its renewal, so that failed orders cause no messages."""
+    return SiteCertificate(
+        id=certificate.id,
+        spec=SiteCertificateSpec(name=certificate.spec.name),
+        chain_pem=certificate.chain_pem,
+        private_key_pem=certificate.private_key_pem,
+        issuer=certificate.issuer,
+        expires_at=certificate.expires_at,
+    )
