@@ -52,6 +52,7 @@ from agent.node.membership import Membership
 from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.node.paths import PathProbes
+from agent.proxy.proxy import PROXY_DIRECTORY, Proxy
 from agent.runtime.interface import Runtime
 from agent.services.containers import NodeContainersService
 from agent.services.image_peers import ImagePeersService
@@ -100,6 +101,7 @@ class Daemon:
         volumes = VolumeStore(directories)
         freezer = Freezer(runtime, options.run / "frozen")
         firewall = Firewall(options.state)
+        self._proxy = Proxy(options.run / PROXY_DIRECTORY, data_plane.published_tcp_ports)
         self._restore_firewall = firewall.restore
         events = EventFeed(clock)
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
@@ -120,6 +122,7 @@ class Daemon:
             counters=self._metrics.tasks,
             freezer=freezer,
             firewall=firewall,
+            proxy=self._proxy,
             until_serving=self._may_serve.wait,
         )
         self._versions = parts.versions

@@ -227,6 +227,14 @@ class LinuxDataPlane:
                     await self._overlay_plane.program_host_table(self._view)
                 return dict(self._overlay_plane.claims.conflicts)
 
+    async def published_tcp_ports(self) -> dict[int, str]:
+        """The ports of this host that lead to services or standalone containers, with their publishers."""
+        services = publishers(self._view) if self._view is not None else {}
+        found = {port: name for port, name in services.items() if port not in self._overlay_plane.claims.conflicts}
+        return {
+            number: name for (protocol, number), name in {**found, **self.bridges.ports()}.items() if protocol == "tcp"
+        }
+
     async def _program_task(self, task_id: str) -> None:
         for error in await self._containers.program([task_id], self._rules_of):
             raise error

@@ -15,6 +15,7 @@ from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, from_
 from swarm.identity.peers import Role
 from swarm.ids import id_source
 from swarm.names import some_of
+from swarm.rpc.cancellation import carried_through
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -126,6 +127,7 @@ async def stop_tasks(member: Member, timeouts: LeaveTimeouts, *, force: bool) ->
     member.role.hold_manager()
     member.session.leave()
     try:
+        await member.proxy.fail_health_checks()
         await _drain(member, timeouts.stop_request)
         member.assigned.refusing = True
         try:
@@ -139,6 +141,7 @@ async def stop_tasks(member: Member, timeouts: LeaveTimeouts, *, force: bool) ->
         member.assigned.refusing = False
         member.role.hold_manager(False)
         member.session.leave(False)
+        await carried_through(member.proxy.fail_health_checks(False))
         raise
 
 

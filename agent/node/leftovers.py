@@ -31,7 +31,11 @@ async def kill_containers(parts: NodeParts) -> None:
 
 
 async def wipe(parts: NodeParts) -> None:
-    """Removes networks, root filesystems and files."""
+    """Removes the proxy, networks, root filesystems and files."""
+
+    async def proxy() -> None:
+        await parts.proxy.apply(None)
+        await parts.proxy.fail_health_checks(False)
 
     async def root_filesystems() -> None:
         for task_id in await parts.images.mounted():
@@ -41,7 +45,7 @@ async def wipe(parts: NodeParts) -> None:
         await parts.images.keep(used=(), published=())
 
     runtime = parts.engine.backends.runtime
-    for remove in (parts.data_plane.clear, parts.firewall.clear, image_holds, root_filesystems, runtime.clear):
+    for remove in (proxy, parts.data_plane.clear, parts.firewall.clear, image_holds, root_filesystems, runtime.clear):
         try:
             await remove()
         except SwarmError as error:

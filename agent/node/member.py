@@ -91,12 +91,14 @@ class Member:
         self.role = NodeRole(parts, self.tls, lambda: self.record, self.session)
         self.data_plane = parts.data_plane
         self.firewall = parts.firewall
+        self.proxy = parts.proxy
         self.assigned = Assigned(
             self._options.state / "assignments",
             self.data_plane,
             parts.new_rng(),
             lambda: Self(self.record.node_id, self.record.number, self.record.address),
             apply_tasks=self._apply_tasks,
+            apply_proxy=self.proxy.apply,
             acknowledge=self.session.networks_applied,
         )
         self.volumes = parts.volumes
@@ -179,6 +181,8 @@ class Member:
                 group.create_task(self.role.run())
                 await self._retry_step(self._recover, SwarmError, OSError)
                 group.create_task(self.assigned.networks.run())
+                group.create_task(self.proxy.run())
+                group.create_task(self.assigned.proxy.run())
                 group.create_task(self.assigned.interest.run(self.session.want))
                 group.create_task(self.session.run())
                 group.create_task(self.primaries.run())
@@ -305,7 +309,7 @@ class Member:
     async def _watch_host(self) -> None:
         """Opens a new session to report it if the host's problems have changed."""
         while True:
-            found = [*await asyncio.to_thread(self.check_host_health), *self._compare_clocks()]
+            found = [*await asyncio.to_thread(self.check_host_health), *self._compare_clocks(), *self.proxy.problems()]
             if self._host_problems.replace(found, self.clock.wall()):
                 for problem in found:
                     log.warning("this host %s", problem.problem)

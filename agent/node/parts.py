@@ -18,6 +18,7 @@ from agent.network.interface import DataPlane
 from agent.node.options import Options
 from agent.node.paths import PathProbes
 from agent.node.versions import Versions
+from agent.proxy.proxy import Proxy
 from agent.session.client import SessionClient
 from agent.tasks.host import TaskCounters
 from agent.volumes.replication.freezing import Freezer
@@ -43,6 +44,7 @@ class NodeParts:
     volumes: VolumeStore
     freezer: Freezer
     firewall: Firewall
+    proxy: Proxy
     clock: Clock
     rng: random.Random
     use_registry: Callable[[str], None]  # passes the cluster's default registry to the image store

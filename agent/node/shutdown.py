@@ -1,9 +1,10 @@
 """What a node does when its host reboots or powers off. systemd waits for it, and keeps the network up meanwhile.
 
 1. The node's description says that it is shutting down. The managers then replace its tasks, as for a drained node. They
-   leave its volumes and its availability alone, and the next `swarmd` sends a description without this mark.
+   leave its volumes and its availability alone, and the next `swarmd` sends a description without this mark. The health
+   path of its proxy fails from now on, so that outer load balancers choose other nodes.
 2. The node stops the tasks that remain, and the standalone containers.
-3. It stops its manager, which hands over its leadership, and the other helpers.
+3. It stops its manager, which hands over its leadership, its proxy and the other helpers.
 
 The first step needs a quorum, and is skipped without one. Every wait is bounded.
 """
@@ -82,7 +83,7 @@ async def stop_containers(
     """Steps 1 and 2. Standalone containers run during the first, because tasks may need them."""
     log.info("the host is shutting down, so all containers stop")
     if member is not None:
-        await _have_tasks_replaced(member, timeouts)
+        await asyncio.gather(member.proxy.fail_health_checks(), _have_tasks_replaced(member, timeouts))
     try:
         async with asyncio.timeout(timeouts.stop):
             await asyncio.gather(standalone.stop_with_host(), *([member.tasks.stop_with_host()] if member else []))
@@ -126,7 +127,7 @@ async def stop_helpers(options: Options, member: Member | None, data_plane: Linu
     """Step 3, after the membership has closed. The lease guard exits by itself when its containers are gone."""
     steps: list[Awaitable[None]] = [data_plane.stop_resolver(), DockerSocket(options).stop()]
     if member is not None:
-        steps.append(member.role.stop_manager())
+        steps += [member.role.stop_manager(), member.proxy.apply(None)]
     for result in await asyncio.gather(
         *(asyncio.wait_for(step, HELPER_TIMEOUT) for step in steps), return_exceptions=True
     ):

@@ -31,11 +31,12 @@ from agent.proxy.snapshot import ProxySnapshot
 log = logging.getLogger(__name__)
 
 PROXY = "proxy"  # the kind of its host problems
+PROXY_DIRECTORY = "proxy"  # in RUN
 INTERVAL = 2.0  # seconds between two retries, and between two rounds of clean-up
 GRACE_PERIOD = 5.0  # seconds for open requests when the proxy stops
 MAX_RETIRED = 32  # replaced processes that still have connections; beyond that, the oldest is stopped
 _NOBODY = 65534
-_FAIL_HEALTH_CHECKS = f"experimental-mode on; set var {CLOSING} bool(1)"  # HAProxy 2.6 needs the mode
+_FAIL_HEALTH_CHECKS = f"experimental-mode on; set var {CLOSING} bool({{}})"  # HAProxy 2.6 needs the mode
 _MIN_LIFETIME = 0.2  # seconds between two starts of a process that keeps crashing
 
 
@@ -142,15 +143,15 @@ class Proxy:
             if self._error is not None and self._process is not None:
                 raise self._error
 
-    async def fail_health_checks(self) -> None:
+    async def fail_health_checks(self, failing: bool = True) -> None:
         """Makes outer load balancers send no further clients here. Requests are still served."""
-        self._closing = True
+        self._closing = failing
         async with self._lock:
             for active in process.find(self._directory.path, process.ACTIVE):
                 try:
-                    await active.ask(_FAIL_HEALTH_CHECKS)
+                    await active.ask(_FAIL_HEALTH_CHECKS.format(int(failing)))
                 except Unavailable as error:
-                    log.warning("the proxy's health path does not fail: %s", error)
+                    log.warning("the proxy's health path cannot be changed: %s", error)
 
     async def run(self) -> None:
         """Adopts HAProxy, restarts it and retries what failed. Until the first snapshot, it keeps its configuration."""
@@ -244,7 +245,7 @@ class Proxy:
             await self._check_ports()
         started = await process.start(self._directory.path, active[-1] if active else None)
         if self._closing:
-            await started.ask(_FAIL_HEALTH_CHECKS)
+            await started.ask(_FAIL_HEALTH_CHECKS.format(1))
         if active:
             await self._notify()
         self._process, self._retired = started, {}

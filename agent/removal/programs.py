@@ -19,6 +19,7 @@ from agent.host import processes
 from agent.host.layout import Directories, Owner
 from agent.node.docker_socket import DockerSocket
 from agent.node.options import Options
+from agent.proxy.proxy import PROXY_DIRECTORY, Proxy
 from agent.runtime import apparmor, cgroups, helpers
 from agent.session.mirror import Mirror
 from agent.session.mirror_file import MirrorFile
@@ -61,6 +62,7 @@ async def kill_the_rest(options: Options) -> None:
     """Raises DeadlineExceeded if a process survives."""
     host, parent = cgroups.hierarchies(), options.cgroup_parent
     await DockerSocket(options).stop()
+    await Proxy(options.run / PROXY_DIRECTORY).apply(None)
     try:
         async with asyncio.timeout(KILL_TIMEOUT):
             while True:

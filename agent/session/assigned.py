@@ -23,8 +23,11 @@ from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import MirrorFile
 from agent.session.networks import NetworkApplier
 from agent.session.objects import NamedObjects
+from agent.session.proxy import ApplySnapshot, ProxyApplier, routed_large_services
 
 log = logging.getLogger(__name__)
+
+NETWORKS_TIMEOUT = 1.0  # seconds that a change of the proxy waits for the networks that lead to its new tasks
 
 
 class Source(Enum):
@@ -37,7 +40,7 @@ class Source(Enum):
 
 class Assigned:
     """Tasks wait for `networks`, `objects` and `watermark`. `apply_tasks` gets each new mirror. `acknowledge` gets
-    the index up to which the networks are applied, or 0 if the managers should get none."""
+    the index up to which the networks and the proxy are applied, or 0 if the managers should get none."""
 
     def __init__(
         self,
@@ -47,10 +50,16 @@ class Assigned:
         me: Callable[[], Self],
         *,
         apply_tasks: Callable[[Mirror], None],
+        apply_proxy: ApplySnapshot,
         acknowledge: Callable[[int], None],
     ) -> None:
         self.mirror = Mirror()
         self.networks = NetworkApplier(data_plane, rng, self._networks_applied)
+        self.proxy = ProxyApplier(
+            apply_proxy,
+            lambda index: self.networks.reached(index, NETWORKS_TIMEOUT),
+            lambda: self._networks_applied(self.networks.applied_index),
+        )
         self.interest = InterestReporter(data_plane)
         self.objects = NamedObjects()
         self.watermark = Gate()
@@ -112,13 +121,15 @@ class Assigned:
         if self.refusing:  # it was set after the assignments came
             return
         mirror = self.mirror
+        if self._source is not Source.DISK:  # the disk has no routes, and the proxy must keep its own
+            self.proxy.submit(mirror)
         self.networks.submit(mirror.revision, mirror.index, lambda: mirror.network_view(self._me()))
-        self.interest.update(mirror.large)
+        self.interest.update(mirror.large, routed_large_services(mirror))
         self.objects.update(mirror, complete=self._source is not Source.DISK)
         self._apply_tasks(mirror)
 
     def _networks_applied(self, index: int) -> None:
         if self._source is Source.SESSION:
-            self._acknowledge(index)
+            self._acknowledge(self.proxy.confirmed(index))
         if self._source is not Source.DISK and index >= self.mirror.index:
             self.ready.set()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 
 from swarm.assignment_digests import MAX_WANTED
 from swarm.errors import SwarmError
@@ -41,10 +41,12 @@ class InterestReporter:
     def __init__(self, data_plane: DataPlane) -> None:
         self._data_plane = data_plane
         self._large: Mapping[str, dispatcher.LargeService] = {}
+        self._routed: Set[str] = frozenset()
         self._needed = asyncio.Event()
 
-    def update(self, large: Mapping[str, dispatcher.LargeService]) -> None:
-        self._large = large
+    def update(self, large: Mapping[str, dispatcher.LargeService], routed: Set[str]) -> None:
+        """`routed`: the keys of those that this node's proxy uses."""
+        self._large, self._routed = large, routed
         if large:
             self._needed.set()
 
@@ -61,7 +63,7 @@ class InterestReporter:
                 log.warning("%s; asking for all of them", error)
                 await asyncio.sleep(RETRY)
                 used = set(self._large)
-            wanted = uses.wanted(self._large, used, asyncio.get_running_loop().time())
+            wanted = uses.wanted(self._large, used | self._routed, asyncio.get_running_loop().time())
             if wanted != sent:
                 sent = wanted
                 send(dispatcher.Interest(services=wanted))

@@ -45,7 +45,7 @@ class NetworkApplier:
         self._applied_revision = -1
         self._networks: frozenset[str] = frozenset()  # of the applied view
         self._coming: frozenset[str] | None = None  # networks of the view that is being applied
-        self._attempted = Pulse()  # beats after each attempt to apply a view
+        self._attempted = Pulse()  # beats after each attempt to apply a view, and for each applied index
         self._history = 0  # indexes of different histories of the swarm are not comparable
         self.applied_index = 0
         self.error: SwarmError | None = None
@@ -110,6 +110,11 @@ class NetworkApplier:
         if index > self.applied_index:
             self.applied_index = index
             self._on_applied(index)
+            self._attempted.beat()
+
+    async def reached(self, index: int, timeout: float) -> bool:
+        """Whether the networks are applied up to `index` within `timeout` seconds."""
+        return await self._attempted.wait_until(lambda: self.applied_index >= index, timeout)
 
     async def holds(self, network_ids: frozenset[str], timeout: float) -> None:
         """Waits until the applied view contains these networks and the next one does not remove them. An older view

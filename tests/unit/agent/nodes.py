@@ -20,6 +20,7 @@ from agent.node.membership import Membership
 from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.node.record import NodeRecord
+from agent.proxy.proxy import PROXY_DIRECTORY, Proxy
 from agent.session.client import SessionClient
 from agent.volumes.replication.freezing import Freezer
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
@@ -81,6 +82,7 @@ class Node:
             self.host.volumes,
             Freezer(self.host.runtime, self.options.run / "frozen"),
             IdleFirewall(self.options.state),
+            Proxy(self.options.run / PROXY_DIRECTORY),
             self.host.clock,
             random.Random(1),
             use_registry=self.registries.append,

@@ -45,6 +45,7 @@ class Receiver:
             random.Random(1),
             lambda: Self("n1", 1, "10.0.0.1"),
             apply_tasks=self.applied.append,
+            apply_proxy=lambda _: asyncio.sleep(0),
             acknowledge=lambda _: None,
         )
 
