@@ -80,7 +80,7 @@ def out_of_room(lab: TestLab) -> Iterator[None]:
         return lab.leader() != SMALL
 
     with faults.full_disk(lab.host(SMALL).state_directory):
-        eventually(led_by_another, timeout=60)
+        eventually(led_by_another, timeout=60, period=0.02)
         yield
 
 

@@ -45,8 +45,8 @@ class CommandFailed(AssertionError):
 
 def eventually(check: Callable[[], T], *, timeout: float = 30.0, period: float = 0.1) -> T:
     """Repeats `check` until it returns a true value, and returns that. A false value or an exception means "not
-    yet"."""
-    end = time.monotonic() + timeout
+    yet". Long waits check less often, because most checks run a command."""
+    began = time.monotonic()
     last: object = None
     while True:
         try:
@@ -56,9 +56,10 @@ def eventually(check: Callable[[], T], *, timeout: float = 30.0, period: float =
             last = found
         except (AssertionError, OSError, KeyError, IndexError, http.client.HTTPException) as error:
             last = error
-        if time.monotonic() > end:
+        waited = time.monotonic() - began
+        if waited > timeout:
             raise AssertionError(f"did not happen within {timeout:g} s; last seen: {last!r}")
-        time.sleep(period)
+        time.sleep(max(period, min(waited / 10, 5 * period)))
 
 
 @dataclass(frozen=True)
