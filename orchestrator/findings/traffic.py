@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from swarm.traffic import count, errors, total
+from swarm.clock import seconds_of
+from swarm.traffic import WINDOW, count, errors, total
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.traffic_pb2 import Traffic
+from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
 
 from orchestrator.findings.finding import CRITICAL, Failing, finding
 from orchestrator.store import Snapshot
@@ -29,9 +30,15 @@ def failing_services(
     for service in snapshot.services.routed():
         if service.id not in traffic.services and service.id not in before:
             continue
-        revisions = frozenset(task.revision_id for task in snapshot.tasks.of_service(service.id) if is_serving(task))
-        counted = traffic.services[service.id].revisions if service.id in traffic.services else {}
-        responses = total(counted[revision] for revision in revisions if revision in counted)
+        tasks = list(filter(is_serving, snapshot.tasks.of_service(service.id)))
+        revisions = frozenset(task.revision_id for task in tasks)
+        counted = traffic.services.get(service.id) or ServiceTraffic()
+        responses = total(counted.revisions[id_] for id_ in revisions if id_ in counted.revisions)
+        if not responses.latency and any(seconds_of(task.status.at) < now - WINDOW for task in tasks):
+            # The proxy sends nothing to a task that refuses connections, so these errors belong to no task.
+            responses.classes[5] += max(
+                0, errors(total(counted.routes.values())) - errors(total(counted.tasks.values()))
+            )
         requests, failed = count(responses), errors(responses)
         known = before.get(service.id)
         if known is not None and not known.revisions & revisions:
