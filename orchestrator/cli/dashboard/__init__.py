@@ -8,6 +8,7 @@ certificate. Modules:
 * `reading`: asks the managers for what a page shows
 * `inventory`: the same for stacks, volumes, secrets, configs and images
 * `usage`: resource usage of nodes and tasks
+* `traffic`: routes, and the rate, errors and latency of their requests
 * `cache`: caches what is too slow for a page to wait for
 * `overview`, `service_page`, `node_page`, `inventory_page`, `line_page`, `change_page`: the pages, which are pure functions
 * `changes`: what users can change, after a confirmation

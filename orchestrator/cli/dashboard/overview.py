@@ -11,12 +11,14 @@ from swarm.specs.wording import enum_word
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.cli.dashboard.curve import Curves
 from orchestrator.cli.dashboard.health import BAD, DONE, GOOD, WAIT, Badge, badge_of
 from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag, titled
 from orchestrator.cli.dashboard.paths import node_path, service_path
 from orchestrator.cli.dashboard.reading import Cluster, NamedTask
+from orchestrator.cli.dashboard.traffic import routes_line
 from orchestrator.cli.dashboard.usage import TaskUsage, meters
 from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.rows import name_of, problem_of
@@ -31,7 +33,7 @@ _UPDATES = {
 }
 
 
-def overview(cluster: Cluster, wanted: str = "") -> Page:
+def overview(cluster: Cluster, wanted: str = "", traffic: Traffic | None = None) -> Page:
     """The page shows only services whose names contain `wanted`."""
     placed: dict[str, list[NamedTask]] = {}  # by node id, which is empty for tasks that have no node yet
     for each in sorted(cluster.tasks, key=lambda each: (each.task.service_name, each.task.slot)):
@@ -51,7 +53,9 @@ def overview(cluster: Cluster, wanted: str = "") -> Page:
         )
     shown = [each for each in cluster.services if wanted.lower() in each.service.spec.name.lower()]
     used = usage_of_services(cluster)
-    rows = {f"s-{each.service.id}": service_row(each, cluster.curves, used.get(each.service.id)) for each in shown}
+    rows = {
+        f"s-{each.service.id}": service_row(each, cluster.curves, used.get(each.service.id), traffic) for each in shown
+    }
     if not rows:
         text = f'No service has "{wanted}" in its name.' if wanted else "Create one with `swarmctl service create`."
         rows["s-none"] = tag("li", text, id="s-none", class_="note")
@@ -255,7 +259,9 @@ def usage_of_services(cluster: Cluster) -> dict[str, TaskUsage]:
     return {service: use for service, ids in tasks.items() if (use := cluster.usage.of(ids)) is not None}
 
 
-def service_row(summary: control.ServiceSummary, curves: Curves, use: TaskUsage | None) -> Markup:
+def service_row(
+    summary: control.ServiceSummary, curves: Curves, use: TaskUsage | None, traffic: Traffic | None
+) -> Markup:
     service = summary.service
     seen = service_badge(summary)
     stack = service.spec.labels.get(STACK_LABEL, "")
@@ -275,6 +281,7 @@ def service_row(summary: control.ServiceSummary, curves: Curves, use: TaskUsage 
         tag("span", breakable(words.short_image(service.spec.task.container.image)), class_="image"),
         tag("span", str(use or ""), class_="use"),
         tag("span", " · ".join(filter(None, (f"stack {stack}" if stack else "", under_way))), class_="note"),
+        routes_line(service, traffic),
         tag("p", words.shorten(problem, 200), class_="problem") if problem else None,
         id=f"s-{service.id}",
     )

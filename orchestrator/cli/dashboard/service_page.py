@@ -9,6 +9,7 @@ from swarm.names import and_more
 from swarm.specs import ports
 from swarm.specs.modes import MAX_REPLICAS, replicas_of
 from swarm.v1 import types_pb2 as types
+from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.cli.dashboard import curve
 from orchestrator.cli.dashboard.health import DONE, badge_of
@@ -16,6 +17,7 @@ from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, j
 from orchestrator.cli.dashboard.overview import counted, service_badge, service_problem, short_name, sign_of
 from orchestrator.cli.dashboard.paths import event_path, log_path, service_path
 from orchestrator.cli.dashboard.reading import NamedTask, ServiceDetails, without_past_runs
+from orchestrator.cli.dashboard.traffic import route_rows
 from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.rows import problem_of
 
@@ -26,7 +28,7 @@ MAX_NEIGHBOURS = 20
 READ_ONLY = tag("p", "Read-only: this dashboard uses a viewer's certificate.", class_="note")
 
 
-def service_page(details: ServiceDetails) -> Page:
+def service_page(details: ServiceDetails, traffic: Traffic | None = None) -> Page:
     service = details.summary.service
     wanted = [each for each in details.tasks if each.task.desired_state <= types.TASK_STATE_RUNNING]
     current = without_past_runs(wanted)
@@ -42,7 +44,9 @@ def service_page(details: ServiceDetails) -> Page:
         tag("h2", "Exited tasks"),
         Region("ended", _rows(ended[:MAX_ENDED], details, "None."), "ul", {"class": "tasks"}),
         tag("h2", "Connections"),
-        Region("connections", dict(_connections(details)), "ul", {"class": "updates"}),
+        Region(
+            "connections", dict((*route_rows(service, traffic), *_connections(details))), "ul", {"class": "updates"}
+        ),
         tag("h2", "Updates"),
         Region("updates", dict(_updates(details)), "ol", {"class": "updates"}),
     )

@@ -39,6 +39,8 @@ from orchestrator.cli.dashboard.reading import (
     state_index,
 )
 from orchestrator.cli.dashboard.service_page import service_page
+from orchestrator.cli.dashboard.traffic import PERIOD as TRAFFIC_PERIOD
+from orchestrator.cli.dashboard.traffic import read_traffic
 from orchestrator.cli.dashboard.usage import PERIOD as USAGE_PERIOD
 from orchestrator.cli.dashboard.usage import Usage, measure
 
@@ -67,11 +69,12 @@ class Shared:
         self.usage = reading(lambda session: measure(session.inside()), USAGE_PERIOD)
         self.volumes = reading(lambda session: read_volumes(session.control()), VOLUMES_PERIOD)
         self.disk = reading(lambda session: read_disk(session.system()), DISK_PERIOD)
+        self.traffic = reading(lambda session: read_traffic(session.overview()), TRAFFIC_PERIOD)
 
     @property
-    def versions(self) -> tuple[int, ...]:
-        """Change with each new value."""
-        return self.usage.version, self.volumes.version, self.disk.version
+    def versions(self) -> tuple[object, ...]:
+        """Change with each new value. The traffic is read often, so it counts only if it differs."""
+        return self.usage.version, self.volumes.version, self.disk.version, self.traffic.latest()
 
 
 def inventory_at(path: str, managers: Managers, shared: Shared, now: float) -> Page:
@@ -90,11 +93,11 @@ def page_at(path: str, query: Mapping[str, str], managers: Managers, shared: Sha
         return inventory_at(path, managers, shared, now)
     usage = shared.usage.latest() or Usage()
     if not path:
-        return overview(read_cluster(managers, shared.curves, usage, now), query.get("q", ""))
+        return overview(read_cluster(managers, shared.curves, usage, now), query.get("q", ""), shared.traffic.latest())
     if path == "findings":
         return findings_page(read_findings(managers, state_index(managers)[2]))
     if path == "service" and name:
-        return service_page(read_service(managers, name, usage, now))
+        return service_page(read_service(managers, name, usage, now), shared.traffic.latest())
     if path == "node" and name:
         return node_page(read_node(managers, name, usage))
     raise NotFound(f"there is no page {path!r}")

@@ -1,0 +1,66 @@
+"""The routes of services, and the rate, errors and latency of their requests."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from swarm.errors import FailedPrecondition, Unavailable
+from swarm.names import and_more
+from swarm.specs.routes import route_name
+from swarm.traffic import count, errors, summary, total
+from swarm.v1 import types_pb2 as types
+from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequest
+
+from orchestrator.cli.dashboard.markup import Markup, breakable, tag
+
+if TYPE_CHECKING:
+    from swarm.v1.overview_pb2_grpc import OverviewStub
+
+    from orchestrator.client.caller import Caller
+
+PERIOD = 5.0  # seconds between two readings while a page is open
+NAMED = 2  # routes that the first page names for a service
+MANY_ERRORS = 0.05  # share of the requests
+
+
+def read_traffic(managers: Caller[OverviewStub]) -> Traffic | None:
+    """The last minute. None without a leader, and if the managers are of an earlier release."""
+    with suppress(Unavailable, FailedPrecondition):
+        return managers.call(lambda stub: stub.GetTraffic, TrafficRequest())
+    return None
+
+
+def routes_line(service: types.Service, traffic: Traffic | None) -> Markup | None:
+    """For the service's row on the first page."""
+    names = [route_name(route) for route in service.spec.routes]
+    if not names:
+        return None
+    figures = _figures(total(_of(service, traffic).routes.values()), traffic)
+    return tag("p", ", ".join(names[:NAMED]), and_more(names, NAMED), figures, class_="routes")
+
+
+def route_rows(service: types.Service, traffic: Traffic | None) -> Iterator[tuple[str, Markup]]:
+    """For the service's page, by the ids of the elements."""
+    counted = _of(service, traffic).routes
+    for number, route in enumerate(service.spec.routes):
+        name = route_name(route)
+        link = breakable(name) if name.startswith("*") else tag("a", breakable(name), href=f"https://{name}")
+        redirect = f" redirects to {route.redirect}" if route.redirect else None
+        figures = _figures(counted.get(name) or Responses(), traffic)
+        yield f"route-{number}", tag("li", tag("strong", "Route "), link, redirect, figures, id=f"route-{number}")
+    if service.spec.routes and traffic is not None:
+        text = "; ".join(("Requests of the last minute", *traffic.missing))
+        yield "counted", tag("li", f"{text}.", class_="note", id="counted")
+
+
+def _of(service: types.Service, traffic: Traffic | None) -> ServiceTraffic:
+    return (traffic and traffic.services.get(service.id)) or ServiceTraffic()
+
+
+def _figures(responses: Responses, traffic: Traffic | None) -> Markup | None:
+    if traffic is None or not traffic.seconds:  # no proxy has answered
+        return None
+    is_bad = errors(responses) > count(responses) * MANY_ERRORS
+    return tag("span", f" · {summary(responses, traffic.seconds)}", class_="use errors" if is_bad else "use")
