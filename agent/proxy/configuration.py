@@ -22,6 +22,7 @@ from swarm.specs.proxies import PROXY_PORTS
 from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, ProxySpec, Route
 
 from agent.proxy.sites import Site, Sites
+from agent.proxy.traffic import access_log, counters
 
 MAIN = "haproxy.cfg"
 CERTIFICATES = "certificates.list"
@@ -132,6 +133,8 @@ def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration
     main = [
         _section("global", *_GLOBAL, f"uid {host.uid}", f"gid {host.gid}"),
         _section("defaults", *_DEFAULTS),
+        counters.TABLES,
+        access_log.RING if spec.access_log else "",
         *(_section(f"frontend {scheme}", *_frontend(scheme, sites, spec, host)) for scheme in ("http", "https")),
         *(_section(f"backend next-{scheme}", *_successor(scheme)) for scheme in ("http", "https")),
         *(_section(f"userlist {site.backend}", *_users(site)) for site in routes if site.users),
@@ -145,6 +148,7 @@ def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration
         fixed_files={
             MAIN: "".join(main),
             "503.http": _page("503 Service Unavailable", _UNAVAILABLE),
+            counters.BUCKETS_FILE: counters.BUCKETS,
             "trusted.list": "".join(f"{subnet}\n" for subnet in sites.trusted),
             "domains.map": "".join(f"{domain} {domain}\n" for domain in by_domain),
             "routes.map": "".join(f"{site.route.domain}{site.route.path}/ {site.backend}\n" for site in routes),
@@ -182,6 +186,8 @@ def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: Host) -> Iterato
     if spec.proxy_protocol and sites.trusted:
         yield f"tcp-request connection expect-proxy layer4 if {_TRUSTED}"
     yield "http-request allow if { stopping }"  # skips all rules, so the request has no route
+    if spec.access_log:
+        yield from access_log.RULES
     yield f"acl health path {HEALTH_PATH}"
     yield f"{_answer(503, 'shutting down')} if health {{ var({CLOSING}) -m found }}"
     yield f"{_answer(200, 'ok')} if health"
@@ -235,6 +241,7 @@ def _successor(scheme: str) -> Iterator[str]:
     """Leads to the newest process. It has the same path, as seen from the chroot."""
     yield "timeout server 24h"
     yield "http-reuse never"
+    yield "http-request set-log-level silent"  # the newest process logs it
     yield "use-server h2 if { fc_http_major eq 2 } !{ req.hdr(upgrade) -m found }"
     yield f"server h1 unix@/{scheme}.sock send-proxy-v2"
     yield f"server h2 unix@/{scheme}.sock send-proxy-v2 proto h2 weight 0"
@@ -246,6 +253,7 @@ def _users(site: Site) -> Iterator[str]:
 
 def _backend(site: Site, of_domain: Sequence[Site]) -> Iterator[str]:
     route = site.route
+    yield from counters.RULES
     if site.closed:
         return
     if any(other.route.path for other in of_domain):

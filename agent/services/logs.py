@@ -1,4 +1,4 @@
-"""The gRPC service `NodeAgent`: returns the logs of this node's containers, merged by time, and follows them.
+"""The gRPC service `NodeAgent`: returns the logs of this node's containers or of its proxy, merged by time, and follows them.
 
 Existing lines are sorted strictly by time. New lines are sent as soon as they are written, so only lines that arrive
 together are sorted.
@@ -26,6 +26,7 @@ from swarm.v1.node_pb2_grpc import NodeAgentServicer
 
 from agent.containers.engine import Engine
 from agent.logs.reading import read
+from agent.proxy.traffic.access_log import AccessLines
 
 QUEUE_BATCHES = 16  # kept in memory for a slow client; further lines stay on disk
 
@@ -54,14 +55,20 @@ class TaskLog:
                 yield [Line(at, sources[stream, whole], text) for at, stream, text, whole in batch]
 
 
+Log = TaskLog | AccessLines
+
+
 class NodeAgentService(NodeAgentServicer):
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, access_log: Path | None = None) -> None:
         self._engine = engine
+        self._access_log = access_log
 
     async def TaskLogs(self, request: node.TaskLogsRequest, context: Any) -> AsyncIterator[control.LogRecord]:
         if len(request.task_ids) > MAX_LOG_TASKS:
             raise InvalidArgument(f"the logs of at most {MAX_LOG_TASKS} tasks can be asked for at once")
-        logs: list[TaskLog] = []
+        logs: list[Log] = []
+        if request.HasField("access") and self._access_log is not None:
+            logs.append(AccessLines(self._access_log, request.access))
         for task_id in dict.fromkeys(request.task_ids):
             container = self._engine.get(task_id)
             if container is None:
@@ -96,7 +103,7 @@ def _nanoseconds(value: Timestamp) -> int:
 
 
 async def merged(
-    logs: Sequence[TaskLog], *, tail: int | None, since: int | None, until: int
+    logs: Sequence[Log], *, tail: int | None, since: int | None, until: int
 ) -> AsyncGenerator[list[Line], None]:
     """Yields the existing lines of all logs, sorted by time. `tail` limits the lines of each task."""
     readers = [log.lines(tail=tail, since_ns=since, until_ns=until) for log in logs]
@@ -109,14 +116,14 @@ async def merged(
 
 
 async def following(
-    logs: Sequence[TaskLog], since: int, until: int | None, *, queue_size: int = QUEUE_BATCHES
+    logs: Sequence[Log], since: int, until: int | None, *, queue_size: int = QUEUE_BATCHES
 ) -> AsyncGenerator[list[Line], None]:
     """Yields lines written since `since`, until all containers have exited.
 
     The first batch is empty. From then on the logs are open, so rotation takes no lines while the caller does other work."""
     queue: asyncio.Queue[list[Line] | None] = asyncio.Queue(queue_size)
 
-    async def pump(log: TaskLog) -> None:
+    async def pump(log: Log) -> None:
         async with aclosing(log.lines(since_ns=since, until_ns=until, follow=True)) as batches:
             async for batch in batches:
                 await queue.put(batch)

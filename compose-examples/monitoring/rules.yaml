@@ -45,3 +45,33 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space, and not for long.
+
+  - name: requests # fewer than 30 in five minutes raise no alert
+    rules:
+      - record: service:swarm_route_responses:rate5m
+        expr: sum by (service) (rate(swarm_route_responses_total[5m]))
+
+      - alert: ServerErrors # earlier than `swarmctl status`, which waits for half of the requests
+        expr: >
+          sum by (service) (rate(swarm_route_responses_total{code="5xx"}[5m])) / service:swarm_route_responses:rate5m > 0.05
+          and service:swarm_route_responses:rate5m >= 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.service }} get a server error."
+
+      - alert: SlowResponses
+        expr: >
+          histogram_quantile(0.95, sum by (service, le) (rate(swarm_route_latency_seconds_bucket[5m]))) > 2.5
+          and service:swarm_route_responses:rate5m >= 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: More than 5% of the requests to {{ $labels.service }} take longer than 2.5 s.
+
+      - alert: ProxyDown
+        expr: swarm_proxy_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The proxy of {{ $labels.instance }} does not run, so that node serves no site.

@@ -73,3 +73,38 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: swarm-agent, instance: w1}
             exp_annotations: {summary: Prometheus cannot read the metrics of swarm-agent w1.}
+
+  - name: A tenth of one service's requests fail for a while; another fails always, but has almost no requests
+    interval: 1m
+    input_series:
+      - {series: 'swarm_route_responses_total{service="shop", code="2xx"}', values: "0+90x30"}
+      - {series: 'swarm_route_responses_total{service="shop", code="5xx"}', values: "0+10x15 150x15"}
+      - {series: 'swarm_route_responses_total{service="rare", code="5xx"}', values: "0+1x30"}
+    alert_rule_test:
+      - alertname: ServerErrors
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, service: shop}
+            exp_annotations: {summary: 10% of the requests to shop get a server error.}
+      - {alertname: ServerErrors, eval_time: 25m}
+
+  - name: One service is slow, and a proxy is down
+    interval: 1m
+    input_series:
+      - {series: 'swarm_route_responses_total{service="shop", code="2xx"}', values: "0+100x20"}
+      - {series: 'swarm_route_latency_seconds_bucket{service="shop", le="2.5"}', values: "0+90x20"}
+      - {series: 'swarm_route_latency_seconds_bucket{service="shop", le="5.0"}', values: "0+100x20"}
+      - {series: 'swarm_route_latency_seconds_bucket{service="shop", le="+Inf"}', values: "0+100x20"}
+      - {series: 'swarm_proxy_up{instance="m1"}', values: "1x20"}
+      - {series: 'swarm_proxy_up{instance="m2"}', values: "0x20"}
+    alert_rule_test:
+      - alertname: SlowResponses
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, service: shop}
+            exp_annotations: {summary: More than 5% of the requests to shop take longer than 2.5 s.}
+      - alertname: ProxyDown
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: m2}
+            exp_annotations: {summary: "The proxy of m2 does not run, so that node serves no site."}

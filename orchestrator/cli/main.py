@@ -86,6 +86,7 @@ GROUPS: dict[str, Group] = {
         "Manage the domains of services, and their certificates",
         {
             "ca": Entry(".site_certificates:ca", "Print the certificate of the internal CA"),
+            "logs": Entry(".service.logs:access_logs", "Show the requests that the proxies got"),
             "renew": Entry(".site_certificates:renew", "Renew certificates now, or retry their orders"),
         },
     ),

@@ -31,8 +31,9 @@ def with_short_intervals(directory: Path) -> Path:
 
 
 def queries() -> set[str]:
-    """All queries of the dashboards."""
-    panels = [panel for path in (EXAMPLE / "dashboards").iterdir() for panel in json.loads(path.read_text())["panels"]]
+    """All queries of the dashboards. Those about requests need a proxy, and have a test beside it."""
+    paths = [path for path in (EXAMPLE / "dashboards").iterdir() if path.stem != "requests"]
+    panels = [panel for path in paths for panel in json.loads(path.read_text())["panels"]]
     found = {target["expr"] for panel in panels for target in panel["targets"]}
     return {re.sub(r"\$(\w+)", lambda name: VARIABLES[name[1]], query) for query in found}
 

@@ -275,9 +275,11 @@ class ServiceCalls(Calls):
     async def ServiceLogs(
         self, request: control_pb2.ServiceLogsRequest, context: Context
     ) -> AsyncIterator[control_pb2.LogRecord]:
+        from orchestrator.api.services.access_logs import AccessLogStream
         from orchestrator.api.services.logs import LogStream
 
-        async for record in LogStream(self.store, self.agent_channel, request, rng=self.rng).records():
+        stream = AccessLogStream if request.access else LogStream
+        async for record in stream(self.store, self.agent_channel, request, rng=self.rng).records():
             yield record
 
     async def ListServiceHealth(

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import math
 import random
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 
 import grpc
@@ -116,19 +116,21 @@ class LogStream:
         unread = (task for task in self._tasks(snapshot) if task.id not in self._begun)
         for node_id, tasks in _batches(unread, self.limits.tasks_per_call):
             self._begun.update(task.id for task in tasks)
-            found.append(
-                NodeLogs(
-                    self.store,
-                    self.agent_channel,
-                    self.request,
-                    node_id,
-                    tasks,
-                    concurrency=self._concurrency,
-                    agent_timeout=self.limits.agent_timeout,
-                    rng=self.rng,
-                )
-            )
+            found.append(self._reader(node_id, {task.id: name_of_task(task) for task in tasks}))
         return found
+
+    def _reader(self, node_id: str, names: Mapping[str, str], access: node_pb2.AccessFilter | None = None) -> NodeLogs:
+        return NodeLogs(
+            self.store,
+            self.agent_channel,
+            self.request,
+            node_id,
+            names,
+            access=access,
+            concurrency=self._concurrency,
+            agent_timeout=self.limits.agent_timeout,
+            rng=self.rng,
+        )
 
     async def _existing(self, readers: Sequence[NodeLogs]) -> AsyncIterator[list[Line]]:
         queues: list[Batches] = [asyncio.Queue(QUEUE_BATCHES) for _ in readers]
@@ -197,7 +199,9 @@ class LogStream:
 
 
 class NodeLogs:
-    """The logs of some tasks on one node. A second `read` continues where the first one ended."""
+    """The logs of some tasks on one node. A second `read` continues where the first one ended.
+
+    `names` has the tasks' names by id. With `access` it reads the access log, and `names` has those of services."""
 
     def __init__(
         self,
@@ -205,8 +209,9 @@ class NodeLogs:
         agent_channel: AgentChannel,
         wanted: control_pb2.ServiceLogsRequest,
         node_id: str,
-        tasks: Sequence[types_pb2.Task],
+        names: Mapping[str, str],
         *,
+        access: node_pb2.AccessFilter | None = None,
         concurrency: ConcurrencyLimit,
         agent_timeout: float,
         rng: random.Random,
@@ -214,8 +219,9 @@ class NodeLogs:
         self._concurrency, self._agent_timeout = concurrency, agent_timeout
         self._silent_since = math.inf  # the first wait for the concurrency limit does not count
         self._store, self._agent_channel, self._node_id, self._rng = store, agent_channel, node_id, rng
-        self._names = {task.id: name_of_task(task) for task in tasks}
-        self._request = node_pb2.TaskLogsRequest(task_ids=list(self._names), tail=wanted.tail, in_runs=True)
+        self._names = names
+        task_ids = list(names) if access is None else []
+        self._request = node_pb2.TaskLogsRequest(task_ids=task_ids, access=access, tail=wanted.tail, in_runs=True)
         if wanted.HasField("since"):
             self._request.since.CopyFrom(wanted.since)
         if wanted.HasField("until"):
@@ -233,7 +239,7 @@ class NodeLogs:
             node = snapshot.nodes.get(self._node_id)
             if node is None:
                 label = self._store.history.name_of_removed("node", self._node_id) or self._node_id
-                gone = ", ".join(sorted(set(self._names.values())))
+                gone = ", ".join(sorted(set(self._names.values()))) if self._request.task_ids else "its proxy"
                 await self._notice(queue, label, f"node {label} was removed; the logs of {gone} went with it")
                 return
             before = self._request.since.ToNanoseconds()
@@ -254,7 +260,7 @@ class NodeLogs:
                     notified = True
                 if not follow:
                     return
-            if follow and all(task_id not in snapshot.tasks for task_id in self._names):
+            if follow and self._request.task_ids and all(task_id not in snapshot.tasks for task_id in self._names):
                 return
             await asyncio.sleep(next(delays))
 

@@ -167,6 +167,25 @@ NODE_EXPIRY = _agent.gauge(
     "When the node's certificate expires. The agent renews it earlier.",
 )
 
+_proxy = Section(
+    "Proxies",
+    "The agents of proxy nodes serve these. `route` is a route's domain and path. Counters start at 0 when `swarmd` starts.",
+)
+PROXY_UP = _proxy.gauge("swarm_proxy_up", "1 if HAProxy runs, 0 if it should run and does not.")
+ROUTE_RESPONSES = _proxy.counter(
+    "swarm_route_responses",
+    "Responses by status class, 1xx to 5xx. Includes those that the proxy made itself, such as 502, 503 and 504.",
+    "service",
+    "route",
+    "code",
+)
+ROUTE_LATENCY = _proxy.histogram(
+    "swarm_route_latency_seconds",
+    "Time from a request's headers until those of the task's response. The sum is estimated from the buckets.",
+    "service",
+    "route",
+)
+
 _process = Section("Processes", "Every manager and agent serves these about its own process.")
 _process.counter("process_cpu_seconds", "CPU time that the process used.")
 _process.gauge("process_resident_memory_bytes", "Resident memory.")
@@ -175,4 +194,4 @@ _process.gauge("process_open_fds", "Open file descriptors.")
 _process.gauge("process_max_fds", "How many file descriptors it may open.")
 _process.gauge("process_start_time_seconds", "When the process started, in seconds since 1970.")
 
-SECTIONS = (_cluster, _manager, _agent, _process)
+SECTIONS = (_cluster, _manager, _agent, _proxy, _process)

@@ -1,11 +1,11 @@
 """`swarmctl service logs` and `swarmctl logs`: prints the output of all tasks of services, which the managers merge, or
-of a standalone container."""
+of a standalone container. `swarmctl route logs` does the same for the proxies' access logs."""
 
 from __future__ import annotations
 
 import sys
 import time
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Annotated
 
 import typer
@@ -29,26 +29,32 @@ _COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours; each task g
 
 
 @dataclass
-class LogFlags:
-    """The flags of `service logs`."""
+class RangeFlags:
+    """The flags that choose lines."""
 
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Follow new output")] = False
-    tail: Annotated[str, typer.Option("--tail", "-n", metavar="N|all", help="Lines of each task from the end")] = "all"
+    tail: Annotated[str, typer.Option("--tail", "-n", metavar="N|all", help="Lines of each log from the end")] = "all"
     since: Annotated[
         str | None, typer.Option("--since", metavar="TIME", help="From a time (2026-01-31T12:00:00) or age (10m) on")
     ] = None
     until: Annotated[str | None, typer.Option("--until", metavar="TIME", help="Up to a time or age")] = None
+
+    def __post_init__(self) -> None:
+        """Refuses malformed times before anything connects to a manager."""
+        moment(self.since, "--since", 0.0)
+        moment(self.until, "--until", 0.0)
+
+
+@dataclass
+class LogFlags(RangeFlags):
+    """The flags of `service logs`."""
+
     timestamps: Annotated[bool, typer.Option("--timestamps", "-t", help="Show when each line was printed")] = False
     ended: Annotated[bool, typer.Option("--all", "-a", help="Include tasks that exited and were replaced")] = False
     no_task_ids: Annotated[bool, typer.Option("--no-task-ids", help="Label without task ids")] = False
     no_resolve: Annotated[bool, typer.Option("--no-resolve", help="Label with ids instead of names")] = False
     no_trunc: Annotated[bool, typer.Option("--no-trunc", help="Show whole ids")] = False
     raw: Annotated[bool, typer.Option("--raw", help="Show the lines as they are, without labels")] = False
-
-    def __post_init__(self) -> None:
-        """Refuses malformed times before anything connects to a manager."""
-        moment(self.since, "--since", 0.0)
-        moment(self.until, "--until", 0.0)
 
 
 @takes(LogFlags)
@@ -88,6 +94,26 @@ def target_logs(context: typer.Context, target: ContainerOrTask, *, options: Tar
     caller, method = host.logs
     for line in resumed_logs(caller, request, method):
         printer.show(line)
+
+
+@takes(RangeFlags)
+def access_logs(
+    context: typer.Context,
+    subject: Annotated[
+        str,
+        typer.Argument(
+            metavar="[DOMAIN|SERVICE]",
+            help="Only its requests",
+            show_default=False,
+            autocompletion=completion.names_of("service"),
+        ),
+    ] = "",
+    *,
+    options: RangeFlags,
+) -> None:
+    """Show the requests that the proxies got. `swarm update --proxy-access-log` turns the log on."""
+    flags = LogFlags(**asdict(options), timestamps=True, no_task_ids=True)
+    show_logs(context, control.ServiceLogsRequest(reference=subject, access=True), flags)
 
 
 def show_logs(context: typer.Context, subject: control.ServiceLogsRequest, options: LogFlags) -> None:

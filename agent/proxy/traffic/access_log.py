@@ -1,0 +1,162 @@
+"""The proxy's access log.
+
+HAProxy writes each line into a ring buffer, and forwards the buffer to a socket of the agent. If no agent reads, the buffer
+fills and HAProxy drops further lines, so it never waits. The lines have the format of containers' logs already. The agent
+appends them in blocks, and `agent.logs` rotates and reads the files.
+
+A line has no query string and no header besides the host, because those may hold credentials.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import shutil
+import socket
+from collections import deque
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from swarm.log_lines import Line, Source
+from swarm.v1.node_pb2 import AccessFilter
+
+from agent.logs.reading import LogLine, read
+from agent.logs.rotation import Rotation
+from agent.proxy.snapshot import ProxySnapshot
+
+log = logging.getLogger(__name__)
+
+LIMIT, FILES = 40 << 20, 4  # bytes on disk, and the files that share them
+SOCKET = "access.sock"  # in HAProxy's root directory
+CHECK_INTERVAL = 1.0  # seconds between two looks at the setting
+BLOCK = 1 << 16  # bytes
+BATCH_DELAY = 0.05  # seconds for which lines gather in the socket
+
+RING = f"""\
+ring access
+  format raw
+  maxlen 2048
+  size 2097152
+  timeout connect 1s
+  timeout server 1h
+  server agent unix@/{SOCKET}
+"""
+_PRINTABLE = "'regsub(\"[^!-~]\",?,g)'"  # so a client can neither forge fields nor send control characters
+# For the frontends.
+RULES = (
+    "log ring@access len 2048 format raw local0 info info",
+    f"http-request set-var(txn.log_host) req.hdr(host),lower,bytes(0,255),{_PRINTABLE}",
+    f"http-request set-var(txn.log_path) path,bytes(0,1024),{_PRINTABLE}",
+    'log-format "%[date,utime(%Y-%m-%dT%H:%M:%S)].%[date_us,add(1000000),concat(),bytes(1)]Z stdout F %b'
+    ' %ci %HM %[var(txn.log_host)] %[var(txn.log_path)] %HV %ST %B %Ta %s"',
+)
+
+
+class AccessLog:
+    """`root` is HAProxy's root directory. `settings` returns None while the node has no proxy, or does not know yet."""
+
+    def __init__(
+        self, directory: Path, root: Path, settings: Callable[[], ProxySnapshot | None], *, limit: int = LIMIT
+    ) -> None:
+        self.path = directory / "access.log"
+        self._socket, self._settings = root / SOCKET, settings
+        self._rotation = Rotation(self.path, limit, FILES)
+        self._writing = asyncio.Lock()  # after a reload, two processes send lines
+
+    async def run(self) -> None:
+        """Receives lines while the log is on. Deletes the files when it is turned off."""
+        while True:
+            try:
+                if self._is_on() and self._socket.parent.is_dir():
+                    await self._serve()
+                elif self._is_on() is False and self.path.parent.exists():
+                    await asyncio.to_thread(shutil.rmtree, self.path.parent)
+            except* OSError as errors:
+                log.debug("cannot keep the access log now: %s", errors.exceptions[0])
+            await asyncio.sleep(CHECK_INTERVAL)
+
+    def _is_on(self) -> bool | None:
+        snapshot = self._settings()
+        return None if snapshot is None else snapshot.settings.spec.access_log
+
+    async def _serve(self) -> None:
+        """Returns when the log is turned off, or when the proxy's files are removed. Raises OSError."""
+        self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._socket.unlink(missing_ok=True)
+        with socket.socket(socket.AF_UNIX) as listener:
+            listener.setblocking(False)
+            root = os.open(self._socket.parent, os.O_PATH)
+            try:
+                listener.bind(f"/proc/self/fd/{root}/{SOCKET}")  # the whole path may be too long for a socket
+            finally:
+                os.close(root)
+            self._socket.chmod(0o666)  # HAProxy is not root; the directories above keep other users out
+            listener.listen()
+            async with asyncio.TaskGroup() as group:
+                accepting = group.create_task(self._accept(listener))
+                while self._is_on() and self._socket.exists():  # noqa: ASYNC110 – nothing announces either change
+                    await asyncio.sleep(CHECK_INTERVAL)
+                accepting.cancel()
+
+    async def _accept(self, listener: socket.socket) -> None:
+        async with asyncio.TaskGroup() as group:
+            while True:
+                connection, _ = await asyncio.get_running_loop().sock_accept(listener)
+                group.create_task(self._receive(connection))
+
+    async def _receive(self, connection: socket.socket) -> None:
+        rest = b""
+        with connection:
+            while block := await asyncio.get_running_loop().sock_recv(connection, BLOCK):
+                lines, end, rest = (rest + block).rpartition(b"\n")
+                rest = rest[:BLOCK]
+                async with self._writing:
+                    if _append(self.path, lines + end) > self._rotation.size:
+                        await self._rotation.finish()
+                await asyncio.sleep(BATCH_DELAY if len(block) < BLOCK else 0)
+
+
+def _append(path: Path, lines: bytes) -> int:
+    """Returns the new size of the file. Raises OSError."""
+    with open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        file.write(lines)
+        return file.tell()
+
+
+@dataclass(frozen=True)
+class AccessLines:
+    """The lines of an access log that a caller wants. Their `task_id` is the id of the service, or empty."""
+
+    path: Path
+    wanted: AccessFilter
+
+    async def lines(self, *, tail: int | None = None, **limits: Any) -> AsyncGenerator[list[Line], None]:
+        """See `agent.logs.reading.read`. `tail` counts the wanted lines only."""
+        if limits.get("follow"):  # the log may have been turned on a moment ago
+            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        is_filtered = bool(self.wanted.service_id or self.wanted.domain)
+        newest: deque[Line] = deque(maxlen=tail)
+        async with aclosing(read(self.path, tail=None if is_filtered else tail, **limits)) as batches:
+            async for batch in batches:
+                found = [line for line in map(self._line, batch) if line is not None]
+                if tail is not None:
+                    newest.extend(found)
+                elif found:
+                    yield found
+        if newest:
+            yield list(newest)
+
+    def _line(self, line: LogLine) -> Line | None:
+        backend, _, text = line.line.partition(b" ")
+        service_id = backend.decode(errors="replace").rpartition(".")[0]
+        if self.wanted.service_id not in ("", service_id):
+            return None
+        if domain := self.wanted.domain.encode():
+            host = b"".join(text.split(b" ", 3)[2:3]).partition(b":")[0]
+            if domain not in (host, b"*." + host.partition(b".")[2]):
+                return None
+        return Line(line.at_ns, Source(service_id, service_id or "-", ""), text)

@@ -1,0 +1,43 @@
+"""Merges the access logs of all proxies into one stream, as `logs` does for tasks."""
+
+from __future__ import annotations
+
+from swarm.errors import FailedPrecondition, NotFound
+from swarm.v1.node_pb2 import AccessFilter
+
+from orchestrator.api.lookup import find_service
+from orchestrator.api.services.logs import LogStream, NodeLogs
+from orchestrator.api.traffic import proxy_nodes
+from orchestrator.store import Snapshot
+
+
+class AccessLogStream(LogStream):
+    """One `ServiceLogs` call with `access`."""
+
+    def _find_subject(self, snapshot: Snapshot) -> None:
+        if not self._may_have_more(snapshot):
+            raise FailedPrecondition("access logs are off; turn them on: swarmctl swarm update --proxy-access-log")
+        self._wanted = _filter(snapshot, self.request.reference)
+        self._names: dict[str, str] = {}  # of the services, by id; the readers share it
+
+    def _new_readers(self, snapshot: Snapshot) -> list[NodeLogs]:
+        self._names.update((service.id, service.spec.name) for service in snapshot.services.routed())
+        new = [node.id for node in proxy_nodes(snapshot) if node.id not in self._begun]
+        self._begun.update(new)
+        return [self._reader(node_id, self._names, self._wanted) for node_id in new]
+
+    def _may_have_more(self, snapshot: Snapshot) -> bool:
+        return snapshot.cluster is not None and snapshot.cluster.spec.proxy.access_log
+
+
+def _filter(snapshot: Snapshot, reference: str) -> AccessFilter:
+    """Raises NotFound, InvalidArgument."""
+    if not reference:
+        return AccessFilter()
+    domain = reference.lower()
+    if any(map(snapshot.services.with_domain, (domain, f"*.{domain.partition('.')[2]}"))):
+        return AccessFilter(domain=domain)
+    try:
+        return AccessFilter(service_id=find_service(snapshot, reference).id)
+    except NotFound:
+        raise NotFound(f'there is no domain and no service "{reference}"; `swarmctl route ls` lists them') from None
