@@ -29,6 +29,7 @@ from swarm.v1.containers_pb2_grpc import add_NodeContainersServicer_to_server
 from swarm.v1.dispatcher_pb2 import VolumeUsers
 from swarm.v1.inside_pb2_grpc import add_NodeInsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
+from swarm.v1.traffic_pb2_grpc import add_NodeProxyServicer_to_server
 
 from agent.containers.backends import Backends, Networks
 from agent.containers.engine import Engine
@@ -52,7 +53,10 @@ from agent.node.membership import Membership
 from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.node.paths import PathProbes
+from agent.proxy.configuration import CHROOT
 from agent.proxy.proxy import PROXY_DIRECTORY, Proxy
+from agent.proxy.traffic.access_log import AccessLog
+from agent.proxy.traffic.meter import Meter
 from agent.runtime.interface import Runtime
 from agent.services.containers import NodeContainersService
 from agent.services.image_peers import ImagePeersService
@@ -61,6 +65,7 @@ from agent.services.inside import InsideService
 from agent.services.local_node import LocalNodeService
 from agent.services.logs import NodeAgentService
 from agent.services.system import SystemService
+from agent.services.traffic import NodeProxyService
 from agent.services.volumes import NodeVolumesService
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
@@ -95,13 +100,17 @@ class Daemon:
         self._runtime = runtime
         self._data_plane = data_plane
         self._repair_builds = images.repair_build_networks
-        self._metrics = AgentMetrics(peers.sources if peers else {})
         self._image_peers = ImagePeersService(peers) if peers else None
         directories = Directories(options.state, options.run)
         volumes = VolumeStore(directories)
         freezer = Freezer(runtime, options.run / "frozen")
         firewall = Firewall(options.state)
         self._proxy = Proxy(options.run / PROXY_DIRECTORY, data_plane.published_tcp_ports)
+        self._meter = Meter(self._proxy, clock)
+        self._access_log = AccessLog(
+            options.state / "logs" / "access", options.run / PROXY_DIRECTORY / CHROOT, lambda: self._proxy.snapshot
+        )
+        self._metrics = AgentMetrics(peers.sources if peers else {}, self._meter)
         self._restore_firewall = firewall.restore
         events = EventFeed(clock)
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
@@ -146,7 +155,7 @@ class Daemon:
             now=clock.wall,
         )
         self._containers = NodeContainersService(self._engine, self._standalone)
-        self._logs = NodeAgentService(self._engine)
+        self._logs = NodeAgentService(self._engine, self._access_log.path)
         self._volumes = NodeVolumesService(volumes, freezer, clock, self._volume_users)
         self._inside = InsideService(self._engine, Sessions(options.run, runtime.move_out_of_agent), freezer)
         self._system = SystemService(self._engine, self._member, options)
@@ -177,6 +186,7 @@ class Daemon:
         docker = asyncio.create_task(DockerSocket(self._options).run())
         healing = asyncio.create_task(drift.watch_host(self._keepers, self._repaired, self._engine.backends.clock))
         checking = asyncio.create_task(self._versions.watch())
+        counting, logging_access = asyncio.create_task(self._meter.run()), asyncio.create_task(self._access_log.run())
         log.info("swarmd listens on %s; state in %s", self._options.node_socket, self._options.state)
         with_host = False
         try:
@@ -189,7 +199,7 @@ class Daemon:
             log.info("swarmd stops%s", "" if with_host else "; containers and their networks keep running")
             reaping.cancel()
             docker.cancel()
-            await cancelled(adopting, healing, checking)
+            await cancelled(adopting, healing, checking, counting, logging_access)
             await self._standalone.close()
             if endpoint is not None:
                 await endpoint.stop()
@@ -208,6 +218,7 @@ class Daemon:
         add_NodeContainersServicer_to_server(self._containers, server.server)
         add_NodeInsideServicer_to_server(self._inside, server.server)
         add_NodeSystemServicer_to_server(self._system, server.server)
+        add_NodeProxyServicer_to_server(NodeProxyService(self._meter), server.server)
         if self._image_peers is not None:
             self._image_peers.register(server)
 

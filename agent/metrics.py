@@ -5,6 +5,7 @@ Most values are read from the agent's state and the containers' cgroups on reque
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 from collections.abc import Mapping
@@ -16,6 +17,7 @@ from swarm.http.messages import Document
 from swarm.monitoring.exposition import Page, load
 from swarm.names import task_name
 
+from agent.proxy.traffic.meter import Meter
 from agent.runtime.interface import Runtime
 from agent.tasks.host import TaskCounters
 
@@ -27,7 +29,8 @@ log = logging.getLogger(__name__)
 
 
 class AgentMetrics:
-    def __init__(self, image_sources: Mapping[str, int] | None = None) -> None:
+    def __init__(self, image_sources: Mapping[str, int] | None = None, meter: Meter | None = None) -> None:
+        self._meter = meter
         self._image_sources = {} if image_sources is None else image_sources
         self.tasks = TaskCounters()
         self._called: set[str] = set()  # services that tasks of this node have called
@@ -71,7 +74,9 @@ class AgentMetrics:
         if membership.member is not None:
             _add_member(page, membership.member)
             await _add_containers(page, membership.member, runtime, self._called)
-        return page.text()
+        if self._meter is not None:
+            await self._meter.add_metrics(page)
+        return await asyncio.to_thread(page.text)  # hundreds of routes take a while
 
 
 def _add_member(page: Page, member: Member) -> None:
