@@ -8,12 +8,14 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
+from typing import TypeVar
 
 from swarm.clock import Clock
 from swarm.errors import Conflict, SwarmError
 from swarm.host.process import run
 from swarm.host.python import python
 from swarm.ids import IdSource
+from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1.acme_pb2 import AcmeJob, AcmeResult, AcmeResults
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
 
@@ -24,10 +26,12 @@ from orchestrator.identity.membership import require_cluster
 from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 
 log = logging.getLogger(__name__)
+T = TypeVar("T")
 
 PAUSE = 0.1  # seconds between two passes, however often services change
 PERIOD = 30.0  # seconds between two passes if nothing changes
-BUSY_PERIOD = 1.0  # the same while a check fails
+BUSY_PERIOD = 1.0  # the same while a job runs or a check fails
+WRITE_DELAY = 5.0  # seconds after a write that failed
 MAX_ORDERS = 2  # at a time; each is a process of about 60 MiB
 MAX_CHECKS = 64  # domains in one process
 JOB_TIMEOUT = 600.0  # seconds
@@ -52,7 +56,6 @@ class CertificateKeeper:
     ids: IdSource
     in_lab: bool
     client: Client = run_client
-    period: float = PERIOD
 
     async def run(self) -> None:
         """Runs until cancelled."""
@@ -62,19 +65,19 @@ class CertificateKeeper:
         with self.store.changes(kinds.CLUSTER, kinds.SERVICE, kinds.SECRET, kinds.SITE_CERTIFICATE) as watch:
             async with asyncio.TaskGroup() as group:
                 while True:
-                    if not await self._keep_up():
-                        await asyncio.sleep(PAUSE)
-                        continue
+                    await self._stored(self._keep_up)
                     ordering = {domain: task for domain, task in ordering.items() if not task.done()}
                     due = orders.due(self.store.snapshot(), checked, ordering, self.clock.wall())
                     if due.checks and (checking is None or checking.done()):
                         checking = group.create_task(self._check(due.checks[:MAX_CHECKS], checked))
                     for domain in due.orders:
-                        if len(ordering) < MAX_ORDERS and (job := await self._begin_order(domain)):
+                        if len(ordering) < MAX_ORDERS and (
+                            job := await self._stored(partial(self._begin_order, domain))
+                        ):
                             ordering[domain] = group.create_task(self._order(job))
                     is_busy = bool(ordering or due.checks) or self._has_failed_checks()
                     with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(min(self.period, BUSY_PERIOD) if is_busy else self.period):
+                        async with asyncio.timeout(BUSY_PERIOD if is_busy else PERIOD):
                             await watch.next()
                     await asyncio.sleep(PAUSE)
 
@@ -86,17 +89,25 @@ class CertificateKeeper:
     def _directory(self, snapshot: Snapshot) -> str:
         return directory_of(acme_spec(snapshot), in_lab=self.in_lab)
 
-    async def _keep_up(self) -> bool:
-        """Returns False after a conflict. A swarm that never had a route gets no keys, and so none below their level."""
+    @staticmethod
+    async def _stored(write: Callable[[], Awaitable[T]]) -> T:
+        """Repeats `write` until it succeeds. An error would restart all the leader's work, and could lose a certificate."""
+        while True:
+            try:
+                return await write()
+            except Conflict:
+                await asyncio.sleep(PAUSE)
+            except SwarmError as error:
+                raise_if_cancelled()
+                log.warning("certificates were not stored: %s", error)
+                await asyncio.sleep(WRITE_DELAY)
+
+    async def _keep_up(self) -> None:
+        """A swarm that never had a route gets no keys, so nothing is written below their feature level."""
         snapshot = self.store.snapshot()
-        if not snapshot.services.routed() and not snapshot.table(kinds.SITE_CERTIFICATE):
-            return True
-        try:
+        if snapshot.services.routed() or snapshot.table(kinds.SITE_CERTIFICATE):
             await self.transactions.update(lambda newest: internal_ca.missing_keys(newest, self.clock.wall()))
             await self.transactions.commit_in_parts(await asyncio.to_thread(self._upkeep, self.store.snapshot()))
-        except Conflict:
-            return False
-        return True
 
     def _upkeep(self, snapshot: Snapshot) -> list[Change]:
         now = self.clock.wall()
@@ -126,10 +137,7 @@ class CertificateKeeper:
             return None
         changed = copy_of(snapshot.table(kinds.SITE_CERTIFICATE).named(domain)[0])
         is_allowed = orders.begin_order(snapshot, changed, self.clock.wall())
-        try:
-            await self.transactions.commit([Update(changed)])
-        except Conflict:
-            return None
+        await self.transactions.commit([Update(changed)])
         return job if is_allowed else None
 
     async def _order(self, job: AcmeJob) -> None:
@@ -159,5 +167,5 @@ class CertificateKeeper:
                     changes += [Update(changed)] if changed != stored else []
             return changes
 
-        await self.transactions.update(decide)
+        await self._stored(partial(self.transactions.update, decide))
         return results

@@ -11,7 +11,7 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.https.issuers import INTERNAL, host_of
 from orchestrator.https.orders import serving
-from orchestrator.https.upkeep import RATE_LIMIT
+from orchestrator.https.upkeep import RATE_LIMIT, deciding_routes
 from orchestrator.identity.authority import DAY
 from orchestrator.store import Snapshot, kinds
 
@@ -32,6 +32,7 @@ class CertificateState:
 
 
 def certificate_state(snapshot: Snapshot, route: Route, now: float) -> CertificateState:
+    """`route` is the one that chooses the certificate of its domain."""
     if route.certificate.name:
         return _of_secret(snapshot, route.domain, route.certificate, now)
     certificate = serving(snapshot, route.domain)
@@ -40,7 +41,7 @@ def certificate_state(snapshot: Snapshot, route: Route, now: float) -> Certifica
 
 def certificate_states(snapshot: Snapshot, now: float) -> list[CertificateState]:
     """One for each certificate that routes use, sorted by name."""
-    routes = {route.domain: route for service in snapshot.services.routed() for route in service.spec.routes}
+    routes = deciding_routes(snapshot)
     states = {state.name: state for state in (certificate_state(snapshot, route, now) for route in routes.values())}
     return [states[name] for name in sorted(states)]
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from swarm.clock import seconds_of, timestamp
 from swarm.ids import IdSource
 from swarm.v1.acme_pb2 import Issued
-from swarm.v1.routes_pb2 import ROUTE_ISSUER_INTERNAL, AcmeSpec
+from swarm.v1.routes_pb2 import ROUTE_ISSUER_INTERNAL, AcmeSpec, Route
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 from swarm.v1.types_pb2 import Secret
 
@@ -64,9 +64,8 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
 
     A wildcard that lost its own route continues to cover them: their orders could exceed the authority's limits."""
     routed = {
-        route.domain: INTERNAL if route.issuer == ROUTE_ISSUER_INTERNAL else issuer_of(route.domain, directory)
-        for service in snapshot.services.routed()
-        for route in service.spec.routes
+        domain: INTERNAL if route.issuer == ROUTE_ISSUER_INTERNAL else issuer_of(domain, directory)
+        for domain, route in deciding_routes(snapshot).items()
         if not route.certificate.name
     }
     if dns_secret(snapshot) is None:
@@ -86,6 +85,14 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
             is_covered = routed.get(wildcard) == directory and not is_issued(domain)
         wanted[wildcard if is_covered and issuer == directory else domain] = issuer
     return wanted
+
+
+def deciding_routes(snapshot: Snapshot) -> dict[str, Route]:
+    """For each domain, the route that chooses its certificate."""
+    routes = (route for service in snapshot.services.routed() for route in service.spec.routes)
+    return {
+        route.domain: route for route in sorted(routes, key=lambda route: bool(route.certificate.name or route.issuer))
+    }
 
 
 def install(certificate: SiteCertificate, issued: Issued, issuer: str, now: float) -> None:

@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-
 from swarm.v1.proxy_pb2 import CanaryTraffic, RoutedService
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import ssl
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
-from swarm.clock import Clock, SystemClock
+from swarm.clock import SystemClock
 from swarm.rpc.cancellation import cancelled
 from swarm.specs.routes import parse_route
 from swarm.v1 import types_pb2 as types
@@ -24,15 +26,15 @@ async def no_client(job: Any) -> Any:
 
 
 class Sites:
-    def __init__(self, api: Api, clock: Clock | None = None) -> None:
+    def __init__(self, api: Api) -> None:
         self.api = api
-        self.clock = api.service.clock = clock or SystemClock()
+        self.clock = api.service.clock = SystemClock()
 
-    @asynccontextmanager
-    async def leading(self, client: Client = no_client, *, in_lab: bool = True, **options: Any) -> AsyncIterator[None]:
+    @contextlib.asynccontextmanager
+    async def leading(self, client: Client = no_client) -> AsyncIterator[None]:
         api = self.api
         keeper = CertificateKeeper(
-            api.store, api.transactions, clock=self.clock, ids=api.ids, in_lab=in_lab, client=client, **options
+            api.store, api.transactions, clock=self.clock, ids=api.ids, in_lab=True, client=client
         )
         async with asyncio.TaskGroup() as group:
             task = group.create_task(keeper.run())
@@ -74,3 +76,17 @@ class Sites:
         except TimeoutError:
             stored = self.api.snapshot.table(kinds.SITE_CERTIFICATE)
             raise AssertionError([self.state(each.spec.name) for each in stored][:5]) from None
+
+
+def shake_hands(certificate: SiteCertificate, ca_pem: bytes, domain: str, directory: Path) -> None:
+    """With the strict checks of Python 3.13. Raises SSLCertVerificationError."""
+    (directory / "site.pem").write_bytes(certificate.chain_pem + certificate.private_key_pem)
+    serving, trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context(cadata=ca_pem.decode())
+    serving.load_cert_chain(directory / "site.pem")
+    trusting.verify_flags |= ssl.VERIFY_X509_STRICT
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client, server = trusting.wrap_bio(down, up, server_hostname=domain), serving.wrap_bio(up, down, server_side=True)
+    for side in (client, server):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    client.do_handshake()

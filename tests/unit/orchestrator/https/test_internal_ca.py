@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import ssl
 from pathlib import Path
 
@@ -10,32 +9,17 @@ import pytest
 from swarm.errors import FailedPrecondition, NotFound
 from swarm.v1 import control_pb2 as control
 from swarm.v1.routes_pb2 import AcmeSpec
-from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of, issuer_of
 from orchestrator.store import Update, copy_of, kinds
 from tests.unit.orchestrator.api.support import CONTEXT, Api
-from tests.unit.orchestrator.https.support import Sites
+from tests.unit.orchestrator.https.support import Sites, shake_hands
 
 LONG = f"{'a' * 63}.{'b' * 63}.test"
 
 
 async def authority(api: Api) -> bytes:
     return (await api.service.GetSiteAuthority(control.GetSiteAuthorityRequest(), CONTEXT)).certificate_pem
-
-
-def shake_hands(certificate: SiteCertificate, ca_pem: bytes, domain: str, directory: Path) -> None:
-    """With the strict checks of Python 3.13. Raises SSLCertVerificationError."""
-    (directory / "site.pem").write_bytes(certificate.chain_pem + certificate.private_key_pem)
-    serving, trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context(cadata=ca_pem.decode())
-    serving.load_cert_chain(directory / "site.pem")
-    trusting.verify_flags |= ssl.VERIFY_X509_STRICT
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client, server = trusting.wrap_bio(down, up, server_hostname=domain), serving.wrap_bio(up, down, server_side=True)
-    for side in (client, server):
-        with contextlib.suppress(ssl.SSLWantReadError):
-            side.do_handshake()
-    client.do_handshake()
 
 
 async def test_a_lab_signs_every_domain_with_a_ca_of_its_own(tmp_path: Path) -> None:

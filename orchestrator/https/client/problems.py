@@ -1,0 +1,22 @@
+"""The error that ends a check or an order."""
+
+from __future__ import annotations
+
+from swarm.v1.acme_pb2 import AcmeResult
+from swarm.v1.site_certificates_pb2 import SiteProblem
+
+MAX_TEXT = 500  # characters; much of the text comes from other servers
+
+
+class Problem(Exception):
+    def __init__(self, kind: str, problem: str, advice: str = "", *, retry_after: float = 0.0) -> None:
+        super().__init__(problem)
+        text = "".join(each if each.isprintable() else " " for each in problem[:MAX_TEXT])
+        self.result = AcmeResult(problem=SiteProblem(kind=kind, problem=text, advice=advice), retry_after=retry_after)
+
+
+def reason(error: BaseException) -> str:
+    """The first cause of an error. The HTTP libraries wrap it several times."""
+    while (cause := error.__cause__ or error.__context__) is not None:
+        error = cause
+    return str(getattr(error, "strerror", None) or error) or type(error).__name__
