@@ -23,6 +23,7 @@ from swarm.rpc.channels import open_channel
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.specs.ports import PortKey, conflict_messages
+from swarm.specs.proxies import PROXY_PORTS
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
@@ -43,6 +44,7 @@ from agent.node.parts import NodeParts
 from agent.node.paths import PathWatch, Port, neighbour_ports
 from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
 from agent.node.role import NodeRole
+from agent.proxy.snapshot import ProxySnapshot
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
 from agent.tasks.host import TaskHost
@@ -98,7 +100,7 @@ class Member:
             parts.new_rng(),
             lambda: Self(self.record.node_id, self.record.number, self.record.address),
             apply_tasks=self._apply_tasks,
-            apply_proxy=self.proxy.apply,
+            apply_proxy=self._apply_proxy,
             acknowledge=self.session.networks_applied,
         )
         self.volumes = parts.volumes
@@ -308,7 +310,11 @@ class Member:
 
     async def _watch_host(self) -> None:
         """Opens a new session to report it if the host's problems have changed."""
+        proxy_pid = 0
         while True:
+            if proxy_pid != self.proxy.pid:  # it also starts by itself, after a crash or when its ports are free
+                proxy_pid = self.proxy.pid
+                self.firewall.changed()
             found = [*await asyncio.to_thread(self.check_host_health), *self._compare_clocks(), *self.proxy.problems()]
             if self._host_problems.replace(found, self.clock.wall()):
                 for problem in found:
@@ -365,11 +371,18 @@ class Member:
         self.kept_images.changed()
         self.firewall.changed()
 
+    async def _apply_proxy(self, snapshot: ProxySnapshot | None) -> None:
+        await self.proxy.apply(snapshot)
+        self.firewall.changed()
+
     def _members(self) -> Members:
         record, mirror = self.record, self.assigned.mirror
         managers = {split_address(each)[0] for each in record.managers}
         others = frozenset({*managers, *(peer.address for peer in mirror.peers.values())} - {record.address})
-        return Members(record.address, others, is_manager=record.address in managers, complete=mirror.index > 0)
+        public = PROXY_PORTS if self.proxy.is_running() else ()
+        return Members(
+            record.address, others, is_manager=record.address in managers, complete=mirror.index > 0, public=public
+        )
 
     def watermark(self, index: int) -> None:
         self.assigned.watermark.advance(index)

@@ -111,6 +111,10 @@ class Proxy:
         """Of the process that has the ports, or 0."""
         return self._process.pid if self._process else 0
 
+    def is_running(self) -> bool:
+        """Also before the process is adopted. Raises InternalError."""
+        return bool(self._process or process.find(self._directory.path, process.ACTIVE))
+
     def problems(self) -> list[HostProblem]:
         if self._error is not None:
             text = f"cannot {'update' if self._process else 'run'} its proxy: {self._error}"

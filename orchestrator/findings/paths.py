@@ -19,7 +19,7 @@ from orchestrator.store.tables import node_name
 
 SETTLED = 30.0  # seconds after a node's return in which all agents have tried it again
 MAX_NAMED = 5  # nodes in one sentence
-TCP, TUNNEL, MTU, PUBLISHED = "tcp", "tunnel", "mtu", "published"
+TCP, TUNNEL, MTU, PUBLISHED, PROXY = "tcp", "tunnel", "mtu", "published", "proxy"
 MTU_ADVICE = "give the interfaces of all hosts an MTU that the network between them can carry"
 _OPEN = "open {} between all hosts, also in the provider's firewall; `swarmctl swarm update --firewall` does it on the hosts"
 _ADVICE = {
@@ -28,6 +28,8 @@ _ADVICE = {
     MTU: MTU_ADVICE,
     PUBLISHED: "the port works on that host itself, so let its firewall forward port {} to the containers; "
     "`swarmctl swarm update --firewall` does it",
+    PROXY: "its proxy listens there, so open TCP port {} to everybody, also in the provider's firewall; "
+    "`swarmctl swarm update --firewall` does it on the host",
 }
 
 

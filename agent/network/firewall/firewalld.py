@@ -1,7 +1,7 @@
 """Opens firewalld 2.2 and later, which lets no other program change its table and has no rules for marks.
 
-The cluster ports get rich rules in every zone in use, and our table still drops the packets of other machines. Our
-bridges go into the zone `trusted`, like Docker's into its own zone.
+The cluster ports and the proxy's get rich rules in every zone in use. Our table still keeps other machines from the
+former. Our bridges go into the zone `trusted`, like Docker's into its own zone.
 
 Only the runtime configuration changes. A permanent change would need a reload, which discards the operator's runtime rules.
 The functions raise SwarmError.
@@ -21,14 +21,16 @@ from agent.network.layout import BRIDGE_PREFIX
 
 PROGRAM = "firewall-cmd"
 _OURS = 'rule priority="5353"'  # a positive priority comes after the operator's rules; the number marks ours
+_PUBLIC = f"{_OURS} port"  # for IPv6 too
 _BRIDGES = f"{BRIDGE_PREFIX}+"
 _TRUSTED = "--zone=trusted"
 _OUR_INTERFACE = re.compile(rf"{BRIDGE_PREFIX}([0-9a-f]{{4,6}}|l\w{{12}}|build\d+|bport\d+)")
 
 
-async def open_to(ports: Iterable[tuple[str, int]]) -> bool:
+async def open_to(ports: Iterable[tuple[str, int]], public: Iterable[int]) -> bool:
     """Adds what is missing, and returns whether something was."""
     rules = [f'{_OURS} family="ipv4" port port="{port}" protocol="{protocol}" accept' for protocol, port in ports]
+    rules += [f'{_PUBLIC} port="{port}" protocol="tcp" accept' for port in public]
     zones = _zones((await run([PROGRAM, "--list-all-zones"])).text)
     in_use = {name: text for name, text in zones.items() if "(" in text.partition("\n")[0] and name != "trusted"}
     changed = False
@@ -43,16 +45,17 @@ async def open_to(ports: Iterable[tuple[str, int]]) -> bool:
     return changed
 
 
-async def close() -> None:
+async def close(*, only_public: bool = False) -> None:
     """Removes what `open_to` added. Does nothing if firewalld does not run."""
     if shutil.which(PROGRAM) is None or (await run([PROGRAM, "--state"], check=False)).exit_code:
         return
     for mode in ([], ["--permanent"]):  # `--runtime-to-permanent` may have saved our rules
         zones = _zones((await run([PROGRAM, *mode, "--list-all-zones"])).text)
         for name, text in zones.items():
-            if ours := re.findall(rf"{_OURS}.*", text):
+            if ours := re.findall(rf"{_PUBLIC if only_public else _OURS}.*", text):
                 await run([PROGRAM, *mode, f"--zone={name}", *(f"--remove-rich-rule={rule}" for rule in ours)])
-    if _BRIDGES not in zones.get("trusted", "").split():  # a permanent entry is the operator's
+    # A permanent entry is the operator's.
+    if not only_public and _BRIDGES not in zones.get("trusted", "").split():
         await run([PROGRAM, _TRUSTED, f"--remove-interface={_BRIDGES}"], check=False)  # fails if it is not there
 
 

@@ -21,7 +21,7 @@ from swarm.names import VXLAN_PORT
 from swarm.v1.types_pb2 import FirewallSettings, HostProblem
 
 from agent.network.container.sandboxes import as_swarm_error
-from agent.network.firewall import host, openings, problems
+from agent.network.firewall import firewalld, host, openings, problems
 from agent.network.firewall.chains import BaseChain
 from agent.network.firewall.table import Access, firewall_table
 from agent.network.host import devices
@@ -43,6 +43,7 @@ class Members:
     others: frozenset[str]
     is_manager: bool
     complete: bool  # False until the node has assignments; it then knows only the managers
+    public: tuple[int, ...] = ()  # the ports of its proxy, while that runs
 
 
 class Firewall:
@@ -55,6 +56,7 @@ class Firewall:
         self._stored = _load(self._path)
         self._settings = self._stored or FirewallSettings()
         self._members: Callable[[], Members] | None = None
+        self._public: tuple[int, ...] = ()  # as last applied
         self._changed = asyncio.Event()
         self._updating = asyncio.Lock()
         self._applied: tuple[FirewallSettings, Members] | None = None
@@ -68,7 +70,7 @@ class Firewall:
         self.changed()
 
     def changed(self) -> None:
-        """Notes that the members may have changed."""
+        """Notes that the members or the proxy may have changed."""
         self._changed.set()
 
     async def run(self, members: Callable[[], Members]) -> None:
@@ -106,7 +108,7 @@ class Firewall:
             wanted = self._settings, self._members()
             if wanted == self._applied and not verify:
                 return []
-            if verify or self._applied is None or self._applied[0] != wanted[0]:
+            if verify or self._applied is None or self._applied[0] != wanted[0] or self._public != wanted[1].public:
                 self._chains = None
             self._applied = None
             try:
@@ -121,7 +123,13 @@ class Firewall:
     async def _apply(self, settings: FirewallSettings, known: Members, *, verify: bool) -> list[str]:
         port = settings.data_path_port or VXLAN_PORT
         access = Access(
-            known.address, known.others, tuple(settings.allow_from), port, known.is_manager, self._former(known)
+            known.address,
+            known.others,
+            tuple(settings.allow_from),
+            port,
+            known.is_manager,
+            self._former(known),
+            known.public,
         )
         uplinks = await asyncio.to_thread(devices.uplinks, known.address)
         repairs = []
@@ -129,12 +137,14 @@ class Firewall:
             await self._store(settings)
             repairs += await self._protect(access, complete=known.complete, verify=verify)
             repairs += await self._open(access, uplinks)
+            if self._public and not known.public:
+                await firewalld.close(only_public=True)
         else:
             await self._remove()
             if self._chains is None:
                 with contextlib.suppress(SwarmError):  # without the setting, a host may lack the program `nft`
                     self._chains = await host.foreign_chains()
-        chains = self._chains or []
+        self._public, chains = known.public, self._chains or []
         self.problems = await asyncio.to_thread(problems.blocked, chains, access, uplinks, managed=settings.enabled)
         return repairs
 

@@ -29,7 +29,8 @@ def published(uplinks: Iterable[str]) -> list[Packet]:
 def needed(access: Access, uplinks: Sequence[str]) -> list[Packet]:
     """Samples of all packets that must pass. The first of `uplinks` leads to the other nodes."""
     calls = [Packet(INPUT, uplinks[0], protocol=protocol, port=port) for protocol, port in access.ports]
-    return [*calls, *outgoing(uplinks), *published(uplinks)]
+    visits = [Packet(INPUT, uplink, port=port) for uplink in uplinks for port in access.public]
+    return [*calls, *visits, *outgoing(uplinks), *published(uplinks)]
 
 
 def place(chain: BaseChain, packets: Iterable[Packet]) -> int | None:

@@ -51,6 +51,8 @@ def failed(error: Exception) -> list[HostProblem]:
 def _paths(access: Access, uplinks: Sequence[str]) -> Iterator[tuple[str, list[Packet]]]:
     yield "published ports", openings.published(uplinks)
     yield "connections from containers to the outside", openings.outgoing(uplinks)
+    for port in access.public:
+        yield f"the proxy's port {port}/tcp", [Packet(INPUT, uplink, port=port) for uplink in uplinks]
     sources = heapq.nsmallest(MAX_SOURCES, (each for each in access.members if ":" not in each))
     for protocol, port in access.ports:
         # An operator may keep the enrolment port closed between two joins.

@@ -37,6 +37,7 @@ class Access:
     tunnel_port: int = names.VXLAN_PORT
     is_manager: bool = False
     former: frozenset[str] = frozenset()  # the addresses of removed nodes, which may still ask whether they are members
+    public: tuple[int, ...] = ()  # TCP ports that everybody may reach
 
     @property
     def ports(self) -> list[tuple[str, int]]:
@@ -63,7 +64,10 @@ def firewall_table(access: Access) -> Table:
         chains={
             "callers": Chain(tuple(_callers(access))),
             INPUT: _filter(
-                INPUT, _BEFORE, *(f"{protocol} dport {port} goto callers" for protocol, port in access.ports)
+                INPUT,
+                _BEFORE,
+                *(f"{protocol} dport {port} goto callers" for protocol, port in access.ports),
+                *(f"tcp dport {port} {_PASS}" for port in access.public),
             ),
             FORWARD: _filter(
                 FORWARD,

@@ -8,11 +8,12 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from swarm.addresses import split_address
 from swarm.errors import DeadlineExceeded, SwarmError
 from swarm.names import AGENT_PORT, ENROLMENT_PORT
+from swarm.specs.proxies import PROXY_PORTS, is_proxy_node
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.agents import call_agents
-from orchestrator.findings.paths import PUBLISHED, Path
+from orchestrator.findings.paths import PROXY, PUBLISHED, Path
 from orchestrator.store import Snapshot
 
 MAX_PUBLISHED = 5  # ports that are tried on each node
@@ -27,7 +28,7 @@ async def closed_paths(
     """The closed paths from and to the chosen nodes, with their errors.
 
     A published port counts only if it answers its own host every time, and the other node never. Otherwise the cause may be
-    a task that does not listen."""
+    a task that does not listen. The same holds for the ports of a proxy."""
     errors, silent = await _try(snapshot, _paths(snapshot, chosen, partners), connect)
     # A node whose agent does not answer has a finding of its own.
     closed = {
@@ -35,7 +36,7 @@ async def closed_paths(
         for path, (error,) in errors.items()
         if error and not (path.target in silent and path.port == _agent_port(snapshot.nodes[path.target]))
     }
-    suspects = {path: path._replace(sender=path.target) for path in closed if path.use == PUBLISHED}
+    suspects = {path: path._replace(sender=path.target) for path in closed if path.use in (PUBLISHED, PROXY)}
     errors, _ = await _try(snapshot, [*suspects, *suspects.values()] * ATTEMPTS, connect)
     for path, own in suspects.items():
         if not all(errors.get(path, [""])) or any(errors.get(own, ["no result"])):
@@ -48,6 +49,9 @@ def _paths(snapshot: Snapshot, chosen: Collection[str], partners: Mapping[str, S
     managers = [node for node in nodes if node.manager.address and node.status.state == types.NODE_STATE_READY]
     serving = (service for service in snapshot.services if snapshot.tasks.serving(service.id))
     ingress = [port for one in serving for port in one.published_ports if port.mode != types.PUBLISH_MODE_HOST]
+    proxy = (snapshot.cluster or types.Cluster()).spec.proxy
+    # Behind outer load balancers, the ports may be open to these alone.
+    has_public_proxies = bool(snapshot.services.routed()) and not proxy.trusted
     for sender, others in partners.items():
         yield from (Path(sender, other, _agent_port(nodes[other])) for other in others)
         for manager in managers:
@@ -57,6 +61,8 @@ def _paths(snapshot: Snapshot, chosen: Collection[str], partners: Mapping[str, S
     for target in sorted(partners.keys() & chosen):
         sender = min(partners[target], key=lambda other: (other < target, other))  # the next one, so each sends few
         yield from (Path(sender, target, port, PUBLISHED) for port in _published(snapshot, nodes[target], ingress))
+        if has_public_proxies and is_proxy_node(proxy, nodes[target]):
+            yield from (Path(sender, target, port, PROXY) for port in PROXY_PORTS)
 
 
 def _published(snapshot: Snapshot, node: types.Node, ingress: Iterable[types.PortConfig]) -> list[int]:

@@ -30,6 +30,7 @@ async def diagnosed(
     """`error` gives the result of a node's connection to an address. The agents in `mute` fail."""
     web = service()
     web.published_ports.add(published_port=8080)
+    web.spec.routes.add(domain="web.test")
     snapshot = swarm(*nodes(), web, task("t", types.TASK_STATE_RUNNING))
 
     async def connect(sender: types.Node, request: system.ConnectionsRequest) -> system.ConnectionsResponse:
@@ -65,6 +66,13 @@ async def test_a_published_port_is_closed_only_if_its_own_host_reaches_it() -> N
         "w1 cannot be reached at 10.0.0.2:8080 from w2 (timed out)"
     ]
     assert await diagnosed(lambda _, address: "connection refused" * address.endswith("8080")) == []
+
+
+async def test_the_ports_of_proxy_nodes_are_tried() -> None:
+    def error(sender: str, address: str) -> str:
+        return "timed out" * (address.endswith((":80", ":443")) and sender != "m1")
+
+    assert await diagnosed(error) == ["m1 cannot be reached at 10.0.0.1:443, 10.0.0.1:80 from w1 (timed out)"]
 
 
 async def test_a_silent_agent_is_left_to_its_own_finding_and_an_older_one_is_still_a_target() -> None:

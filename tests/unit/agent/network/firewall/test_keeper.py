@@ -13,7 +13,7 @@ from swarm.errors import FailedPrecondition
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.types_pb2 import FirewallSettings
 
-from agent.network.firewall import host, keeper
+from agent.network.firewall import firewalld, host, keeper
 from agent.network.firewall.chains import BaseChain, base_chains
 from agent.network.firewall.keeper import Firewall, Members
 from tests.support.waiting import until
@@ -108,6 +108,21 @@ async def test_a_join_or_removal_changes_one_element(kernel: Kernel, tmp_path: P
         "add element inet swarm_firewall members_ip { 192.0.2.3 }",
         "add element inet swarm_firewall former_ip { 192.0.2.2 }",
     ]
+
+
+async def test_the_proxys_ports_are_open_only_while_it_runs(
+    kernel: Kernel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    closed = asyncio.Event()
+    monkeypatch.setattr(firewalld, "close", lambda **_: asyncio.sleep(0, closed.set()))
+    members = replace(MEMBERS, public=(80, 443))
+    async with running(tmp_path, ON, lambda: members) as firewall:
+        before, members = kernel.commands, MEMBERS
+        firewall.changed()
+        await closed.wait()
+    assert "tcp dport 443 " in before
+    assert "flush chain inet swarm_firewall input" in kernel.commands.removeprefix(before)
+    assert "443" not in kernel.commands.removeprefix(before)
 
 
 async def test_a_lost_table_is_restored_and_reported(kernel: Kernel, tmp_path: Path) -> None:
