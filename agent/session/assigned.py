@@ -27,6 +27,7 @@ from agent.session.proxy import ApplySnapshot, ProxyApplier, routed_large_servic
 
 log = logging.getLogger(__name__)
 
+PROXY_TIMEOUT = 5.0  # seconds that acknowledgements wait for the proxy
 NETWORKS_TIMEOUT = 1.0  # seconds that a change of the proxy waits for the networks that lead to its new tasks
 
 
@@ -52,6 +53,7 @@ class Assigned:
         apply_tasks: Callable[[Mirror], None],
         apply_proxy: ApplySnapshot,
         acknowledge: Callable[[int], None],
+        proxy_timeout: float = PROXY_TIMEOUT,
     ) -> None:
         self.mirror = Mirror()
         self.networks = NetworkApplier(data_plane, rng, self._networks_applied)
@@ -59,6 +61,7 @@ class Assigned:
             apply_proxy,
             lambda index: self.networks.reached(index, NETWORKS_TIMEOUT),
             lambda: self._networks_applied(self.networks.applied_index),
+            proxy_timeout,
         )
         self.interest = InterestReporter(data_plane)
         self.objects = NamedObjects()

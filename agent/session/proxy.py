@@ -23,8 +23,6 @@ from agent.session.mirror import Mirror
 
 log = logging.getLogger(__name__)
 
-TIMEOUT = 5.0  # seconds that acknowledgements wait for the proxy
-
 ApplySnapshot = Callable[[ProxySnapshot | None], Awaitable[None]]
 
 
@@ -61,14 +59,15 @@ def _ingress_id(mirror: Mirror) -> str:
 
 class ProxyApplier:
     """`submit` takes each mirror that a session brought, and `run` applies the newest. `until_networks(index)` waits
-    briefly for the data plane. `on_progress` is called when `confirmed` may return more."""
+    briefly for the data plane. `on_progress` is called when `confirmed` may return more. That waits for the
+    proxy at most `timeout` seconds."""
 
     def __init__(
         self,
         apply: ApplySnapshot,
         until_networks: Callable[[int], Awaitable[object]],
         on_progress: Callable[[], None],
-        timeout: float = TIMEOUT,
+        timeout: float,
     ) -> None:
         self._apply, self._until_networks, self._on_progress = apply, until_networks, on_progress
         self._timeout = timeout
