@@ -26,6 +26,7 @@ OLDEST = {
     "nft": ((1, 0), "networks"),
     "rsync": ((3, 2), "copies of volumes"),
     "restic": ((0, 14), "backups"),
+    "haproxy": ((2, 6), "routes"),
 }
 FIRST_DELAY = 3.0  # seconds; the daemon's start needs the CPU
 RECHECK_PERIOD = 60.0  # seconds, while something is too old
@@ -85,7 +86,7 @@ async def _printed_version(name: str) -> str:
     try:
         if name in ("crun", "runc") and name != choose_runtime(None).name:
             return ""
-        option = "version" if name == "restic" else "--version"
+        option = {"restic": "version", "haproxy": "-v"}.get(name, "--version")
         return (await run([program(name), option], timeout=COMMAND_TIMEOUT)).text
     except SwarmError:
         return ""

@@ -27,7 +27,7 @@ from orchestrator.servers.package.target import GLIBC_MINOR, Package, Target
 
 DEPENDS = (
     "systemd", "crun", "runc", "conmon", "buildah", "netavark", "nftables", "iproute2", "conntrack", "tini", "rsync",
-    "restic", "git", "openssh-client", "ca-certificates", "procps", "libstdc++6",
+    "restic", "git", "openssh-client", "ca-certificates", "procps", "libstdc++6", "haproxy",
 )  # fmt: skip
 DESCRIPTION = """container orchestrator in the style of Docker Swarm
  The daemon swarmd runs the containers, networks and volumes of one host, and
@@ -86,7 +86,7 @@ def _write(path: Path, package: Package, files: deb.Tree) -> None:
     }
     scripts = {
         name: (_SCRIPTS / name).read_bytes().replace(b"@VERSION@", package.version.encode())
-        for name in ("postinst", "prerm", "postrm")
+        for name in ("preinst", "postinst", "prerm", "postrm")
     }
     path.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=path.parent) as scratch:

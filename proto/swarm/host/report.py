@@ -28,7 +28,11 @@ _PROGRAMS = {
     "ruleset.txt": ["nft list ruleset"],
     "interfaces.txt": ["ip address"],
     "routes.txt": ["ip route show table all", "ip rule"],
-    "versions.txt": ["uname -srvm", *(f"{name} --version" for name in ("crun", "runc", "conmon", "buildah", "nft"))],
+    "versions.txt": [
+        "uname -srvm",
+        *(f"{name} --version" for name in ("crun", "runc", "conmon", "buildah", "nft")),
+        "haproxy -v",
+    ],
 }
 _JOURNAL = f"journalctl --unit swarmd -t swarmd -t systemd --output json --all --lines {JOURNAL_LINES}"
 _SENSITIVE = re.compile(

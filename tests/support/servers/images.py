@@ -34,7 +34,7 @@ INSTALLED_LIFETIME = 3 * 3600  # seconds after the last use
 SYSTEM = "systemd-sysv dbus openssh-server sudo ufw iproute2 procps curl ca-certificates netbase"
 DEPENDENCIES = (
     "crun runc conmon buildah netavark nftables conntrack tini rsync restic git openssh-client python3-venv"
-    " busybox-static"
+    " haproxy busybox-static"
 )
 OPTIONAL = "firewalld docker.io"
 # What pip needs, beside our dependencies, to install this checkout or a release from its source.
@@ -90,7 +90,8 @@ def bare(suite: str) -> list[Path]:
 
 def prepared(suite: str) -> list[Path]:
     """A server that already has the programs on which our package depends."""
-    return on_top(f"{suite}-prepared", bare(suite), f"apt-get -qq install --no-install-recommends {DEPENDENCIES}")
+    script = f"apt-get -qq install --no-install-recommends {DEPENDENCIES}; systemctl disable haproxy"
+    return on_top(f"{suite}-prepared", bare(suite), script)
 
 
 def installed(suite: str) -> list[Path]:
