@@ -37,6 +37,7 @@ GRACE_PERIOD = 5.0  # seconds for open requests when the proxy stops
 MAX_RETIRED = 32  # replaced processes that still have connections; beyond that, the oldest is stopped
 _NOBODY = 65534
 _FAIL_HEALTH_CHECKS = f"experimental-mode on; set var {CLOSING} bool({{}})"  # HAProxy 2.6 needs the mode
+_UNANSWERED = ("4", "7")  # srv_check_status: a connection failed and the check still waits, or it timed out
 _MIN_LIFETIME = 0.2  # seconds between two starts of a process that keeps crashing
 
 
@@ -286,6 +287,15 @@ class Proxy:
         for path in list(self._retired):
             if "Server deleted" in await self.ask(f"del server {path}"):  # refused while it has connections
                 del self._retired[path]
+            elif await self._timed_out(path):
+                # Its node died. Requests that went into open connections would wait 15 minutes for TCP to give up.
+                await self.ask(f"shutdown sessions server {path}")
+
+    async def _timed_out(self, path: str) -> bool:
+        """Whether the last health check of the server got no answer at all."""
+        backend, name = path.split("/")
+        rows = map(str.split, (await self.ask(f"show servers state {backend}")).splitlines())
+        return any(row[3:4] == [name] and row[10] in _UNANSWERED for row in rows)
 
     async def _stop(self) -> None:
         self.snapshot = self._wanted = self._applied = self._process = self._error = None

@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cached_property, lru_cache
 
 from swarm.errors import InvalidArgument
 from swarm.specs.domains import check_stored, parse_domain, parse_subnet
@@ -49,7 +50,7 @@ class Site:
     has_canary: bool = False
     closed: bool = False  # its options are unusable. It stays, so that its requests do not reach a shorter path
 
-    @property
+    @cached_property
     def backend(self) -> str:
         return backend_name(self.service_id, self.route)
 
@@ -94,9 +95,9 @@ def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sit
             name = route_name(route)
             with sites.checking(f"the route {name!r}"):
                 bare = Route(domain=route.domain, path=route.path)
-                check_route("route", bare)
+                _check(bare.SerializeToString())
                 sites.routes[name] = Site(_word(service.id), bare, closed=True)
-                check_route("route", route)
+                _check(route.SerializeToString())
                 users = users_of(_data(snapshot, route.basic_auth)) if route.basic_auth.name else {}
                 tasks = endpoints[service.id]
                 targets = _targets(service, route, tasks)
@@ -104,6 +105,12 @@ def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sit
                 if route.certificate.name:
                     sites.certificates[route.domain] = usable_pem(_data(snapshot, route.certificate))
     return sites
+
+
+@lru_cache(maxsize=8192)
+def _check(route: bytes) -> None:
+    """Cached, because each change of a task brings all routes again."""
+    check_route("route", Route.FromString(route))
 
 
 def _word(text: str) -> str:

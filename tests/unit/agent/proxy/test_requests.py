@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import queue
+import select
 import socket
 import ssl
 from collections import Counter
@@ -220,17 +221,27 @@ def test_sticky_clients_and_the_canary(node: Node, one: int, two: int) -> None:
     assert node.proxy.pid == pid
 
 
-def test_a_task_that_accepts_no_connection_costs_no_request(node: Node, one: int) -> None:
+def test_a_dead_task_costs_only_the_requests_that_it_has(node: Node, one: int) -> None:
+    """A server whose queue of connections is full is as silent as a dead node."""
+    services, shop = [service("a", "shop.test")], node.site("shop.test")
     with (
         reserved_port() as closed,
-        socket.create_server(("127.0.0.1", 0), backlog=0) as full,
-        socket.create_connection(full.getsockname()),
+        socket.create_server(("127.0.0.1", 0), backlog=0) as dead,
+        ThreadPoolExecutor() as pool,
     ):
-        # The queue of `full` is full, so its port is as silent as a dead node.
-        tasks = [task("a", "a1", closed), task("a", "a2", full.getsockname()[1]), task("a", "a3", one)]
-        node.apply(snapshot([service("a", "shop.test")], tasks))
-        assert [node.site("shop.test").request("/echo", b"x").body for _ in range(3)] == [b"x"] * 3
+        node.apply(snapshot(services))
+        tasks = [task("a", "dead", dead.getsockname()[1]), task("a", "closed", closed), task("a", "alive", one)]
+        node.apply(snapshot(services, tasks[:1]))
+        dead.settimeout(60)
+        dead.accept()[0].close()  # the first health check
+        in_flight = pool.submit(shop.request)
+        assert select.select([dead], [], [], 60)[0]
+        node.apply(snapshot(services, tasks))
+        assert [shop.request("/echo", b"x").body for _ in range(3)] == [b"x"] * 3
         eventually(lambda: node.call(node.proxy.ask("show stat")).count(",DOWN,") == 2)
+        node.apply(snapshot(services, tasks[2:]))
+        with contextlib.suppress(ConnectionError):
+            assert in_flight.result().status >= 500
 
 
 def test_a_request_waits_for_a_task_that_starts(node: Node, one: int) -> None:
