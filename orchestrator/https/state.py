@@ -5,7 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from swarm.clock import rfc3339, seconds_of
+from swarm.errors import InvalidArgument
 from swarm.identity.keys import expiry
+from swarm.specs.route_secrets import pem_of
 from swarm.v1.routes_pb2 import Route, RouteSecret
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
@@ -49,8 +51,8 @@ def certificate_states(snapshot: Snapshot, now: float) -> list[CertificateState]
 def _of_secret(snapshot: Snapshot, domain: str, reference: RouteSecret, now: float) -> CertificateState:
     issuer, secret = f"secret {reference.name}", snapshot.table(kinds.SECRET).get(reference.id)
     try:
-        expires_at = expiry(secret.spec.data.removeprefix(b"\xef\xbb\xbf") if secret else b"")
-    except ValueError:  # the API refuses such a secret, and proxies report it
+        expires_at = expiry(pem_of(secret.spec.data if secret else b""))
+    except (InvalidArgument, ValueError):  # the API refuses such a secret, and proxies report it
         return CertificateState(issuer, FAILING, domain)
     if expires_at - now > EXPIRES_SOON:
         return CertificateState(issuer, VALID, domain, expires_at)

@@ -21,6 +21,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.consensus import Consensus
 from orchestrator.controllers.progress import TaskCounts
+from orchestrator.https.state import certificate_states
 from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.store import Snapshot
 from orchestrator.store.kinds import KINDS, VOLUME
@@ -42,6 +43,9 @@ def manager_page(
         _add_tasks(page, snapshot, counters)
         _add_services(page, snapshot, counters)
         _add_certificates(page, snapshot.cluster)
+        for site in certificate_states(snapshot, now=0.0):  # the expiry does not depend on the time
+            if site.expires_at:
+                page.add(table.SITE_EXPIRY, site.expires_at, site.name, site.issuer)
         for volume in snapshot.table(VOLUME):
             if volume.spec.backups.target:
                 page.add(table.VOLUME_BACKUP, seconds_of(volume.backup.contents_at), volume.spec.name)

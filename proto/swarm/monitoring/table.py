@@ -101,6 +101,9 @@ UPDATE_SECONDS = _cluster.gauge(
     "swarm_service_update_duration_seconds", "Duration of the last update or rollback.", *SERVICE
 )
 CA_EXPIRY = _cluster.gauge("swarm_ca_expiry_timestamp_seconds", "When the CA's certificate expires.")
+SITE_EXPIRY = _cluster.gauge(
+    "swarm_route_certificate_expiry_timestamp_seconds", "When the certificate of a domain expires.", "domain", "issuer"
+)
 ISSUED_EXPIRY = _cluster.gauge(
     "swarm_issued_certificate_expiry_timestamp_seconds",
     "When a certificate of `cert issue` expires, unless it is revoked.",

@@ -8,10 +8,16 @@ from pathlib import Path
 import pytest
 from swarm.errors import FailedPrecondition, NotFound
 from swarm.v1 import control_pb2 as control
-from swarm.v1.routes_pb2 import AcmeSpec
+from swarm.v1.routes_pb2 import AcmeSpec, Route, RouteSecret
+from swarm.v1.types_pb2 import Service, ServiceSpec
 
+from orchestrator.findings.sites import site_findings
+from orchestrator.https import internal_ca
 from orchestrator.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of, issuer_of
-from orchestrator.store import Update, copy_of, kinds
+from orchestrator.identity.authority import DAY
+from orchestrator.store import Create, Update, copy_of, kinds
+from orchestrator.web.counters import TaskCounters
+from orchestrator.web.metrics import manager_page
 from tests.unit.orchestrator.api.support import CONTEXT, Api
 from tests.unit.orchestrator.https.support import Sites, shake_hands
 
@@ -54,6 +60,38 @@ async def test_renewal_on_request_shows_no_key() -> None:
     assert not any(b"PRIVATE KEY" in data for data in seen)
     with pytest.raises(NotFound, match="route ls"):
         await api.service.RenewSiteCertificate(control.RenewSiteCertificateRequest(domain="other.test"), CONTEXT)
+
+
+async def test_a_restored_swarm_keeps_its_keys_and_certificates() -> None:
+    sites, restored = Sites(await Api().start()), Sites(Api())
+    async with sites.leading():
+        await sites.route("web", "web.test")
+        await sites.until(lambda: sites.stored("web.test").in_use)
+    restored.api.store.restore(0, sites.api.store.capture()())
+    async with restored.leading():
+        await restored.route("next", "next.test")
+        await restored.until(lambda: restored.stored("next.test").in_use)
+
+    assert restored.stored("web.test") == sites.stored("web.test")
+    assert restored.api.snapshot.cluster.site_keys == sites.api.snapshot.cluster.site_keys
+
+
+async def test_the_expiry_of_an_own_certificate_is_a_finding_and_a_metric() -> None:
+    sites = Sites(api := await Api().start())
+    await authority(api)
+    own = internal_ca.issue(api.snapshot.cluster.site_keys, ["own.test"], api.clock.wall())["own.test"]
+    secret = await sites.secret("own", b"\xef\xbb\xbf" + (own.private_key_pem + own.chain_pem).replace(b"\n", b"\r\n"))
+    route = Route(domain="own.test", certificate=RouteSecret(id=secret.id, name="own"))
+    await api.transactions.commit([Create(Service(id="web", spec=ServiceSpec(name="web", routes=[route])))])
+
+    assert list(site_findings(api.snapshot, own.expires - 15 * DAY)) == []
+    [found] = site_findings(api.snapshot, own.expires - 10 * DAY)
+    assert (found.problem, found.advice) == (
+        "from the secret own expires in 10 days",
+        "swarmctl secret update own FILE",
+    )
+    page = manager_page(api.snapshot, api.log, 0, TaskCounters(since=0.0))
+    assert b'swarm_route_certificate_expiry_timestamp_seconds{domain="own.test",issuer="secret own"}' in page
 
 
 async def test_no_keys_are_written_below_their_feature_level() -> None:
