@@ -46,6 +46,7 @@ class ResolvedImage(NamedTuple):
     reference: str  # fully qualified
     digest: str  # sha256:… of the manifest
     platforms: Sequence[Platform] = ()  # empty if they are unknown
+    config: object = None  # on request: the settings for containers, as parsed JSON
 
 
 @dataclass(frozen=True)
@@ -206,7 +207,7 @@ class ImageStore(Protocol):
         state."""
         ...
 
-    async def resolve(self, reference: str, auth: str = "") -> ResolvedImage:
+    async def resolve(self, reference: str, auth: str = "", *, with_config: bool = False) -> ResolvedImage:
         """Asks the registry, or the mirrors from which this host would pull the image."""
         ...
 

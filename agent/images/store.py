@@ -231,19 +231,21 @@ class BuildahImages:
         _, filesystems = await self.storage.open()
         return filesystems.ids()
 
-    async def resolve(self, reference: str, auth: str = "") -> ResolvedImage:
+    async def resolve(self, reference: str, auth: str = "", *, with_config: bool = False) -> ResolvedImage:
         """See `ImageStore`. For an image with several platforms, the digest is that of the list of manifests."""
         wanted = self.storage.reference(reference)
         try:
-            return await self._resolve(wanted, auth)
+            return await self._resolve(wanted, auth, with_config)
         except PermissionDenied:
             if other := await self.logins.fallback(wanted.registry, auth):
-                return await self._resolve(wanted, other)
+                return await self._resolve(wanted, other, with_config)
             raise
 
-    async def _resolve(self, wanted: Reference, auth: str) -> ResolvedImage:
-        found = await self._registries.look_up(*self._registry_access(wanted, auth))
-        return ResolvedImage(str(wanted), found.digest, found.platforms)
+    async def _resolve(self, wanted: Reference, auth: str, with_config: bool) -> ResolvedImage:
+        access = self._registry_access(wanted, auth)
+        found = await self._registries.look_up(*access)
+        config = await self._registries.config(*access) if with_config else None
+        return ResolvedImage(str(wanted), found.digest, found.platforms, config)
 
     async def variants(self, reference: str, auth: str = "") -> list[tuple[str, dict[str, Any]]]:
         """Asks the swarm, or else the registry, for the digest and the platform of each variant of an image."""

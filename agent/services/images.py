@@ -238,8 +238,11 @@ class ImagesService(ImagesServicer):
                     yield node.ImageChunk(data=piece)
 
     async def Resolve(self, request: node.ImageRequest, context: Any) -> node.ResolveImageResponse:
-        found = await self._images.resolve(request.reference, request.registry_auth)
-        return node.ResolveImageResponse(reference=found.reference, digest=found.digest, platforms=found.platforms)
+        found = await self._images.resolve(request.reference, request.registry_auth, with_config=request.with_config)
+        config = json.dumps(found.config) if request.with_config else ""
+        return node.ResolveImageResponse(
+            reference=found.reference, digest=found.digest, platforms=found.platforms, config=config
+        )
 
     async def CheckLogin(self, request: LoginSpec, context: Any) -> CheckLoginResponse:
         await self._images.check_login(request)

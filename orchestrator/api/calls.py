@@ -49,6 +49,7 @@ ShownT = TypeVar(
     control_pb2.ListNetworksResponse,
     control_pb2.GetNetworkResponse,
     control_pb2.ListObjectsResponse,
+    control_pb2.ListRoutesResponse,
     control_pb2.ObjectResponse,
 )
 _Read = control_pb2.ListRequest | control_pb2.ListTasksRequest | control_pb2.GetRequest

@@ -137,7 +137,7 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
     """Raises InUse, and what the kind's `removal` check raises."""
     versions = snapshot.table(kind).versions(obj.spec.name)
     keys = {(kind, version.id) for version in versions}
-    check_unused(snapshot, f'{kind.name} "{obj.spec.name}"', lambda task: not keys.isdisjoint(kinds.named_by(task)))
+    check_unused(snapshot, f'{kind.name} "{obj.spec.name}"', lambda spec: not keys.isdisjoint(kinds.used_by(spec)))
     PLAIN[kind].removal(snapshot, obj)
     return [Remove(kind, version.id) for version in versions]
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from swarm.specs.fields import label_matches
 from swarm.specs.modes import mode_name
+from swarm.specs.routes import route_labels
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import Predicate, fitting, matcher, matching, ordered_page, page
@@ -45,6 +46,7 @@ COMMON_FILTERS: Mapping[str, Predicate[Any]] = {
 
 SERVICE_FILTERS: Mapping[str, Predicate[types_pb2.Service]] = {
     **COMMON_FILTERS,
+    "label": lambda service, value: label_matches({**service.spec.labels, **route_labels(service.spec)}, value),
     "mode": lambda service, value: mode_name(service.spec) == value,
 }
 

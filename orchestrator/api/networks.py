@@ -54,7 +54,9 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
             raise FailedPrecondition(
                 f'network "{name}" carries the {carried} of service "{service.spec.name}"; remove them first'
             )
-    check_unused(snapshot, f'network "{name}"', lambda task: any(used.network == network.id for used in task.networks))
+    check_unused(
+        snapshot, f'network "{name}"', lambda spec: any(used.network == network.id for used in spec.task.networks)
+    )
     for task in snapshot.tasks.on_network(network.id):
         node = snapshot.nodes.get(task.node_id)
         if node is not None and node.status.state == types_pb2.NODE_STATE_DOWN:

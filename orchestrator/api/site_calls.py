@@ -1,4 +1,4 @@
-"""The calls about the certificates of routes, and the checks of their settings."""
+"""The calls about routes and their certificates, and the checks of their settings."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.hidden import shown
+from orchestrator.api.route_list import list_routes
 from orchestrator.https import internal_ca, orders
 from orchestrator.https.issuers import directory_of
 from orchestrator.identity.membership import require_cluster
@@ -28,7 +29,7 @@ def check_acme_change(snapshot: Snapshot, old: AcmeSpec, new: AcmeSpec) -> None:
 def check_secret_removal(snapshot: Snapshot, secret: types_pb2.Secret) -> None:
     """Raises InUse if the secret names the DNS provider."""
     name = secret.spec.name
-    if name == require_cluster(snapshot).spec.acme.dns_secret:
+    if snapshot.cluster is not None and name == snapshot.cluster.spec.acme.dns_secret:
         raise InUse(
             f"""secret "{name}" is used for wildcards; end that first: swarmctl swarm update --acme-dns-secret ''"""
         )
@@ -36,6 +37,9 @@ def check_secret_removal(snapshot: Snapshot, secret: types_pb2.Secret) -> None:
 
 class SiteCalls(Calls):
     """A part of `ControlService`."""
+
+    async def ListRoutes(self, request: control_pb2.ListRequest, context: Context) -> control_pb2.ListRoutesResponse:
+        return await self._shown(request, lambda snapshot: list_routes(snapshot, request, self.clock.wall()))
 
     async def GetSiteAuthority(
         self, request: control_pb2.GetSiteAuthorityRequest, context: Context

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.objects import Changed, network_names
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
@@ -18,6 +19,8 @@ def finish(managers: Managers, name: str, changed: Changed, options: WaitFlags, 
         print_preview(changed.before.spec, changed.response, network_names(managers))
         return
     output.line(name)
+    if not options.quiet:
+        note_routes(changed.response.service.spec, changed.before.spec)
     if not options.detach:
         from orchestrator.cli.progress import wait  # not for `--help`
 

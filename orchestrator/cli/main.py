@@ -85,6 +85,7 @@ GROUPS: dict[str, Group] = {
     "route": Group(
         "Manage the domains of services, and their certificates",
         {
+            "ls": Entry(".routes:ls", "List the domains of services, and the state of their certificates"),
             "ca": Entry(".site_certificates:ca", "Print the certificate of the internal CA"),
             "logs": Entry(".service.logs:access_logs", "Show the requests that the proxies got"),
             "renew": Entry(".site_certificates:renew", "Renew certificates now, or retry their orders"),

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition
 from swarm.specs.checks import in_field
 from swarm.specs.domains import parse_subnet
 from swarm.v1 import types_pb2 as types
@@ -53,7 +52,7 @@ class ProxyFlags:
     ] = None
 
     def apply_proxy(self, spec: types.ClusterSpec) -> None:
-        """Raises InvalidArgument, FailedPrecondition."""
+        """Raises InvalidArgument."""
         proxy = ProxySpec()
         proxy.CopyFrom(spec.proxy)
         proxy.constraints[:] = _changed(
@@ -88,9 +87,4 @@ def _changed(
         kept, new = list(map(parse, present)), list(map(parse, added or ()))
     with in_field(f"{flag}-rm"):
         gone = list(map(parse, removed or ()))
-    for entry in gone:
-        if entry not in kept:
-            raise FailedPrecondition(
-                f"{flag}-rm {entry}: the swarm has no such entry; it has {', '.join(kept) or 'none'}"
-            )
     return list(dict.fromkeys([*(entry for entry in kept if entry not in gone), *new]))

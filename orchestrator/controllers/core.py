@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
+from swarm.specs.routes import route_secrets
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     TASK_STATE_RUNNING,
@@ -21,6 +22,7 @@ from swarm.v1.types_pb2 import (
     ClusterSpec,
     Network,
     Node,
+    Service,
     ServiceRevision,
     Task,
     Volume,
@@ -109,6 +111,7 @@ class ControlCore:
             self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
             if change.kind is kinds.SERVICE:
                 self._touch_services([change.id])
+                self._versions |= isinstance(change.old, Service) and any(route_secrets(change.old.spec.routes))
             elif isinstance(obj, Network):
                 self._networks = True
                 if obj.spec.ingress:

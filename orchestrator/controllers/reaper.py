@@ -47,7 +47,7 @@ def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | 
 
 
 def reap_versions(snapshot: Snapshot) -> list[Change]:
-    """Removes old versions of secrets and configs that no revision refers to."""
+    """Removes old versions of secrets and configs that no revision or route refers to."""
     old = [
         (kind, obj.id)
         for kind in kinds.KINDS.values()
@@ -57,7 +57,7 @@ def reap_versions(snapshot: Snapshot) -> list[Change]:
     ]
     if not old:
         return []
-    named = {key for revision in snapshot.revisions for key in kinds.named_by(revision.spec.task)}
+    named = {key for user in (*snapshot.revisions, *snapshot.services.routed()) for key in kinds.used_by(user.spec)}
     return [Remove(kind, id_) for kind, id_ in sorted(old, key=lambda key: key[1]) if (kind, id_) not in named]
 
 

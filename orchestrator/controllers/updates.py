@@ -41,6 +41,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.controllers.pace import config_of, monitor_period, parallelism
 from orchestrator.controllers.restarts import exited_by_itself, restart_at, running_seconds
+from orchestrator.controllers.rollbacks import restored_spec
 from orchestrator.controllers.service_view import ServiceView, Slot
 from orchestrator.controllers.slots import begin_update, policy_of
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
@@ -208,8 +209,10 @@ def _act_on_failure(
         previous, why_not = _rollback_target(view, service, slots)
         if previous is not None:
             back = _with_status(view, service, UPDATE_STATE_ROLLBACK_STARTED, f"{_ROLLING_BACK}: {what}")
-            # Restore only the task spec. The service keeps its other settings.
-            back.spec.task.CopyFrom(previous.spec.task)
+            restored, problem = restored_spec(view.snapshot, service, previous)
+            back.spec.CopyFrom(restored)
+            if problem:
+                back.update_status.message += f"; it keeps its routes, because {problem}"
             back.revision_id, back.previous_revision_id = previous.id, ""  # never roll back to the failed revision
             return back
         what += f"; not rolled back, because {why_not}"

@@ -15,6 +15,7 @@ from swarm.errors import InvalidArgument
 from swarm.specs.constraints import check_key
 from swarm.specs.modes import mode_name
 from swarm.specs.ports import port_key
+from swarm.specs.routes import route_labels, route_secrets, take_labels
 from swarm.specs.setting import value_at
 from swarm.v1 import types_pb2 as types
 
@@ -33,6 +34,7 @@ def shown_spec(spec: types.ServiceSpec) -> Json:
             put(found, field.json, field.codec.show(value))
     for path in WITHOUT_EFFECT.keys() & spec.without_effect:
         put(found, path, WITHOUT_EFFECT[path])
+    found["Labels"] = {**found["Labels"], **route_labels(spec)}
     container = spec.task.container
     image = container.image
     if container.image_digest and "@" not in image:
@@ -80,6 +82,7 @@ def read_spec(document: Loose) -> types.ServiceSpec:
     for key in ("version", "registryAuthFrom", "rollback", "authconfig"):  # dockerode repeats its options in the body
         rest.pop(key)
     refuse_unknown(rest)
+    take_labels(spec)
     return spec
 
 
@@ -167,6 +170,9 @@ def updated_spec(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.Se
         mounts.extend(read)
     names_platforms = bool(spec.task.placement.platforms)
     keep_unchanged(spec, unchanged, before)
+    versions = {secret.name: secret.id for secret in route_secrets(before.routes)}
+    for secret in route_secrets(route for route in spec.routes if route in unchanged.routes):
+        secret.id = secret.id or versions.get(secret.name, "")  # another route changed
     spec.hides_platforms = not names_platforms
     is_new = spec.task.container.image_digest != before.task.container.image_digest
     if is_new and spec.hides_platforms and spec.task.placement.platforms:

@@ -15,6 +15,7 @@ from orchestrator.findings.images import image_findings
 from orchestrator.findings.managers import manager_findings
 from orchestrator.findings.nodes import node_findings
 from orchestrator.findings.paths import path_findings, reported_paths
+from orchestrator.findings.proxies import proxy_findings
 from orchestrator.findings.services import service_findings
 from orchestrator.findings.sites import site_findings
 from orchestrator.findings.swarm import swarm_findings
@@ -33,6 +34,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *path_findings(snapshot, reported_paths(snapshot, now)),
         *service_findings(snapshot, now),
         *traffic_findings(snapshot, observed.failing),
+        *proxy_findings(snapshot),
         *site_findings(snapshot, now),
         *image_findings(snapshot, now),
         *volume_findings(snapshot, now),

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.errors import AlreadyExists, FailedPrecondition, NotFound, SwarmError
+from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.specs.modes import mode_name
+from swarm.specs.route_conflicts import route_conflicts
+from swarm.specs.route_secrets import check_contents
 from swarm.specs.volumes import binds
 from swarm.v1 import types_pb2 as types
 
@@ -66,6 +68,16 @@ def _service_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterato
                 yield AlreadyExists(
                     f'service "{spec.name}": port {port}/{protocol} is already published by service "{holder.name}"; {advice}'
                 )
+    secrets = {secret.name: secret for secret in stack.secrets}
+    for place, spec in enumerate(stack.services):
+        for conflict in route_conflicts(spec, [*stack.services[:place], *others.values()]):
+            is_unused = conflict.holder.name in others and stack.owns(conflict.holder)
+            if not (prune and is_unused):
+                yield AlreadyExists(f'service "{spec.name}": {conflict}; {_PRUNE if is_unused else conflict.advice}')
+        try:
+            check_contents(spec.routes, secrets)
+        except InvalidArgument as error:
+            yield InvalidArgument(f'service "{spec.name}": {error}')
 
 
 def _network_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:

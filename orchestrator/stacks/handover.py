@@ -1,8 +1,8 @@
-"""Ports and subnets that a stack needs and that other objects still hold.
+"""Ports, routes and subnets that a stack needs and that other objects still hold.
 
-The managers refuse a port until its holder releases it. So a service that releases a port is updated before the one that takes
-it. If no order achieves that, or a network must be removed first, services get an interim spec. The next plan replaces an
-interim spec like any other, so an interrupted deployment can be repeated.
+The managers refuse a port or a route until its holder releases it. So a service that releases one is updated before the one
+that takes it. If no order achieves that, or a network must be removed first, services get an interim spec. The next plan
+replaces an interim spec like any other, so an interrupted deployment can be repeated.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from ipaddress import IPv4Network
 
 from swarm.specs.modes import mode_name
 from swarm.specs.ports import PortKey, port_key
+from swarm.specs.proxies import PROXY_PORTS
+from swarm.specs.route_conflicts import RouteConflict, route_conflicts
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.model import in_order
@@ -46,24 +48,45 @@ def uses(spec: types.ServiceSpec, network_ids: Collection[str]) -> bool:
 def deployment_order(
     specs: Sequence[types.ServiceSpec], present: Iterable[types.ServiceSpec]
 ) -> list[types.ServiceSpec]:
-    """The services, each after those that it depends on. If possible, also after those whose ports it takes."""
+    """The services, each after those that it depends on. If possible, also after those whose ports or routes it takes."""
     by_name = {spec.name: spec for spec in specs}
     needs = {spec.name: {one.service for one in spec.depends_on} & by_name.keys() for spec in specs}
     kept = [holder for holder in present if holder.name in by_name]
-    names = in_order(
-        {spec.name: needs[spec.name] | {holder.name for _, holder in port_conflicts(spec, kept)} for spec in specs}
-    )
+    names = in_order({spec.name: needs[spec.name] | _holders(spec, kept) for spec in specs})
     return [by_name[name] for name in dict.fromkeys([*names, *in_order(needs), *by_name])]
 
 
-def interim(stored: types.ServiceSpec, ports: Collection[PortKey], network_ids: Collection[str]) -> types.ServiceSpec:
-    """The spec without these ports and networks.
+def _holders(spec: types.ServiceSpec, others: Sequence[types.ServiceSpec]) -> set[str]:
+    holders = [holder for _, holder in port_conflicts(spec, others)]
+    return {holder.name for holder in (*holders, *(each.holder for each in route_conflicts(spec, others)))}
+
+
+def proxy_ports(spec: types.ServiceSpec) -> set[PortKey]:
+    """The ports of the service that routes need."""
+    return set(map(port_key, spec.ports)) & {("tcp", port) for port in PROXY_PORTS}
+
+
+def interim(
+    stored: types.ServiceSpec,
+    ports: Collection[PortKey],
+    network_ids: Collection[str],
+    conflicts: Collection[RouteConflict] = (),
+) -> types.ServiceSpec:
+    """The spec without these ports and networks, and without the routes and certificates that cause the conflicts.
 
     A service that leaves a network has no tasks meanwhile. They would lack their peers, or land on the default network."""
     made = types.ServiceSpec()
     made.CopyFrom(stored)
     del made.ports[:]
     made.ports.extend(port for port in stored.ports if port_key(port) not in ports)
+    taken = [conflict.held for conflict in conflicts if conflict.is_taken]
+    differing = [conflict.held for conflict in conflicts]
+    del made.routes[:]
+    made.routes.extend(route for route in stored.routes if route not in taken)
+    for route in made.routes:
+        if route in differing:
+            for field in ("certificate", "issuer", "label", "label_text"):
+                route.ClearField(field)
     if uses(stored, network_ids):
         del made.task.networks[:], made.depends_on[:]
         made.task.networks.extend(config for config in stored.task.networks if config.network not in network_ids)

@@ -13,10 +13,12 @@ from typing import Any, ClassVar
 
 from swarm.errors import SwarmError
 from swarm.specs.ports import PortKey
+from swarm.specs.route_conflicts import RouteConflict, route_conflicts
+from swarm.specs.routes import needs_default_port, route_secrets
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks import checks
-from orchestrator.stacks.handover import deployment_order, interim, overlap, port_conflicts, uses
+from orchestrator.stacks.handover import deployment_order, interim, overlap, port_conflicts, proxy_ports, uses
 from orchestrator.stacks.model import Kind, Present, Stack
 
 BUILT = "com.docker.stack.built"  # label with the id of an image that stays on the host that built it
@@ -50,15 +52,16 @@ class Update:
 
 @dataclass(frozen=True)
 class Release:
-    """Takes ports and networks from a service until its own update, because earlier steps need them."""
+    """Takes ports, routes and networks from a service until its own update, because earlier steps need them."""
 
     kind: ClassVar[Kind] = "service"
     stored: types.Service
     ports: Collection[PortKey]
     network_ids: Collection[str]
+    conflicts: Collection[RouteConflict] = ()
 
     def applied_to(self, stored: types.ServiceSpec) -> types.ServiceSpec:
-        return interim(stored, self.ports, self.network_ids)
+        return interim(stored, self.ports, self.network_ids, self.conflicts)
 
     @property
     def spec(self) -> types.ServiceSpec:
@@ -131,7 +134,7 @@ def removals(stack: Stack, present: Present) -> list[Remove]:
 def _handover(
     stack: Stack, ordered: Sequence[types.ServiceSpec], services: Mapping[str, types.Service], unused: Sequence[Remove]
 ) -> Iterator[Step]:
-    """Frees the ports and subnets that the stack's old objects hold."""
+    """Frees the ports, routes and subnets that the stack's old objects hold."""
     networks = [
         step
         for step in unused
@@ -140,16 +143,21 @@ def _handover(
     network_ids = {step.stored.id for step in networks}
 
     def needed_ports(holder: types.Service, specs: Sequence[types.ServiceSpec]) -> set[PortKey]:
-        return {port for spec in specs for port, _ in port_conflicts(spec, [holder.spec])}
+        needed = {port for spec in specs for port, _ in port_conflicts(spec, [holder.spec])}
+        if any(spec.routes for spec in specs):
+            kept = (proxy_ports(spec) for spec in ordered if spec.name == holder.spec.name)
+            needed |= proxy_ports(holder.spec).difference(*kept)
+        return needed
 
-    for step in unused:
-        if step.kind == "service" and (needed_ports(step.stored, ordered) or uses(step.stored.spec, network_ids)):
-            yield step
+    def release(holder: types.Service, specs: Sequence[types.ServiceSpec]) -> Release | None:
+        conflicts = [each for spec in specs for each in route_conflicts(spec, [holder.spec])]
+        found = Release(holder, needed_ports(holder, specs), network_ids, conflicts)
+        return found if found.ports or conflicts or found.stops_tasks else None
+
+    yield from (step for step in unused if step.kind == "service" and release(step.stored, ordered))
     for place, spec in enumerate(ordered):
-        if (stored := services.get(spec.name)) is not None:
-            release = Release(stored, needed_ports(stored, ordered[:place]), network_ids)
-            if release.ports or release.stops_tasks:
-                yield release
+        if spec.name in services and (needed := release(services[spec.name], ordered[:place])):
+            yield needed
     yield from networks
 
 
@@ -205,6 +213,8 @@ def merged(spec: types.ServiceSpec, stored: types.ServiceSpec, *, keep_digest: b
         new.image_digest, new.image_in_swarm = old.image_digest, old.image_in_swarm
         if placement.platforms:
             made.task.placement.platforms.extend(placement.platforms)
+    if new.image == old.image and needs_default_port(made):
+        made.image_ports[:] = stored.image_ports
     # An empty placement and a missing one compare unequal, so a switch between them would replace the tasks.
     if stored.task.HasField("placement") and not placement.ByteSize():
         made.task.placement.SetInParent()
@@ -233,6 +243,8 @@ def _with_ids(spec: types.ServiceSpec, ids: Mapping[tuple[Kind, str], str]) -> t
             mount.declared.id, mount.declared.name = ids["volume", mount.source], mount.source
     for secret in container.secrets:
         secret.id = ids.get(("secret", secret.name), "")
+    for named in route_secrets(spec.routes):
+        named.id = ids.get(("secret", named.name), "")
     for file in container.configs:
         file.id = ids.get(("config", file.name), "")
     return spec

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol
 
+from swarm.specs.routes import route_secrets
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
@@ -154,3 +155,9 @@ def references(task: types.TaskSpec) -> Iterator[tuple[Kind[Any], Reference]]:
 def named_by(task: types.TaskSpec) -> Iterator[Key]:
     """The keys of all objects that a stored task spec refers to."""
     return ((kind, reference.id) for kind, reference in references(task))
+
+
+def used_by(spec: types.ServiceSpec) -> Iterator[Key]:
+    """The keys of all objects that a stored service spec refers to: those of its tasks, and the secrets of its routes."""
+    yield from named_by(spec.task)
+    yield from ((SECRET, secret.id) for secret in route_secrets(spec.routes))

@@ -1,8 +1,8 @@
 """The invariants of the store. Every member checks them when it applies an entry, so all members decide the same.
 
 The API checks a request before it proposes a change. But two changes that are valid alone can break a rule together. These
-rules prevent that: names, numbers, ports, VNIs, subnets and addresses are unique, and a task's states only move forward. A
-service that is being removed no longer holds its name and its ports.
+rules prevent that: names, numbers, ports, routes, VNIs, subnets and addresses are unique, and a task's states only move
+forward. A service that is being removed no longer holds its name, its ports and its routes.
 
 Each rule takes the editor of the kind's table, the old object (None for a new one) and the new object. It raises
 AlreadyExists or Conflict if the change would break the rule. `orchestrator/store/kinds.py` assigns a rule to each kind.
@@ -14,6 +14,7 @@ from ipaddress import IPv4Network
 from typing import Any, cast
 
 from swarm.errors import AlreadyExists, Conflict
+from swarm.specs.route_conflicts import route_conflicts
 from swarm.v1.types_pb2 import TASK_STATE_ORPHANED, Cluster, Network, Node, Service, Task
 
 from orchestrator.store.states import is_confirmed_stopped, is_final
@@ -55,6 +56,11 @@ def _others(ids: tuple[str, ...], id_: str) -> str:
 
 
 def check_service(services: Editor[Service], old: Service | None, new: Service) -> None:
+    if not new.removing and new.spec.routes and (old is None or old.spec.routes != new.spec.routes):
+        ids = {id_ for route in new.spec.routes for id_ in services.find("domain", route.domain)}
+        holders = (other.spec for other in map(services.get, sorted(ids)) if other is not None)
+        for conflict in route_conflicts(new.spec, holders):
+            raise AlreadyExists(f'service "{new.spec.name}": {conflict}; {conflict.advice}')
     for index, key in ServiceTable.index_keys(new):
         taken = _others(services.find(index, key), new.id) if index in ("name", "port") else ""
         if not taken:

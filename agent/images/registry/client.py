@@ -100,6 +100,19 @@ class Registries:
                 f"image {sources[-1].reference}: the registry did not send its manifest in time"
             ) from None
 
+    async def config(self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None) -> Any:
+        """Like `look_up`, but returns the settings for containers in the image, or in its first variant for Linux."""
+        client, digest = await self._first(sources, find_login, tls)
+        try:
+            async with asyncio.timeout(self._timeouts.digest), self._slots:
+                manifest, document = await client.documents(digest)
+                own = [own for own, platform in variants_of(digest, manifest, None) if platform.get("os") == "linux"]
+                if own and _DIGEST.fullmatch(own[0]):
+                    _, document = await client.documents(own[0])
+        except TimeoutError:
+            raise Unavailable(f"image {sources[-1].reference}: the registry did not describe it in time") from None
+        return (document.get("config") if isinstance(document, dict) else None) or {}
+
     async def _first(
         self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None
     ) -> tuple[_Client, str]:

@@ -8,8 +8,11 @@ from contextlib import suppress
 from functools import partial
 
 from swarm.errors import InUse, SwarmError
+from swarm.feature_levels import check_managers
 from swarm.specs.ports import port_key
+from swarm.specs.proxies import PROXY_PORTS
 from swarm.specs.registries import registry_of
+from swarm.specs.routes import route_secrets, take_labels
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.node_pb2 import ResolveImageResponse
@@ -23,14 +26,17 @@ from orchestrator.api.lookup import find_service
 from orchestrator.api.progress import shown_progress, summarize
 from orchestrator.api.services import changes as services
 from orchestrator.api.services import port_conflicts
+from orchestrator.api.services.image_ports import set_image_ports
 from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image
 from orchestrator.api.services.port_conflicts import check_ports_free
+from orchestrator.api.services.routes import check_proxy_ports, check_routes, check_secrets
 from orchestrator.api.services.stacks import check_stack
 from orchestrator.api.volumes import moves as moving
 from orchestrator.api.volumes.single_writers import writer_warnings
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.progress import TaskCounts, measure
 from orchestrator.controllers.stall_reason import SLOW
+from orchestrator.findings.proxies import missing_proxies
 from orchestrator.identity.membership import require_cluster
 from orchestrator.images.catalog import similar_name, takes_names
 from orchestrator.images.publishing import publish
@@ -55,23 +61,32 @@ class ServiceCalls(Calls):
         self, request: control_pb2.CheckImagesRequest, context: Context
     ) -> control_pb2.CheckImagesResponse:
         default, own = require_cluster(self.store.snapshot()).spec.default_registry, self._own_resolver([])
-        return await check_images(
+        response = await check_images(
             request.images,
             lambda image: self.resolve(image, ""),
             default_registry=default,
             own=own,
             similar=self._similar,
         )
+        if request.HasField("routed"):
+            request.routed.dry_run = True
+            try:
+                await self._pin(request.routed, self.store.snapshot().services.by_name(request.routed.spec.name))
+            except SwarmError as error:
+                response.missing.append(str(error))
+        return response
 
     async def CheckStack(
         self, request: control_pb2.CheckStackRequest, context: Context
     ) -> control_pb2.CheckStackResponse:
         snapshot = await self._read()
-        response = check_stack(snapshot, request, ids=self.ids)
+        response = await in_thread(snapshot, partial(check_stack, request=request, ids=self.ids))
         used = {port_key(port) for service in snapshot.services for port in service.spec.ports}
         ports = [port for spec in request.services for port in spec.ports if port_key(port) not in used]
         try:
             await check_ports_free(snapshot, ports, self.agent_channel)
+            if any(spec.routes for spec in request.services) and not used & {("tcp", port) for port in PROXY_PORTS}:
+                await check_proxy_ports(snapshot, self.agent_channel)
         except InUse as error:
             response.problems.append(str(error))
         return response
@@ -79,12 +94,14 @@ class ServiceCalls(Calls):
     async def CreateService(
         self, request: control_pb2.CreateServiceRequest, context: Context
     ) -> control_pb2.CreateServiceResponse:
-        check_service_spec(request.spec)
+        self._check_spec(request.spec)
+        warnings = []
         if self._replayed(types_pb2.Service, request.request_id) is None:  # find errors before asking the registry
             snapshot = self.store.snapshot()
             services.create_service(snapshot, request.spec, ids=self.ids)
             await check_ports_free(snapshot, request.spec.ports, self.agent_channel)
-        warnings = self._check_login(request)
+            warnings += await self._check_routes(request.spec, types_pb2.ServiceSpec())
+        warnings += self._check_login(request)
         warnings += await self._pin(request, None)
         warnings += writer_warnings(self.store.snapshot(), request.spec, None)
 
@@ -114,8 +131,9 @@ class ServiceCalls(Calls):
         warnings = self._check_login(request)
         if request.version and not request.rollback:
             current = find_service(self.store.snapshot(), request.reference)
-            check_service_spec(request.spec)
-            warnings += await self._pin(request, current.spec.task, current.id)
+            self._check_spec(request.spec)
+            warnings += await self._check_routes(request.spec, current.spec)
+            warnings += await self._pin(request, current)
             new_ports = [port for port in request.spec.ports if port not in current.spec.ports]
             await check_ports_free(self.store.snapshot(), new_ports, self.agent_channel)
         now = self.clock.wall()
@@ -190,28 +208,53 @@ class ServiceCalls(Calls):
     ) -> control_pb2.ListRevisionsResponse:
         return await self._shown(request, lambda snapshot: services.list_revisions(snapshot, request.reference))
 
+    def _check_spec(self, spec: types_pb2.ServiceSpec) -> None:
+        """Older clients send routes as labels, so the check of the request's feature level has not seen them."""
+        take_labels(spec)
+        if spec.routes:
+            check_managers(spec, self.forwarder.level())
+        check_service_spec(spec)
+
+    async def _check_routes(self, spec: types_pb2.ServiceSpec, before: types_pb2.ServiceSpec) -> list[str]:
+        """Returns warnings."""
+        snapshot = self.store.snapshot()
+        check_routes(snapshot, spec, before)
+        if any(route_secrets(spec.routes)):
+            await asyncio.to_thread(check_secrets, snapshot, spec, before)
+        if not spec.routes:
+            return []
+        unserved = [f"{each.problem}; {each.advice}" for each in missing_proxies(snapshot)]
+        return [*unserved, *await check_proxy_ports(snapshot, self.agent_channel)]
+
     async def _pin(
         self,
         request: control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest,
-        current: types_pb2.TaskSpec | None,
-        service_id: str = "",
+        current: types_pb2.Service | None,
     ) -> list[str]:
         snapshot, task = self.store.snapshot(), request.spec.task
         default = require_cluster(snapshot).spec.default_registry
 
+        before = current or types_pb2.Service()
+
+        def auth(image: str) -> str:
+            return own_auth(snapshot, before.id, request.login, registry_of(image, default))
+
         async def resolve(image: str) -> ResolveImageResponse:
-            return await self.resolve(image, own_auth(snapshot, service_id, request.login, registry_of(image, default)))
+            return await self.resolve(image, auth(image))
 
         asked = None if request.no_resolve_image else resolve
         found: list[OwnImage] = []
         warnings = await pin_image(
             task,
-            current,
+            current.spec.task if current else None,
             asked,
             default_registry=default,
             own=self._own_resolver(found),
             similar=self._similar,
             services=snapshot.services,
+        )
+        warnings += await set_image_ports(
+            snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)
         )
         for own in found:
             warnings += own.warnings

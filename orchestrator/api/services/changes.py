@@ -14,16 +14,17 @@ from swarm.ids import IdSource
 from swarm.names import PREDEFINED_NETWORKS, capability_name, is_capability, is_container_sysctl
 from swarm.specs.modes import mode_name, replicas_of, set_replicas
 from swarm.specs.ports import PortKey, port_key
-from swarm.specs.routes import route_secrets
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find, find_network
+from orchestrator.api.services.routes import check_routes, name_secrets
 from orchestrator.api.volumes.declarations import name_declared
 from orchestrator.api.volumes.single_writers import check_writers
 from orchestrator.controllers.preview import preview
 from orchestrator.controllers.rebalancing import Move, Plan, plan_moves
+from orchestrator.controllers.rollbacks import remember_routes, restored_spec
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds
 from orchestrator.store.states import is_paused
 from orchestrator.store.tables import node_name
@@ -37,6 +38,7 @@ def create_service(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, ids: IdSo
     _check_kernel_names(spec, known=types_pb2.ServiceSpec())
     stored = with_object_ids(snapshot, spec)
     check_published_ports(snapshot, stored, service_id="")
+    check_routes(snapshot, stored, types_pb2.ServiceSpec())
     check_writers(snapshot, stored)
     check_dependencies(snapshot, stored, known=())
     service_id, revision_id = ids(), ids()
@@ -61,6 +63,7 @@ def update_service(
     _check_kernel_names(spec, known=service.spec)
     stored = with_object_ids(snapshot, spec)
     check_published_ports(snapshot, stored, service_id=service.id)
+    check_routes(snapshot, stored, service.spec)
     check_writers(snapshot, stored)
     check_dependencies(snapshot, stored, known=[each.service for each in service.spec.depends_on])
     current = snapshot.revisions.get(service.revision_id)
@@ -80,7 +83,7 @@ def update_service(
     changed.revision_id = revision.id
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
-    return [Create(revision), Update(changed)]
+    return [*(remember_routes(current, service) if current else ()), Create(revision), Update(changed)]
 
 
 def _check_kernel_names(spec: types_pb2.ServiceSpec, *, known: types_pb2.ServiceSpec) -> None:
@@ -133,7 +136,7 @@ def roll_back_service(
 ) -> list[Change]:
     """Restores the task spec of revision `number`, or of the previous revision if `number` is 0.
 
-    Keeps all other settings, because revisions do not track these. Raises FailedPrecondition, Conflict, NotFound."""
+    `restored_spec` says what else it restores. Raises FailedPrecondition, Conflict, NotFound."""
     check_updatable(service, version or service.meta.version)
     previous = _numbered(snapshot, service, number) if number else snapshot.revisions.get(service.previous_revision_id)
     if previous is None:
@@ -148,13 +151,14 @@ def roll_back_service(
             "(ports, for example, with --publish-add and --publish-rm)"
         )
     changed = copy_of(service)
-    changed.spec.task.CopyFrom(previous.spec.task)
+    restored, problem = restored_spec(snapshot, service, previous)
+    changed.spec.CopyFrom(restored)
     gone = snapshot.missing(previous.spec.task)
     which = f"revision {number}" if number else "its previous version"
-    if gone:
+    if gone or problem:
+        reason = f"{gone} that it used was removed" if gone else problem
         raise FailedPrecondition(
-            f'service "{service.spec.name}" cannot return to {which}: {gone} that it used was removed; '
-            "update the service to what it should be"
+            f'service "{service.spec.name}" cannot return to {which}: {reason}; update the service to what it should be'
         )
     check_writers(snapshot, changed.spec)
     changed.revision_id, changed.previous_revision_id = previous.id, service.revision_id
@@ -286,9 +290,7 @@ def with_object_ids(snapshot: Snapshot, spec: types_pb2.ServiceSpec) -> types_pb
     for kind, reference in kinds.references(stored.task):
         found = find(snapshot, kind, reference.id or reference.name)
         reference.id, reference.name = found.id, found.spec.name
-    for secret in route_secrets(stored.routes):
-        found = find(snapshot, kinds.SECRET, secret.id or secret.name)
-        secret.id, secret.name = found.id, found.spec.name
+    name_secrets(snapshot, stored)
     return stored
 
 

@@ -6,10 +6,11 @@ after a join, or if a process took the port while the agent was down (`NodeDescr
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 from swarm.errors import InUse, SwarmError
-from swarm.specs.ports import port_key
+from swarm.specs.ports import PortKey, port_key
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
 from swarm.v1.system_pb2_grpc import NodeSystemStub
@@ -22,6 +23,15 @@ TIMEOUT = 2.0  # seconds; a node that does not answer reports its conflicts late
 MAX_ASKED = 100  # nodes; connecting to all nodes of a larger swarm takes too long
 
 
+class PortUser(NamedTuple):
+    key: PortKey
+    program: str
+    node: str  # its name
+
+    def __str__(self) -> str:
+        return f'{self.program} on node "{self.node}"'
+
+
 async def check_ports_free(
     snapshot: Snapshot, ports: Iterable[types_pb2.PortConfig], agent_channel: AgentChannel
 ) -> None:
@@ -32,20 +42,29 @@ async def check_ports_free(
     if not wanted:
         return
     ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(types_pb2.NODE_STATE_READY)[:MAX_ASKED]]
-    request = system.PortConflictsRequest(ports=wanted.values())
-    responses, _ = await call_agents(
-        ready, lambda node: NodeSystemStub(agent_channel(node)).FindPortConflicts(request, timeout=TIMEOUT)
-    )
-    users: dict[tuple[str, int], list[str]] = {}
-    for node, response in responses:
-        for conflict in () if isinstance(response, SwarmError) else response.conflicts:
-            users.setdefault(_key(conflict), []).append(f'{conflict.program} on node "{node_name(node)}"')
+    users: dict[PortKey, list[PortUser]] = {}
+    for user in await port_users(ready, wanted.values(), agent_channel):
+        users.setdefault(user.key, []).append(user)
     for key, programs in users.items():
         if wanted[key].mode != types_pb2.PUBLISH_MODE_HOST or len(programs) == len(ready):
             more = f" and on {len(programs) - 1} more" if len(programs) > 1 else ""
             raise InUse(
                 f"port {key[1]}/{key[0]} is used by {programs[0]}{more}; publish another port, or stop that program"
             )
+
+
+async def port_users(
+    nodes: Sequence[types_pb2.Node], ports: Iterable[types_pb2.PortConfig], agent_channel: AgentChannel
+) -> list[PortUser]:
+    request = system.PortConflictsRequest(ports=ports)
+    responses, _ = await call_agents(
+        nodes[:MAX_ASKED], lambda node: NodeSystemStub(agent_channel(node)).FindPortConflicts(request, timeout=TIMEOUT)
+    )
+    return [
+        PortUser(_key(conflict), conflict.program, node_name(node))
+        for node, response in responses
+        for conflict in (() if isinstance(response, SwarmError) else response.conflicts)
+    ]
 
 
 def notices(snapshot: Snapshot, service: types_pb2.Service) -> Iterator[str]:

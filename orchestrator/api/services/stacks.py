@@ -12,11 +12,13 @@ from swarm.ids import IdSource
 from swarm.packing import packed
 from swarm.specs.files import keyed_digest
 from swarm.specs.ports import port_key
+from swarm.specs.routes import take_labels
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api import generic, networks
 from orchestrator.api.services import changes as services
+from orchestrator.api.services.routes import check_secrets
 from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds
 from orchestrator.validation.files import MAX_CONFIG_BYTES
 from orchestrator.validation.networks import check_network_spec
@@ -57,8 +59,16 @@ def check_stack(
             snapshot = snapshot.with_changes(
                 [Create(types_pb2.Network(id=ids(), spec=types_pb2.NetworkSpec(name=network.name)))]
             )
+    sent = {file.spec.name for file in request.files if file.kind == "secret"}
     for service in request.services:
-        attempt(service)
+        try:
+            take_labels(service)
+            stored = snapshot.services.by_name(service.name) or types_pb2.Service()
+            check_secrets(snapshot, service, stored.spec, skipped=sent)  # only the client has their contents
+        except SwarmError as error:
+            response.problems.append(str(error))
+        else:
+            attempt(service)
     return response
 
 

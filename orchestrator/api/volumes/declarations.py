@@ -56,7 +56,9 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
     if (spec.copies.count or spec.backups.target) and not spec.options:
         check_one_primary(snapshot, spec.name)
     elif spec.options or not is_single_writer(spec):
-        check_unused(snapshot, f'volume "{spec.name}" exists already: it', lambda task: mounts_volume(task, spec.name))
+        check_unused(
+            snapshot, f'volume "{spec.name}" exists already: it', lambda user: mounts_volume(user.task, spec.name)
+        )
 
 
 def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpec) -> None:
@@ -71,7 +73,7 @@ def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpe
 def check_removal(snapshot: Snapshot, volume: types.Volume) -> None:
     """Raises InUse if a service uses a volume with a primary node, also if it was created before the declaration."""
     if has_primary(volume):
-        check_unused(snapshot, f'volume "{volume.spec.name}"', lambda task: mounts_volume(task, volume.spec.name))
+        check_unused(snapshot, f'volume "{volume.spec.name}"', lambda user: mounts_volume(user.task, volume.spec.name))
 
 
 def check_one_primary(snapshot: Snapshot, name: str) -> None:

@@ -81,7 +81,7 @@ class NodeVolumes:
         if request.node:
             nodes: Iterable[types_pb2.Node] = [find_node(snapshot, request.node)]
         else:
-            check_unused(snapshot, f'volume "{name}"', lambda task: mounts_volume(task, name))
+            check_unused(snapshot, f'volume "{name}"', lambda user: mounts_volume(user.task, name))
             nodes = snapshot.nodes if is_volume_name(name) else ()  # older versions declared names of one letter
         for node in nodes:
             check_idle(snapshot, node, name)

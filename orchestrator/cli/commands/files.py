@@ -8,9 +8,13 @@ from typing import Annotated, Any
 
 import typer
 from swarm.errors import InvalidArgument
+from swarm.specs.checks import in_field
 from swarm.specs.modes import is_job
+from swarm.specs.route_secrets import check_contents
+from swarm.specs.routes import route_secrets
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.routes_pb2 import RouteSecret
 
 from orchestrator.cli import completion
 from orchestrator.cli.finish import finish
@@ -44,9 +48,11 @@ class FileChanges(ChangeFlags, WaitFlags):
 
 
 class FileCommands(ObjectCommands):
-    """The commands for secrets, or those for configs. `used` returns a container's references to them."""
+    """The commands for secrets, or those for configs. `used` returns a service's references to them."""
 
-    def __init__(self, kind: str, used: Callable[[types.ContainerSpec], Iterable[types.FileReference]]) -> None:
+    def __init__(
+        self, kind: str, used: Callable[[types.ServiceSpec], Iterable[types.FileReference | RouteSecret]]
+    ) -> None:
         super().__init__(kind)
         self._used = used
 
@@ -93,6 +99,7 @@ class FileCommands(ObjectCommands):
                 change_labels(spec, options)
                 if content is not None:
                     spec.data = content
+                    self._check_routes(managers, spec)
 
             changed = self.change(managers, name, change)
             output.line(changed.spec.name)
@@ -103,12 +110,18 @@ class FileCommands(ObjectCommands):
         update.__annotations__["name"] = Annotated[str, argument]
         return takes(FileChanges)(update)
 
+    def _check_routes(self, managers: Managers, file: types.FileSpec) -> None:
+        """Raises InvalidArgument if routes could not use the new content."""
+        for service in list_services(managers) if self._kind == "secret" else ():
+            with in_field(f'service "{service.spec.name}"'):
+                check_contents(() if service.removing else service.spec.routes, {file.name: file})
+
     def _services(self, managers: Managers, file: Any) -> list[types.Service]:
         """The services that use any version of the file."""
         return [
             service
             for service in list_services(managers)
-            if any(used.name == file.spec.name for used in self._used(service.spec.task.container))
+            if any(used.name == file.spec.name for used in self._used(service.spec))
         ]
 
     def _replaces_tasks(self, service: types.Service) -> bool:
@@ -116,7 +129,11 @@ class FileCommands(ObjectCommands):
         return not is_job(service.spec) or (self._kind == "config" and not service.spec.schedule.cron)
 
     def _list_tasks(self, managers: Managers, file: Any) -> None:
-        services = list(filter(self._replaces_tasks, self._services(managers, file)))
+        services = [
+            service
+            for service in filter(self._replaces_tasks, self._services(managers, file))
+            if any(used.name == file.spec.name for used in getattr(service.spec.task.container, f"{self._kind}s"))
+        ]
         if services:
             wanted = [control.Filter(key="service", value=service.id) for service in services]
             print_tasks(managers, [*wanted, control.Filter(key="desired-state", value="running")], TaskListOptions())
@@ -127,7 +144,7 @@ class FileCommands(ObjectCommands):
         """Updates every service that uses an older version to this one, by its update policy."""
 
         def take_newest(spec: types.ServiceSpec) -> types.ServiceSpec:
-            for used in self._used(spec.task.container):
+            for used in self._used(spec):
                 if used.name == file.spec.name:
                     used.ClearField("id")
             return spec
@@ -136,9 +153,7 @@ class FileCommands(ObjectCommands):
             service.spec.name: service
             for service in self._services(managers, file)
             if not service.removing
-            and any(
-                used.name == file.spec.name and used.id != file.id for used in self._used(service.spec.task.container)
-            )
+            and any(used.name == file.spec.name and used.id != file.id for used in self._used(service.spec))
         }
 
         def roll_one(name: str) -> None:
@@ -172,8 +187,8 @@ def readable_text(data: bytes) -> str | None:
     return text if all(character.isprintable() or character in "\n\r\t" for character in text) else None
 
 
-SECRETS = FileCommands("secret", lambda container: container.secrets)
-CONFIGS = FileCommands("config", lambda container: container.configs)
+SECRETS = FileCommands("secret", lambda spec: (*spec.task.container.secrets, *route_secrets(spec.routes)))
+CONFIGS = FileCommands("config", lambda spec: spec.task.container.configs)
 secret_create, secret_update = SECRETS.create_from_file(), SECRETS.update_from_file()
 secret_ls, secret_inspect, secret_rm = SECRETS.ls(), SECRETS.inspect(), SECRETS.rm()
 config_create, config_update = CONFIGS.create_from_file(), CONFIGS.update_from_file()

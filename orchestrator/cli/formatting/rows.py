@@ -56,8 +56,16 @@ def service_row(summary: control.ServiceSummary, whole: bool) -> list[str | Cell
         mode_name(service.spec),
         Cell(_replicas(summary), style if summary.desired else ""),
         Cell(service.spec.task.container.image, short=words.short_image(service.spec.task.container.image)),
-        ports.describe(_ports(service)),
+        ", ".join(filter(None, (_domains(service.spec), ports.describe(_ports(service))))),
     ]
+
+
+def _domains(spec: types.ServiceSpec) -> str:
+    """`https://shop.example.com (+2)`."""
+    if not spec.routes:
+        return ""
+    first = min(spec.routes, key=lambda route: bool(route.redirect))
+    return f"https://{first.domain}{first.path}" + (f" (+{len(spec.routes) - 1})" if len(spec.routes) > 1 else "")
 
 
 def _replicas(summary: control.ServiceSummary) -> str:

@@ -27,7 +27,7 @@ INDENT = "  "  # precedes an explanation below its row
 # Less important columns, in the order in which they are left out.
 DISPENSABLE = (
     "ENGINE VERSION", "DESIRED STATE", "UPDATED", "SCOPE", "DRIVER", "ADDRESS", "MODE", "CREATED",
-    "MEM %", "PIDS",
+    "MEM %", "PIDS", "TARGET",
 )  # fmt: skip
 IDS = ("ID", "CONTAINER ID", "NETWORK ID", "IMAGE ID")  # never shortened
 NAMES = ("NAME", "NAMES", "TASK", "HOSTNAME", "VOLUME NAME", "REPOSITORY")  # shortened last, because users copy them

@@ -14,6 +14,7 @@ from swarm.specs.backups import set_keep
 from swarm.specs.checks import InvalidField
 from swarm.specs.networks import set_options
 from swarm.specs.quantities import duration
+from swarm.specs.routes import LABEL, is_route_label, route_secrets, show_route
 from swarm.specs.services import changed_spec, check_service_spec, new_spec, settings
 from swarm.specs.setting import Field, SettingContext
 from swarm.specs.volumes import DRIVER, check_volume_spec, failover_warning
@@ -219,6 +220,9 @@ class _Service:
                 spec = changed_spec(spec, {flag: value}, context)
             except InvalidArgument as error:
                 self._problems.error(place, str(error).replace(f"--{flag} ", ""))
+        self._name_route_secrets(spec)
+        if any(map(is_route_label, spec.task.container.labels)):
+            self._problems.warn(node.value["labels"], f"{LABEL} has no effect here; write it under deploy.labels")
         spec.labels.update({STACK_LABEL: self._project.name, IMAGE: image})
         spec.task.container.labels[STACK_LABEL] = self._project.name
         if len(self._problems.errors) == before:
@@ -229,6 +233,14 @@ class _Service:
             except InvalidArgument as error:
                 self._problems.error(node, str(error))
         return spec
+
+    def _name_route_secrets(self, spec: types.ServiceSpec) -> None:
+        """Routes name a secret by its key in the files, or else by its name in the swarm."""
+        for route in spec.routes:
+            for secret in route_secrets([route]):
+                if secret.name in (self._project.model.get("secrets") or {}):
+                    secret.name = self._names("secrets", secret.name)
+                    route.label_text = show_route(route) if route.label else ""
 
     def _blamed(self, error: InvalidField) -> tuple[Node, str]:
         """The Compose key that set the invalid field, and the message for it."""

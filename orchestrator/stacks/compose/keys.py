@@ -131,6 +131,7 @@ SCHEDULE = Record({
 DEPLOY = Record({
     "mode": Text(words=("replicated", "global", "replicated-job", "global-job")),
     "x-schedule": SCHEDULE,
+    "x-domains": Shape().refused("write it beside image, not under deploy"),
     "replicas": Number(),
     "labels": Pairs().to("label", syntaxes.pair_words),
     "endpoint_mode": Text(words=("vip", "dnsrr")).to("endpoint-mode"),
@@ -261,6 +262,7 @@ SERVICE = Record({
     "stdin_open": Boolean().ignored("services have no interactive input; use `swarmctl exec`", False),
     "init": Boolean().to("init"),
     "ports": Items(PORT, syntaxes.port_key, syntaxes.single_ports).to("publish", syntaxes.port_words),
+    "x-domains": Texts().to("domain"),
     "expose": Texts(),  # services on one network reach all ports of each other
     "volumes": Items(VOLUME, syntaxes.target_key),
     "tmpfs": Texts(),

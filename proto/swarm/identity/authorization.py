@@ -106,7 +106,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
         for method in (
             "GetInfo", "GetCluster", "ListNodes", "GetNode", "ListServices", "GetService", "WatchService", "ServiceLogs",
             "ListTasks", "GetTask", "ListRevisions", "ListNetworks", "GetNetwork", "ListObjects", "GetObject",
-            "ListVolumes", "ListServiceHealth", "ListPublishedImages", "ListImageHosts", "GetSiteAuthority",
+            "ListVolumes", "ListServiceHealth", "ListPublishedImages", "ListImageHosts", "ListRoutes", "GetSiteAuthority",
         )
     },
     **{

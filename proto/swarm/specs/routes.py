@@ -1,10 +1,14 @@
 """The routes of a service: `shop.example.com`, `shop.example.com/api,port=8080`, `name=shop.example.com,sticky`. Pure.
 
 Proxies write these values into their configuration, so `check_route` accepts only the stored form of each.
+
+Labels are another way to write routes. They become routes when a spec is read, so a stored spec has no such labels.
 """
 
 from __future__ import annotations
 
+import graphlib
+import itertools
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -12,21 +16,24 @@ from typing import Any, NamedTuple
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import PREDEFINED_NETWORKS, some_of
 from swarm.specs import quantities
-from swarm.specs.checks import check_count, check_name, in_field, refuse
+from swarm.specs.checks import check_count, check_labels, check_name, in_field, refuse
 from swarm.specs.domains import MAX_SUBNETS, WILDCARD, check_stored, parse_domain, parse_subnet
 from swarm.specs.fields import pairs
 from swarm.specs.modes import is_job
 from swarm.specs.networks import SHARED, target_of
+from swarm.specs.route_conflicts import certificate_choice
 from swarm.specs.setting import Flag, Given, Many, SettingContext, exclude, unique, value_at
 from swarm.specs.values import Count, Number, Span, Text
 from swarm.v1 import routes_pb2
 from swarm.v1.routes_pb2 import Route, RouteSecret
 from swarm.v1.types_pb2 import ServiceSpec
 
+LABEL = "swarm.domain"
+MAX_TEXT = 16 << 10  # characters of one route
 MAX_PATH = 255  # characters
 MAX_RATE = 1_000_000  # requests a second
 MAX_TIMEOUT = 24 * 3600.0  # seconds
-MAX_SECRET_NAME = 255  # characters; the secret must exist, which is the stricter check
+MAX_SECRET_NAME = 64  # characters
 _MAX_QUOTED = 100  # characters of the user's text in an error
 _SEGMENT = re.compile(r"[A-Za-z0-9._~@+-]+")
 
@@ -44,6 +51,10 @@ def route_secrets(routes: Iterable[Route]) -> Iterator[RouteSecret]:
 def default_port(spec: ServiceSpec) -> int:
     """The port of the routes that name none. 0 if the image does not expose exactly one."""
     return spec.image_ports[0] if len(spec.image_ports) == 1 else 0
+
+
+def needs_default_port(spec: ServiceSpec) -> bool:
+    return any(not route.port and not route.redirect for route in spec.routes)
 
 
 def _parse_path(text: str) -> str:
@@ -125,10 +136,11 @@ class _Size(Count):
 
 class _Secret(Text):
     def parse(self, text: str, where: str) -> RouteSecret:
+        check_name(where, text, dots=True, maximum=MAX_SECRET_NAME)
         return RouteSecret(name=text)
 
     def check(self, field: str, value: RouteSecret) -> None:
-        check_name(field, value.name, dots=True, maximum=MAX_SECRET_NAME)
+        self.parse(value.name, field)
 
     def show(self, value: RouteSecret) -> str:
         return value.name
@@ -169,6 +181,12 @@ def parse_route(text: str, where: str = "--domain") -> Route:
 
 
 def _parsed(text: str) -> Route:
+    if len(text) > MAX_TEXT or re.search("[0-9]{300}", text):  # Python refuses to convert very long numbers
+        raise InvalidArgument(f"it is too long; at most {MAX_TEXT} characters and 300 digits in a row are allowed")
+    if re.search(r",\s*[\w*-]+\.[^=,]+(,|$)", text):
+        raise InvalidArgument(
+            "a comma begins an option; write one flag or label for each domain, and allow= for each address"
+        )
     allowed: list[str] = []
     named = text if re.match(r'"?[\w -]+=', text) else f"name={text}"
     try:
@@ -185,8 +203,10 @@ def _parsed(text: str) -> Route:
     path = path or _parse_path(given.pop("path", ""))
     values = {_OPTIONS[key].field: _OPTIONS[key].type.parse(value, key) for key, value in given.items()}
     values["allow"] = list(dict.fromkeys(map(parse_subnet, allowed)))
-    if "timeout" in values and not values["timeout"].ByteSize():
-        raise InvalidArgument("a timeout cannot be 0; write up to 24h, or leave it out for the default")
+    if "timeout" in values:
+        values["timeout"].nanos -= values["timeout"].nanos % 1_000_000  # proxies count milliseconds
+        if not values["timeout"].ByteSize():
+            raise InvalidArgument("a timeout cannot be 0; write up to 24h, or leave it out for the default")
     return Route(domain=domain, path=path, **values)
 
 
@@ -210,6 +230,12 @@ def check_route(field: str, route: Route) -> None:
         check_stored(route.path, _parse_path(route.path))
     with in_field(f"{field}[{route_name(route)}]"):
         _check_options(route)
+        if route.label and not (is_route_label(route.label) and _same(parse_route(route.label_text, "label"), route)):
+            raise InvalidArgument(f"it differs from its label {route.label[:80]!r}; change the label, or clear it")
+
+
+def _same(route: Route, other: Route) -> bool:
+    return show_route(route) == show_route(other)
 
 
 def _check_options(route: Route) -> None:
@@ -224,6 +250,51 @@ def _check_options(route: Route) -> None:
         raise InvalidArgument("strip-path needs a path, as in shop.example.com/api,strip-path")
     if route.issuer and route.certificate.name:
         raise InvalidArgument("issuer and certificate exclude each other; leave one out")
+
+
+def _check_redirects(field: str, routes: Iterable[Route]) -> None:
+    targets = {route_name(route): route.redirect + route.path for route in routes if route.redirect}
+    try:
+        graphlib.TopologicalSorter({name: [target] for name, target in targets.items()}).prepare()
+    except graphlib.CycleError as error:
+        raise refuse(field, f"{error.args[1][0]} would redirect in a circle; let one route reach the tasks") from None
+
+
+def is_route_label(key: str) -> bool:
+    return key == LABEL or key.startswith(f"{LABEL}.")
+
+
+def take_labels(spec: ServiceSpec) -> None:
+    """Turns the labels `swarm.domain` and `swarm.domain.ANY` into routes. Raises InvalidArgument.
+
+    Each replaces the route that has the same label or name."""
+    taken = []
+    for key in sorted(filter(is_route_label, spec.labels)):
+        check_labels("labels", {key: spec.labels[key]})
+        route = parse_route(spec.labels[key], f"label {key}")
+        route.label, route.label_text = key, spec.labels.pop(key)
+        taken.append(route)
+    unique("labels", map(route_name, taken), "{} is named twice")
+    replaced = {word for route in taken for word in (("label", route.label), ("name", route_name(route)))}
+    _drop(spec, lambda route: ("label", route.label) in replaced or ("name", route_name(route)) in replaced)
+    spec.routes.extend(taken)
+
+
+def _drop(spec: ServiceSpec, unwanted: Callable[[Route], bool]) -> None:
+    for place in reversed(range(len(spec.routes))):
+        if unwanted(spec.routes[place]):
+            del spec.routes[place]
+
+
+def route_labels(spec: ServiceSpec) -> dict[str, str]:
+    """The routes as labels, for Docker's clients. `take_labels` does the reverse."""
+    labels = {route.label: route.label_text for route in spec.routes if route.label}
+    for route in spec.routes:
+        if not route.label:
+            numbered = (f"{LABEL}.{route_name(route)}.{number}" for number in itertools.count(2))
+            keys = itertools.chain((LABEL, f"{LABEL}.{route_name(route)}"), numbered)
+            labels[next(key for key in keys if key not in labels)] = show_route(route)
+    return labels
 
 
 class Routes(Many):
@@ -246,6 +317,8 @@ class Routes(Many):
         if given.get(self.flag):
             exclude(given, self.flag, (self.add, self.rm))
             del spec.routes[:]
+        _drop(spec, lambda route: bool(route.label) and route.label in given.get("label-rm", ()))
+        take_labels(spec)
         super().apply(spec, given, context)
 
     def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
@@ -268,6 +341,10 @@ class Routes(Many):
         if not spec.routes:
             return
         unique(self.path, map(route_name, spec.routes), "{} is named twice")
+        unique(self.path, (route.label for route in spec.routes if route.label), "the label {} is used twice")
+        choices = {(route.domain, certificate_choice(route)) for route in spec.routes if certificate_choice(route)}
+        unique(self.path, sorted(domain for domain, _ in choices), "{} can have only one certificate; name it once")
+        _check_redirects(self.path, spec.routes)
         if is_job(spec):
             raise refuse(self.path, "a job cannot have a domain, because its tasks exit; use a long-running service")
         for network in map(target_of, spec.task.networks):

@@ -14,6 +14,7 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import list_services
@@ -52,6 +53,8 @@ def create(
         response = managers.call(lambda stub: stub.CreateService, request, timeout=RESOLVE_TIMEOUT)
     show_warnings(response.warnings)
     output.line(response.service.id)
+    if not options.quiet:
+        note_routes(response.service.spec)
     if not options.detach:
         from orchestrator.cli.progress import wait  # not for `--help`
 

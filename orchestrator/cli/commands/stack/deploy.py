@@ -14,10 +14,11 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.stack.execution import execute
 from orchestrator.cli.commands.stack.files import FileFlags, StackName, read_stack
-from orchestrator.cli.commands.stack.images import build_images, check_images, note_build
+from orchestrator.cli.commands.stack.images import build_images, check_image_ports, check_images, note_build
 from orchestrator.cli.commands.stack.present import check_with_managers, read_present
 from orchestrator.cli.commands.stack.removal import begin_removal, finish_removal
 from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.invocation import for_each, retry_conflicts, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress import wait as progress
@@ -76,6 +77,7 @@ def deploy(context: typer.Context, name: StackName, *, options: DeployFlags) -> 
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
     logins = {name: service_login(managers, image) for name, image in images.items()}
     check_images(managers, stack, resolving, present, no_build=options.no_build)
+    check_image_ports(managers, stack, resolving, present, logins)
 
     def attempt() -> dict[str, types.Service]:
         # Builds and registries take minutes, and others may deploy meanwhile. So plan again, and after each conflict.
@@ -86,6 +88,8 @@ def deploy(context: typer.Context, name: StackName, *, options: DeployFlags) -> 
     running = retry_conflicts(attempt, AlreadyExists)
     for note in first.notes:
         output.note(note)
+    for one, service in () if options.quiet else running.items():
+        note_routes(service.spec, present.by_name("service").get(one, types.Service()).spec)
     deadline = None if seconds is None else time.monotonic() + seconds
 
     def wait(one: str) -> None:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarm.errors import NotFound
+from swarm.errors import FailedPrecondition, NotFound
 from swarm.specs.references import parse_image_reference
+from swarm.specs.routes import needs_default_port
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -18,7 +19,7 @@ from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
 from orchestrator.cli.publishing import cluster_of, publish, reachable_cluster, takes_images
 from orchestrator.client.session import Session
 from orchestrator.stacks.model import Present, Stack
-from orchestrator.stacks.plan import BUILT
+from orchestrator.stacks.plan import BUILT, merged
 
 
 def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, str]:
@@ -87,3 +88,25 @@ def check_images(
     for image, advice in unbuilt.items():  # no registry answered, so nodes may still get it
         if not parse_image_reference(image).domain and takes_images(cluster_of(managers)):
             output.note(f"Warning: {advice}")
+
+
+def check_image_ports(
+    managers: Managers,
+    stack: Stack,
+    resolving: Mapping[str, str],
+    present: Present,
+    logins: Mapping[str, types.LoginSpec | None],
+) -> None:
+    """Raises FailedPrecondition if a route names no port, and its image does not expose exactly one."""
+    problems: list[str] = []
+    for spec in filter(needs_default_port, stack.services):
+        resolve, stored = resolving[spec.name], present.by_name("service").get(spec.name)
+        routed = control.UpdateServiceRequest(
+            spec=merged(spec, stored.spec, keep_digest=resolve != "always") if stored else spec,
+            no_resolve_image=resolve == "never",
+            login=logins.get(spec.name),
+        )
+        request = control.CheckImagesRequest(routed=routed)
+        problems += managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).missing
+    if problems:
+        raise FailedPrecondition("\n".join([*problems, "Nothing was deployed."]))

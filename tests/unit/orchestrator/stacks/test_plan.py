@@ -20,6 +20,7 @@ from orchestrator.api.services import changes as services
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import Create, Plan, Release, Remove, Step, Update, merged, plan, removals
 from orchestrator.store import kinds
+from tests.support.https.secrets import certificate_pem
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
 
 KINDS = {
@@ -250,11 +251,13 @@ def random_stack(rng: random.Random) -> Stack:
     return stack(json.dumps(document), files={"/p/one": b"1", "/p/two": b"2"})
 
 
-@pytest.mark.parametrize("seed", range(25))
-def test_a_plan_converges_after_an_interruption_at_any_step(seed: int) -> None:
+@pytest.mark.parametrize(
+    ("seed", "routed"), [*((seed, False) for seed in range(25)), *((seed, True) for seed in range(8))]
+)
+def test_a_plan_converges_after_an_interruption_at_any_step(seed: int, routed: bool) -> None:
     rng, swarm = random.Random(seed), Swarm()
     for _ in range(4):
-        wanted, before = random_stack(rng), swarm.snapshot
+        wanted, before = (routed_stack if routed else random_stack)(rng), swarm.snapshot
         first = swarm.plan(wanted, prune=True)
         steps, interrupted = [*first.steps, *first.pruned], []
         for done in range(len(steps) + 1):
@@ -266,3 +269,38 @@ def test_a_plan_converges_after_an_interruption_at_any_step(seed: int) -> None:
             again = swarm.plan(wanted, prune=True)
             assert (shown(again.changes), again.refusals) == ([], []), f"after {shown(steps[:done])}"
         swarm.snapshot = rng.choice(interrupted)  # the next files may meet an unfinished deployment
+
+
+def routed_stack(rng: random.Random) -> Stack:
+    """Services that compete for few routes, and for the certificate of one domain."""
+    names = rng.sample(["a.test", "a.test/x", "a.test/y", "b.test", "c.test"], 5)
+    choice, made = rng.choice(["certificate=one", "certificate=two", "issuer=internal"]), {}
+    for name in rng.sample(["a", "b", "c"], rng.randint(1, 3)):
+        routes = [names.pop() for _ in range(min(len(names), rng.randint(0, 2)))]
+        texts = [f"{route},port=80" + f",{choice}" * (route[0] == "a" and rng.random() < 0.8) for route in routes]
+        labels = {f"swarm.domain.{number}": text for number, text in enumerate(texts)}
+        made[name] = {"image": "x", **rng.choice([{"x-domains": texts}, {"deploy": {"labels": labels}}])}
+    secrets = {name: {"file": "pem"} for name in ("one", "two")}
+    return stack(json.dumps({"services": made, "secrets": secrets}), files={"/p/pem": certificate_pem("a.test")})
+
+
+def test_a_stack_replaces_its_own_proxy_by_domains() -> None:
+    swarm = Swarm("services: {edge: {image: x, ports: ['443:443']}, web: {image: x, ports: ['80:80', '81:81']}}")
+    wanted = stack("services: {api: {image: x, x-domains: 'a.test,port=80'}, web: {image: x}}")
+    swarm.deploy(wanted, prune=True)
+    assert [service.spec.name for service in swarm.snapshot.services.routed()] == ["s_api"]
+
+
+def test_routes_of_others_and_unusable_secrets_are_refused() -> None:
+    swarm = Swarm("services: {old: {image: x, x-domains: 'a.test,port=80'}}")
+    wanted = """
+        services:
+          one: {image: x, x-domains: [a.test, b.test]}
+          two: {image: x, x-domains: ['b.test,basic-auth=users']}
+        secrets: {users: {environment: KEY}}
+        """
+    assert [str(refusal).partition(";")[0] for refusal in swarm.plan(wanted).refusals] == [
+        'service "s_one": a.test is already routed to service "s_old"',
+        'service "s_two": b.test is already routed to service "s_one"',
+        'service "s_two": secret "s_users": line 1 is not NAME:HASH, with letters, digits and ._@+- in the name',
+    ]

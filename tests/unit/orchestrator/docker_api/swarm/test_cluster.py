@@ -35,6 +35,8 @@ OURS = (
     "task.container.devices",
     "task.container.image_in_swarm",
     "hides_platforms",
+    "image_ports",
+    "routes",  # written as labels: tests/unit/orchestrator/api/services/test_routes.py
 )
 
 

@@ -1,0 +1,56 @@
+"""Lists the routes of all services, with the state of their certificates. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import cache
+
+from swarm.clock import timestamp
+from swarm.specs.routes import default_port, route_name
+from swarm.v1.control_pb2 import ListRequest, ListRoutesResponse, RouteSummary
+
+from orchestrator.api.listing import Predicate, matching, ordered_page
+from orchestrator.https.state import CertificateState, certificate_state
+from orchestrator.https.upkeep import deciding_routes
+from orchestrator.store import Snapshot
+
+_FILTERS: Mapping[str, Predicate[RouteSummary]] = {
+    "name": lambda summary, value: summary.name.startswith(value),
+    "service": lambda summary, value: value in (summary.service_name, summary.service_id),
+}
+
+
+def list_routes(snapshot: Snapshot, request: ListRequest, now: float) -> ListRoutesResponse:
+    routes = (
+        RouteSummary(
+            name=route_name(route),
+            route=route,
+            service_id=service.id,
+            service_name=service.spec.name,
+            port=0 if route.redirect else route.port or default_port(service.spec),
+        )
+        for service in snapshot.services.routed()
+        for route in service.spec.routes
+    )
+    found = sorted(matching(routes, request.filters, _FILTERS), key=_key)
+    choosing = deciding_routes(snapshot)
+
+    @cache
+    def state_of(domain: str) -> CertificateState:
+        return certificate_state(snapshot, choosing[domain], now)
+
+    def following(after: tuple[str, str]) -> Iterator[RouteSummary]:
+        for summary in (each for each in found if _key(each) > after):
+            state = state_of(summary.route.domain)
+            summary.issuer, summary.state = state.issuer, state.state
+            summary.problem, summary.advice = state.problem, state.advice
+            if state.expires_at:
+                summary.expires_at.CopyFrom(timestamp(state.expires_at))
+            yield summary
+
+    shown, token = ordered_page(following, _key, request.page_size, request.page_token)
+    return ListRoutesResponse(routes=shown, next_page_token=token)
+
+
+def _key(summary: RouteSummary) -> tuple[str, str]:
+    return summary.route.domain, summary.route.path

@@ -1,0 +1,96 @@
+"""Checks the routes of a service against the rest of the swarm: other services, secrets, and ports 80 and 443."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from swarm.errors import AlreadyExists, InUse, NotFound
+from swarm.specs.checks import in_field
+from swarm.specs.proxies import PROXY_PORTS, is_proxy_node, publishes_proxy_port
+from swarm.specs.route_conflicts import route_conflicts
+from swarm.specs.route_secrets import check_contents
+from swarm.specs.routes import route_secrets
+from swarm.v1 import types_pb2 as types
+from swarm.v1.routes_pb2 import ProxySpec
+
+from orchestrator.api.lookup import find
+from orchestrator.api.nodes.agents import AgentChannel
+from orchestrator.api.services.port_conflicts import port_users
+from orchestrator.store import Snapshot, kinds
+
+
+def name_secrets(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
+    """Fills in the id and the name of each secret that the routes name. Raises NotFound."""
+    for secret in route_secrets(spec.routes):
+        try:
+            found = find(snapshot, kinds.SECRET, secret.id or secret.name)
+        except NotFound:
+            raise NotFound(
+                f'service "{spec.name}": secret "{secret.name}" of a route was not found; '
+                f"create it with `swarmctl secret create {secret.name} FILE`"
+            ) from None
+        secret.id, secret.name = found.id, found.spec.name
+
+
+def check_secrets(
+    snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec, *, skipped: Container[str] = ()
+) -> None:
+    """Checks the contents of the secrets of new and changed routes. Reading a key is slow, so call it in a thread.
+
+    `skipped` are names of secrets. Raises InvalidArgument, NotFound."""
+    new = types.ServiceSpec(name=spec.name, routes=[route for route in spec.routes if route not in before.routes])
+    name_secrets(snapshot, new)
+    for id_ in {secret.id for secret in route_secrets(new.routes) if secret.name not in skipped}:
+        secret = snapshot.table(kinds.SECRET)[id_]
+        users = [route for route in new.routes if id_ in (route.certificate.id, route.basic_auth.id)]
+        with in_field(f'service "{spec.name}"'):
+            check_contents(users, {secret.spec.name: secret.spec})
+
+
+def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> None:
+    """Raises AlreadyExists if another service has one of the routes, or if a service and the proxy would need one port.
+
+    `before` is the stored spec, which is empty for a new service."""
+    others = [service.spec for service in snapshot.services.routed() if service.spec.name != spec.name]
+    for conflict in route_conflicts(spec, others):
+        raise AlreadyExists(f'service "{spec.name}": {conflict}; {conflict.advice}')
+    if not others and not spec.routes:
+        return
+    proxy = snapshot.cluster.spec.proxy if snapshot.cluster else ProxySpec()
+    is_first = not others and not before.routes
+    port = publishes_proxy_port(spec, proxy, snapshot.nodes)
+    if port and (is_first or port != publishes_proxy_port(before, proxy, snapshot.nodes)):
+        domain = (spec if spec.routes else others[0]).routes[0].domain
+        raise AlreadyExists(
+            f'service "{spec.name}": the proxy needs port {port}/tcp for {domain}; '
+            "publish another port, or use only --domain"
+        )
+    for other in snapshot.services if is_first else ():
+        if other.removing or other.spec.name == spec.name:
+            continue
+        if port := publishes_proxy_port(other.spec, proxy, snapshot.nodes):
+            raise AlreadyExists(
+                f'service "{spec.name}": a domain needs port {port}/tcp, which service "{other.spec.name}" publishes; '
+                "remove that port, or publish it in host mode on nodes that --proxy-constraint does not select"
+            )
+
+
+async def check_proxy_ports(snapshot: Snapshot, agent_channel: AgentChannel) -> list[str]:
+    """For the first route of the swarm: a warning if processes use the proxy's ports on some proxy nodes.
+
+    Raises InUse if they do on all. Once routes exist, the proxies report this themselves."""
+    if snapshot.services.routed() or snapshot.cluster is None:
+        return []
+    ready = map(snapshot.nodes.__getitem__, snapshot.nodes.ids_in(types.NODE_STATE_READY))
+    nodes = [node for node in ready if is_proxy_node(snapshot.cluster.spec.proxy, node)]
+    ports = [types.PortConfig(published_port=port) for port in PROXY_PORTS]
+    # The swarm's own HAProxy may still be stopping after the last route was removed.
+    found = [user for user in await port_users(nodes, ports, agent_channel) if not user.program.startswith("haproxy")]
+    if not found:
+        return []
+    problem = f"a domain needs port {found[0].key[1]}/tcp, which is used by {found[0]}"
+    if len({user.node for user in found}) == len(nodes):
+        raise InUse(
+            f"{problem}; stop that program, or select other nodes with `swarmctl swarm update --proxy-constraint`"
+        )
+    return [f"{problem}; that node serves no domain until the port is free"]

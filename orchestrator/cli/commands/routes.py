@@ -1,0 +1,56 @@
+"""`swarmctl route ls`."""
+
+from __future__ import annotations
+
+import time
+
+import typer
+from swarm.specs.routes import show_route
+from swarm.v1.control_pb2 import RouteSummary
+
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import SwarmListOptions
+from orchestrator.cli.formatting.tables import Cell
+from orchestrator.cli.invocation import FilterFlag, filters, listed, reading
+from orchestrator.cli.lazy import takes
+
+COLUMNS = ("NAME", "SERVICE", "TARGET", "CERTIFICATE", "STATE", "EXPIRES")
+_STYLES = {"valid": "green", "pending": "yellow", "expiring": "yellow"}
+
+
+@takes(SwarmListOptions)
+def ls(context: typer.Context, filter_: FilterFlag = None, *, options: SwarmListOptions) -> None:
+    """List the domains of services, and the state of their certificates.
+
+    Filters: name, service. `service inspect --pretty` shows the options of a route.
+    """
+    pages = listed(reading(context, options.stale), lambda stub: stub.ListRoutes, filters(filter_))
+    found = [summary for page in pages for summary in page.routes]
+    troubled = any(summary.problem for summary in found)
+    output.print_list(
+        options,
+        (*COLUMNS, "ERROR") if troubled else COLUMNS,
+        found,
+        row=lambda summary: [*_row(summary), *([Cell(_problem(summary), "red")] if troubled else ())],
+        identity=lambda summary: summary.name,
+        document=as_json,
+        fields=lambda summary: {"Route": show_route(summary.route), "Error": _problem(summary)},
+    )
+
+
+def _row(summary: RouteSummary) -> list[str | Cell]:
+    left = summary.expires_at.seconds - time.time()
+    expires = f"in {words.plural(int(left // 86400), 'day')}" if left > 0 else ""
+    return [
+        Cell(summary.name, "bold"),
+        summary.service_name,
+        f"-> {summary.route.redirect}" if summary.route.redirect else f":{summary.port}",
+        Cell(summary.issuer, short=None if " " in summary.issuer else ".".join(summary.issuer.split(".")[-2:])),
+        Cell(summary.state, _STYLES.get(summary.state, "red")),
+        Cell(expires, value=summary.expires_at.ToJsonString() if summary.HasField("expires_at") else ""),
+    ]
+
+
+def _problem(summary: RouteSummary) -> str:
+    return "; ".join(filter(None, (summary.problem and f"the certificate {summary.problem}", summary.advice)))

@@ -1,0 +1,42 @@
+"""Routes that no node serves. Problems of single proxies are problems of their nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.feature_levels import level_of_node
+from swarm.names import some_of
+from swarm.specs.proxies import DEFAULT_CONSTRAINTS, is_proxy_node
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import NODE_STATE_DOWN
+
+from orchestrator.findings.finding import CRITICAL, finding
+from orchestrator.store import Snapshot, features
+from orchestrator.store.tables import node_name
+
+
+def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    if snapshot.services.routed():
+        yield from missing_proxies(snapshot)
+
+
+def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
+    """A finding if no node could serve a route."""
+    if snapshot.cluster is None:
+        return
+    proxy = snapshot.cluster.spec.proxy
+    selected = [node for node in snapshot.nodes if is_proxy_node(proxy, node)]
+    # After an election, nodes are neither ready nor down for a moment.
+    alive = [node for node in selected if node.status.state != NODE_STATE_DOWN]
+    if any(level_of_node(node.description) >= features.ROUTES for node in alive):
+        return
+    names = some_of(sorted(map(node_name, alive or selected))) if selected else ""
+    others = "change `swarmctl swarm update --proxy-constraint`"
+    if alive:
+        reason, advice = f"the swarmd of {names} is too old", "swarmctl swarm upgrade"
+    elif selected:
+        reason, advice = "all proxy nodes are down", f"bring back {names}, or {others}"
+    else:
+        reason = f"no node meets {' and '.join(proxy.constraints or DEFAULT_CONSTRAINTS)}"
+        advice = f"label a node with `swarmctl node update --label-add`, or {others}"
+    yield finding("swarm", "", "no-proxy", f"no node serves the domains: {reason}", advice, severity=CRITICAL)
