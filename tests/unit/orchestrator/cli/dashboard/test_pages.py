@@ -11,6 +11,7 @@ from swarm.errors import Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic
 
 from orchestrator.cli.dashboard import curve
 from orchestrator.cli.dashboard.health import badge_of
@@ -219,3 +220,18 @@ async def test_a_lost_manager_is_reported_until_it_answers() -> None:
         found = [json.loads((await anext(events)).removeprefix(b"data: ")) for _ in range(3)]
     assert [event["notice"] for event in found] == ["", "no manager is reachable", ""]
     assert found[0]["regions"] == {}  # the browser has this page already
+
+
+def test_routes_are_shown_with_their_requests() -> None:
+    shop = summary("shop", 1, 1)
+    shop.service.spec.routes.add(domain="shop.test")
+    shop.service.spec.routes.add(domain="*.shop.test", path="/<b>")
+    responses = Responses(classes={2: 540, 5: 60}, latency={25: 600})
+    counted = {"shop": ServiceTraffic(routes={"shop.test": responses})}
+    traffic = Traffic(services=counted, seconds=60, missing=['node "<i>" does not answer'])
+    front = overview(cluster(services=[shop]), "", traffic).html()
+    assert "shop.test, *.shop.test/&lt;b&gt; · 10/s, 10 % 5xx, p95 24 ms" in words_in(front)
+    page = service_page(ServiceDetails(NOW, shop), traffic).html()
+    assert "Route shop.test · 10/s, 10 % 5xx, p95 24 ms Route *.shop.test/&lt;b&gt; · no requests" in words_in(page)
+    assert "&lt;i&gt;" in page and 'href="https://shop.test"' in page
+    assert "no requests" not in service_page(ServiceDetails(NOW, shop), None).html(), "nothing is known"

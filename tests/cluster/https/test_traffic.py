@@ -1,0 +1,44 @@
+"""Requests to the proxies show in the access log, the dashboard and `status`."""
+
+from __future__ import annotations
+
+from playwright.sync_api import expect
+
+from tests.cluster.test_dashboard import TIMEOUT, opened
+from tests.support.https.lab import HttpsLab
+from tests.support.lab import eventually
+
+
+def test_a_service_that_answers_with_errors_is_seen_everywhere(https: HttpsLab) -> None:
+    lab = https.lab
+    expect.set_options(timeout=TIMEOUT)
+    lab.swarmctl("swarm", "update", "--proxy-access-log")
+    try:
+        https.deploy("till", "--domain=till.test")
+        sites = https.sites("till.test")
+
+        def fail_and_look() -> bool:
+            for site in sites * 10:
+                assert site.request("/status/500?password=sesame").status == 500
+            return "service till runs, but" in lab.run("status").stdout
+
+        eventually(fail_and_look, timeout=60)
+        with opened(lab) as page:
+            expect(page.locator("#services .routes", has_text="till.test").locator(".errors")).to_contain_text("5xx, p95")
+            page.screenshot(path="/tmp/traffic/front.png", full_page=True)
+            page.locator("#services").get_by_role("link", name="till").click()
+            expect(page.locator("#route-0")).to_contain_text("5xx, p95")
+            page.screenshot(path="/tmp/traffic/service.png", full_page=True)
+
+        def logged_by() -> set[str]:
+            lines = lab.swarmctl("route", "logs", "--tail=1", "till.test").splitlines()
+            print(lines)
+            return {line.split()[1] for line in lines if " GET till.test /status/500 HTTP/1.1 500 " in line}
+
+        eventually(lambda: logged_by() == {f"till@{host.name}" for host in lab.layout.managers})
+        print(lab.run("status").stdout)
+
+        lab.swarmctl("service", "update", "--quiet", "--update-monitor=1s", "--env-add=VERSION=2", "till")
+        eventually(lambda: "service till" not in lab.run("status").stdout)
+    finally:
+        lab.swarmctl("swarm", "update", "--no-proxy-access-log")

@@ -1,0 +1,80 @@
+"""Managers sum the counters of all proxies, and merge their access logs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.clock import timestamp
+from swarm.errors import FailedPrecondition, NotFound
+from swarm.rpc.channels import open_local
+from swarm.rpc.servers import RpcServer
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import LogRecord, ServiceLogsRequest
+from swarm.v1.node_pb2 import TaskLogsRequest
+from swarm.v1.node_pb2_grpc import NodeAgentServicer, add_NodeAgentServicer_to_server
+from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequest
+from swarm.v1.traffic_pb2_grpc import NodeProxyServicer, add_NodeProxyServicer_to_server
+
+from orchestrator.store import Create, Update, copy_of
+from tests.unit.orchestrator.api.support import CONTEXT, Api, web
+
+
+class Agent(NodeAgentServicer, NodeProxyServicer):
+    async def GetTraffic(self, request: TrafficRequest, context: Any) -> Traffic:
+        counted = ServiceTraffic(revisions={"r": Responses(classes={2: 3}, latency={5: 3})})
+        return Traffic(services={"s1": counted}, seconds=request.seconds)
+
+    async def TaskLogs(self, request: TaskLogsRequest, context: Any) -> AsyncIterator[LogRecord]:
+        yield LogRecord(at=timestamp(1), task_id="s1", line=f"{request.access.service_id}|{request.access.domain}".encode())
+
+
+@pytest.fixture
+async def api(tmp_path: Path) -> AsyncIterator[Api]:
+    """The managers m1 and m2 run proxies, m3 is down, and w1 is a worker."""
+    async with AsyncExitStack() as stack:
+        server = RpcServer()
+        add_NodeAgentServicer_to_server(Agent(), server.server)
+        add_NodeProxyServicer_to_server(Agent(), server.server)
+        server.listen_unix(tmp_path / "agent")
+        await server.start()
+        stack.push_async_callback(server.stop, 0)
+        up, down = [await stack.enter_async_context(open_local(tmp_path / name)) for name in ("agent", "none")]
+        made = await Api(lambda node: down if node.id == "m3" else up).start()
+        nodes = [types.Node(id=name, number=number) for number, name in enumerate(("m2", "m3", "w1"), 2)]
+        for node in nodes:
+            node.spec.name = node.id
+            node.role = types.NODE_ROLE_WORKER if node.id == "w1" else types.NODE_ROLE_MANAGER
+            node.spec.desired_role = node.role
+        nodes[1].status.state = types.NODE_STATE_DOWN
+        service = types.Service(id="s1", spec=web())
+        service.spec.routes.add(domain="*.app.test")
+        await made.transactions.commit([*map(Create, nodes), Create(service)])
+        yield made
+
+
+async def test_a_proxy_that_is_down_is_named_and_the_others_are_summed(api: Api) -> None:
+    traffic = await api.overview.GetTraffic(TrafficRequest(seconds=7), CONTEXT)
+    assert traffic.services["s1"].revisions["r"] == Responses(classes={2: 6}, latency={5: 6})
+    assert (traffic.seconds, traffic.missing) == (7, ['node "m3" does not answer: it is down'])
+
+
+async def test_access_logs_by_domain_or_service(api: Api) -> None:
+    async def lines(reference: str) -> list[str]:
+        records = api.service.ServiceLogs(ServiceLogsRequest(reference=reference, access=True, tail=-1), CONTEXT)
+        return sorted([f"{each.task_name} {each.line.decode()}{each.missing * each.node_name}" async for each in records])
+
+    with pytest.raises(FailedPrecondition, match="--proxy-access-log"):
+        await lines("")
+    assert api.snapshot.cluster is not None
+    cluster = copy_of(api.snapshot.cluster)
+    cluster.spec.proxy.access_log = True
+    await api.transactions.commit([Update(cluster)])
+    assert await lines("") == [" m3", "web |", "web |"]
+    assert (await lines("web"))[1] == "web s1|"
+    assert (await lines("X.app.test"))[1] == "web |x.app.test"
+    with pytest.raises(NotFound, match=r'no domain and no service "app\.test"'):
+        await lines("app.test")

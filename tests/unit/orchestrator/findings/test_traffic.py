@@ -1,0 +1,60 @@
+"""A service that runs, but answers mostly with server errors."""
+
+from __future__ import annotations
+
+from swarm.clock import timestamp
+from swarm.v1 import types_pb2 as types
+from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic
+
+from orchestrator.findings.finding import Failing
+from orchestrator.findings.traffic import failing_services, traffic_findings
+from orchestrator.store import Snapshot
+from tests.unit.orchestrator.findings.test_findings import NOW, service, swarm, task
+
+
+def running(revision: str = "r", since: float = 3600) -> Snapshot:
+    routed, serving = service(), task("t", types.TASK_STATE_RUNNING)
+    routed.spec.routes.add(domain="db.test")
+    serving.revision_id = revision
+    serving.status.at.CopyFrom(timestamp(NOW - since))
+    return swarm(routed, serving)
+
+
+def answered(good: int, bad: int) -> Traffic:
+    responses = Responses(classes={2: good, 5: bad}, latency={10: good + bad})
+    counted = ServiceTraffic(routes={"db.test": responses}, tasks={"t": responses}, revisions={"r": responses})
+    return Traffic(services={"db": counted})
+
+
+def history(*steps: Traffic) -> list[bool]:
+    """Whether the service fails after each step. They are 100 seconds apart."""
+    failing: dict[str, Failing] = {}
+    return [bool(failing := failing_services(running(), step, failing, NOW + 100 * n)) for n, step in enumerate(steps)]
+
+
+def test_too_few_requests_and_a_minority_of_errors_are_no_verdict() -> None:
+    assert history(answered(0, 19), answered(50, 50), answered(9, 11)) == [False, False, True]
+
+
+def test_it_does_not_flap() -> None:
+    steps = answered(40, 60), answered(60, 40), answered(0, 1), Traffic(), answered(80, 20), answered(60, 40)
+    assert history(*steps) == [True, True, True, True, False, False]
+
+
+def test_it_clears_some_minutes_after_the_last_request() -> None:
+    assert history(answered(0, 20), Traffic(), Traffic(), Traffic()) == [True, True, True, False]
+
+
+def test_it_clears_when_an_update_has_replaced_the_tasks() -> None:
+    failing = failing_services(running(), answered(1, 29), {}, NOW)
+    (found,) = traffic_findings(running(), failing_services(running(), answered(2, 38), failing, NOW + 5))
+    assert (found.kind, found.since.seconds) == ("server-errors", NOW)
+    assert found.problem == "runs, but 38 of its last 40 requests got a server error (5xx)"
+    assert not failing_services(running("r2"), answered(1, 29), failing, NOW)
+
+
+def test_the_proxys_own_errors_count_only_if_tasks_ran_all_the_time() -> None:
+    refused = Traffic(services={"db": ServiceTraffic(routes={"db.test": Responses(classes={5: 30})})})
+    assert not failing_services(running(since=5), refused, {}, NOW)
+    (found,) = traffic_findings(running(), failing_services(running(), refused, {}, NOW))
+    assert "listen on the route's port" in found.advice
