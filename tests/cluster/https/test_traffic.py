@@ -24,19 +24,17 @@ def test_a_service_that_answers_with_errors_is_seen_everywhere(https: HttpsLab) 
 
         eventually(fail_and_look, timeout=60)
         with opened(lab) as page:
-            expect(page.locator("#services .routes", has_text="till.test").locator(".errors")).to_contain_text("5xx, p95")
-            page.screenshot(path="/tmp/traffic/front.png", full_page=True)
+            expect(page.locator("#services .routes", has_text="till.test").locator(".errors")).to_contain_text(
+                "5xx, p95"
+            )
             page.locator("#services").get_by_role("link", name="till").click()
             expect(page.locator("#route-0")).to_contain_text("5xx, p95")
-            page.screenshot(path="/tmp/traffic/service.png", full_page=True)
 
         def logged_by() -> set[str]:
             lines = lab.swarmctl("route", "logs", "--tail=1", "till.test").splitlines()
-            print(lines)
             return {line.split()[1] for line in lines if " GET till.test /status/500 HTTP/1.1 500 " in line}
 
         eventually(lambda: logged_by() == {f"till@{host.name}" for host in lab.layout.managers})
-        print(lab.run("status").stdout)
 
         lab.swarmctl("service", "update", "--quiet", "--update-monitor=1s", "--env-add=VERSION=2", "till")
         eventually(lambda: "service till" not in lab.run("status").stdout)

@@ -29,7 +29,9 @@ class Agent(NodeAgentServicer, NodeProxyServicer):
         return Traffic(services={"s1": counted}, seconds=request.seconds)
 
     async def TaskLogs(self, request: TaskLogsRequest, context: Any) -> AsyncIterator[LogRecord]:
-        yield LogRecord(at=timestamp(1), task_id="s1", line=f"{request.access.service_id}|{request.access.domain}".encode())
+        yield LogRecord(
+            at=timestamp(1), task_id="s1", line=f"{request.access.service_id}|{request.access.domain}".encode()
+        )
 
 
 @pytest.fixture
@@ -65,7 +67,9 @@ async def test_a_proxy_that_is_down_is_named_and_the_others_are_summed(api: Api)
 async def test_access_logs_by_domain_or_service(api: Api) -> None:
     async def lines(reference: str) -> list[str]:
         records = api.service.ServiceLogs(ServiceLogsRequest(reference=reference, access=True, tail=-1), CONTEXT)
-        return sorted([f"{each.task_name} {each.line.decode()}{each.missing * each.node_name}" async for each in records])
+        return sorted(
+            [f"{each.task_name} {each.line.decode()}{each.missing * each.node_name}" async for each in records]
+        )
 
     with pytest.raises(FailedPrecondition, match="--proxy-access-log"):
         await lines("")
