@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 
 import pytest
 
@@ -289,3 +290,28 @@ async def test_published_ports_outlive_the_agent_and_the_node_that_goes() -> Non
         fdb = json.loads(run("bridge", "-json", "fdb", "show", namespace=lab.hosts[0].namespace))
         assert gone.address not in {entry.get("dst") for entry in fdb}
         lab.hosts.append(gone)
+
+
+async def test_only_hosts_open_connections_on_the_ingress_network() -> None:
+    """Proxies are processes of the hosts. A task without its own table can send all that one with a raw socket can."""
+    async with laboratory(2) as lab:
+        task, other = await _web(lab, 2)
+        await lab.serve_tcp(lab.inside(task), "held", 81, hold=True)
+        address, (own, remote) = lab.address(task, INGRESS), lab.hosts
+        for host in lab.hosts:
+            assert (await lab.ask(host.path, address))[:2] == [task, INGRESS.gateway]
+        with await lab.connect(remote.path, address, 81) as connection:
+            await lab.threads.run(connection.recv, 200)
+            assert await own.call("connections", task) >= 1, "a drain must wait for it"
+
+        def in_other(*command: str) -> str:
+            return run("nsenter", f"--net={lab.inside(other)}", *command)
+
+        def connects() -> bool:
+            program = f"import socket; s = socket.socket(); s.settimeout(0.5); print(s.connect_ex(('{address}', 80)))"
+            return in_other(sys.executable, "-Ic", program).strip() == "0"
+
+        in_other("nft", "delete table ip swarm")
+        assert not connects()
+        in_other("ip", "route", "add", address, "via", INGRESS.gateway, "src", lab.address(other, INGRESS))
+        assert not connects(), "through its host"

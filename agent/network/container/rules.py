@@ -13,10 +13,14 @@ them out of the ingress interface. There the egress hook addresses them to the n
 Each node has a conntrack zone, because the same client address and port may arrive through two nodes at once. The nat
 chain on input lets conntrack distinguish the replies. The destination becomes the container's first address, because UDP
 servers answer from it and some programs listen only there.
+
+Only hosts open connections on the ingress network. A task with a raw socket can bypass its own table, so the receiver also
+drops those that come from another MAC than a bridge's, or from a task's address.
 """
 
 from __future__ import annotations
 
+import ipaddress
 import socket
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
@@ -175,13 +179,18 @@ def _ingress_chains(ingress: Interface, primary: Interface | None, macs: Mapping
     zones = ", ".join(f"{mac} : {node_zone(number)}" for number, mac in macs.items())
     marks = ", ".join(f"{mac} : {node_mark(number):#x}" for number, mac in macs.items())
     arriving = f'iifname "{ingress.name}"'
+    subnet = ipaddress.IPv4Interface(ingress.cidr).network
     chains = {
         "arrival_zone": Chain(
             (f"{arriving} ct original zone set ether saddr map {{ {zones} }}",),
             "type filter hook prerouting priority -300; policy accept;",
         ),
         "arrival_mark": Chain(
-            (f"{arriving} ct state new ct mark set ether saddr map {{ {marks} }}",),
+            (
+                f"{arriving} ct state new ct mark set ether saddr map {{ {marks} }}",
+                f"{arriving} ct state new ct mark and {MARK_MASK:#x} != {MARK_PREFIX:#x} drop",
+                f"{arriving} ct state new ip saddr {subnet} ip saddr != {ingress.gateway or subnet.network_address} drop",
+            ),
             "type filter hook prerouting priority -150; policy accept;",
         ),
         "input_nat": Chain((), "type nat hook input priority 100; policy accept;"),
