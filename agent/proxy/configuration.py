@@ -28,7 +28,7 @@ MAIN = "haproxy.cfg"
 CERTIFICATES = "certificates.list"
 CHROOT = "root"
 SOCKET_VARIABLE = "SWARM_PROXY_SOCKET"  # in HAProxy's environment: the descriptor of the runtime API's socket
-CLOSING = "proc.closing"  # a variable of HAProxy; if it is set, the health path fails
+CLOSING = "proc.closing"  # a variable of HAProxy; while it is true, the health path fails
 HEALTH_PATH = "/.well-known/swarm/health"
 PLACEHOLDER = "wait"  # a server that refuses connections, so that requests are retried until a task serves
 
@@ -39,7 +39,6 @@ _TRUSTED_HOPS = 3  # outer load balancers in a row
 _UNAVAILABLE = "The service is not available. Try again later."
 
 _GLOBAL = (
-    "quiet",
     f"chroot {CHROOT}",
     "noreuseport",  # or a port that another program has would be shared with it
     "fd-hard-limit 131072",
@@ -189,7 +188,7 @@ def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: Host) -> Iterato
     if spec.access_log:
         yield from access_log.RULES
     yield f"acl health path {HEALTH_PATH}"
-    yield f"{_answer(503, 'shutting down')} if health {{ var({CLOSING}) -m found }}"
+    yield f"{_answer(503, 'shutting down')} if health {{ var({CLOSING}) -m bool }}"
     yield f"{_answer(200, 'ok')} if health"
     if sites.thumbprint and not secure:
         yield (

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import shutil
 import signal
 import socket
@@ -20,7 +21,6 @@ from swarm.errors import FailedPrecondition, InternalError, Unavailable
 from swarm.host.sockets import accepts
 
 from agent.host import processes
-from agent.host.disk import text_or_empty
 from agent.proxy.configuration import MAIN, SOCKET_VARIABLE
 
 ACTIVE, RETIRED = ".sock", ".old"
@@ -75,6 +75,12 @@ class Process:
         except OSError as error:
             raise Unavailable(f"HAProxy does not answer: {error.strerror or 'timed out'}") from error
 
+    async def answers(self, timeout: float = COMMAND_TIMEOUT) -> bool:
+        try:
+            return bool(await self.ask("show version", timeout))
+        except Unavailable:
+            return False
+
     async def retire(self, timeout: float = COMMAND_TIMEOUT) -> None:
         """Makes it close its ports, and exit after its last connection. On return it routes no further request."""
         self.send(signal.SIGUSR1)
@@ -116,30 +122,36 @@ async def start(directory: Path, predecessor: Process | None, timeout: float = S
     program = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin:/usr/local/sbin")
     if program is None:
         raise NotInstalled("HAProxy is not installed")
-    output, new = directory / "start.log", directory / "new.sock"
+    # Only the output of a failed start matters. HAProxy never waits for this pipe, and ignores that it is closed.
+    reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    with os.fdopen(reading, "rb") as output, os.fdopen(writing, "wb"):
+        process = _spawn(program, directory, predecessor, writing)
+        with processes.Handle(process.pid, os.pidfd_open(process.pid)) as handle:
+            if await process.answers(timeout):  # the connection waits in the socket's queue
+                return process
+            handle.send(signal.SIGKILL)
+            ending = await handle.exited()
+        alert = re.search(rb"^\[ALERT\].*? : (.{1,300})", output.read() or b"", re.MULTILINE)
+    raise InternalError(f"HAProxy did not start: {alert[1].decode(errors='replace') if alert else ending}")
+
+
+def _spawn(program: str, directory: Path, predecessor: Process | None, output: int) -> Process:
+    new = directory / "new.sock"
     new.unlink(missing_ok=True)
-    with socket.socket(socket.AF_UNIX) as api, output.open("wb") as log, _short(new) as path:
+    with socket.socket(socket.AF_UNIX) as api, _short(new) as path:
         api.bind(str(path))
         new.chmod(0o600)
         api.listen()
         api.setblocking(False)
-        child = subprocess.Popen(  # noqa: ASYNC220 – its exit is awaited through a pidfd
+        child = subprocess.Popen(
             [program, "-f", directory / MAIN, *(("-x", f"./{predecessor.pid}{ACTIVE}") if predecessor else ())],
             stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
+            stdout=output,
+            stderr=output,
             start_new_session=True,
             pass_fds=(api.fileno(),),
             cwd=directory,
             env={SOCKET_VARIABLE: str(api.fileno())},
         )
-        child.returncode = 0  # without this, Popen warns that the child still runs
-        process = Process(new.replace(directory / f"{child.pid}{ACTIVE}"))
-    with processes.Handle(child.pid, os.pidfd_open(child.pid)) as handle:
-        with contextlib.suppress(Unavailable):
-            if await process.ask("show version", timeout):  # the connection waits in the socket's queue
-                return process
-        handle.send(signal.SIGKILL)
-        ending = await handle.exited()
-    alerts = [line.partition(" : ")[2] for line in text_or_empty(output).splitlines() if line.startswith("[ALERT]")]
-    raise InternalError(f"HAProxy did not start: {alerts[0][:300] if alerts else ending}")
+    child.returncode = 0  # we wait through a pidfd; without this, Popen warns that the child still runs
+    return Process(new.replace(directory / f"{child.pid}{ACTIVE}"))

@@ -239,7 +239,7 @@ class Proxy:
         return True
 
     async def _reload(self, active: Sequence[process.Process]) -> None:
-        if active and not await self._answers(active[-1]):
+        if active and not await active[-1].answers():
             log.warning("HAProxy (pid %d) does not answer and is killed", active[-1].pid)
             for one in active:
                 one.send(signal.SIGKILL)
@@ -257,12 +257,6 @@ class Proxy:
         for one in active:
             await one.retire()
         log.info("HAProxy %s (pid %d)", "was reloaded" if active else "started", started.pid)
-
-    async def _answers(self, one: process.Process) -> bool:
-        try:
-            return bool(await one.ask("show version"))
-        except Unavailable:
-            return False
 
     async def _check_ports(self) -> None:
         """Raises PortTaken."""

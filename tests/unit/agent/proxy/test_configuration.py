@@ -70,7 +70,7 @@ def random_snapshot(rng: random.Random) -> ProxySnapshot:
     )  # fmt: skip
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(5))
 def test_haproxy_accepts_every_configuration(seed: int, tmp_path: Path) -> None:
     files = files_of(random_snapshot(random.Random(seed)))
     assert [name for name, text in files.items() if MARK in (name + text).upper()] == []

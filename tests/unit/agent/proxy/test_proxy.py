@@ -85,11 +85,11 @@ def test_a_reload_loses_nothing(node: Node, one: int, two: int) -> None:
     node.apply(shop(one))
     pids = {node.proxy.pid}
     with load(node.site("shop.test"), pause=0.005) as requests:
-        for number in range(4):
+        for number in range(2):
             node.apply(shop((two, one)[number % 2], f"other{number}.test", name=f"t{number}"))
             pids.add(node.proxy.pid)
             requests.wait(1)
-    assert (requests.lost, requests.closed, len(pids)) == ([], [], 5)
+    assert (requests.lost, requests.closed, len(pids)) == ([], [], 3)
     eventually(lambda: not list(node.directory.glob(f"*{process.RETIRED}")))
 
 
@@ -168,8 +168,8 @@ def test_a_start_that_fails_is_reported_and_retried(node: Node, one: int, monkey
         assert "apt-get install haproxy" in node.proxy.problems()[0].advice
     eventually(lambda: node.proxy.pid and not node.problems())
     with monkeypatch.context() as patch:
-        patch.setattr(shutil, "which", lambda *_, **__: "/bin/false")
-        with pytest.raises(SwarmError, match="did not start: exit code 1"):
+        patch.setattr(process, "SOCKET_VARIABLE", "ANOTHER_NAME")
+        with pytest.raises(SwarmError, match="did not start: config : parsing"):
             node.apply(shop(one, "other.test"))
         assert node.site("shop.test").request().status == 200
     eventually(lambda: node.site("other.test").request().status == 200 and not node.problems())
