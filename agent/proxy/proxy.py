@@ -74,6 +74,13 @@ def _bind(address: str, port: int) -> int:
     return 0
 
 
+def _runs_deleted_program(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/exe").readlink().name.endswith(" (deleted)")
+    except OSError:  # it has exited
+        return False
+
+
 async def _none_published() -> Mapping[int, str]:
     return {}
 
@@ -187,6 +194,7 @@ class Proxy:
             await self._reconcile()
             if clean_up:
                 await self._clean_up()
+                await self._follow_upgrade()
         except (SwarmError, OSError) as failure:
             error = failure if isinstance(failure, SwarmError) else InternalError(str(failure))
             if str(error) != str(self._error):
@@ -271,6 +279,12 @@ class Proxy:
     async def _notify(self) -> None:
         for callback in self.before_reload:
             await callback()
+
+    async def _follow_upgrade(self) -> None:
+        """Reloads HAProxy if its package was upgraded, or security fixes would wait for a change of the routes."""
+        if self._process is not None and self._applied is not None and _runs_deleted_program(self.pid):
+            await self._reload([self._process])
+            self._directory.mark_applied(self.pid, self._applied.files())
 
     async def _clean_up(self) -> None:
         for oldest in process.find(self._directory.path, process.RETIRED)[:-MAX_RETIRED]:

@@ -49,6 +49,17 @@ def test_it_runs_without_root_and_leaves_nothing(node: Node, one: int) -> None:
     assert not node.directory.exists()
 
 
+def test_an_upgraded_program_takes_over(node: Node, one: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("haproxy", "newer"):
+        shutil.copy("/usr/sbin/haproxy", tmp_path / name)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    node.apply(shop(one))
+    before = node.proxy.pid
+    (tmp_path / "newer").replace(tmp_path / "haproxy")
+    eventually(lambda: node.proxy.pid != before, timeout=120)
+    assert node.site("shop.test").request().status == 200
+
+
 def test_it_listens_on_ipv6_where_the_host_has_it(node: Node, one: int) -> None:
     addresses = [{"0.0.0.0": "127.0.0.1", "::": "::1"}[address] for address in this_host().addresses]
     node.host = replace(node.host, addresses=addresses)
