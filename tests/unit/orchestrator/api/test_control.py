@@ -23,9 +23,10 @@ from swarm.identity.tokens import parse_token
 from swarm.rpc import servers
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 
+from orchestrator.api.networks import remove_network
 from orchestrator.api.services.images import pin_image
 from orchestrator.consensus import Member, MemberStatus
-from orchestrator.store import Change, Create, Result, Update, copy_of
+from orchestrator.store import Change, Create, Result, Store, Update, copy_of
 from tests.unit.orchestrator.api.support import CONTEXT, DIGEST, Api, first, web
 
 
@@ -582,6 +583,14 @@ async def test_a_network_that_a_lost_node_may_use_names_the_node(api: Api) -> No
 async def test_the_networks_of_the_swarm_stay(api: Api, name: str) -> None:
     with pytest.raises(FailedPrecondition, match="belongs to the swarm itself"):
         await api.service.RemoveNetwork(control_pb2.RemoveRequest(reference=name), CONTEXT)
+
+
+def test_the_ingress_network_stays_while_routes_need_it() -> None:
+    ingress = types_pb2.Network(id="in", spec=types_pb2.NetworkSpec(name="ingress", ingress=True))
+    routed = types_pb2.Service(id="web", spec=types_pb2.ServiceSpec(name="web", routes=[{"domain": "web.test"}]))
+    snapshot = Store().snapshot().with_changes([Create(ingress), Create(routed)])
+    with pytest.raises(FailedPrecondition, match='carries the routes of service "web"'):
+        remove_network(snapshot, ingress, force=True)
 
 
 # ---------------------------------------------------------------------------------------------------------------- nodes

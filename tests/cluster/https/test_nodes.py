@@ -1,0 +1,36 @@
+"""Which nodes run a proxy, and what they keep of its keys."""
+
+from __future__ import annotations
+
+import tarfile
+from pathlib import Path
+
+from tests.support import inventory
+from tests.support.https.lab import HttpsLab
+from tests.support.lab import eventually
+
+
+def test_the_proxy_and_its_keys_move_to_the_selected_nodes(https: HttpsLab, tmp_path: Path) -> None:
+    lab, selection = https.lab, "node.hostname==w1"
+
+    def proxies() -> set[str]:
+        return {line.split()[0] for line in inventory.take(lab.name).processes if line.endswith(" haproxy")}
+
+    https.deploy("shop", "--domain=shop.test", "--constraint=node.hostname==w2", "--update-monitor=1s")
+    https.site("shop.test")
+    lab.swarmctl("swarm", "update", f"--proxy-constraint-add={selection}")
+    try:
+        https.site("shop.test", "w1")
+        eventually(lambda: proxies() == {"w1"}, timeout=60)
+        assert b"PRIVATE KEY" not in (lab.host("w1").state_directory / "assignments").read_bytes()
+        lab.run("doctor", "--report", str(tmp_path / "report"))
+        with tarfile.open(tmp_path / "report") as report:
+            parts = [file.read() for member in report if (file := report.extractfile(member))]
+        assert any(b"HAProxy version" in part for part in parts)
+        assert not any(b"PRIVATE KEY" in part for part in parts)
+
+        lab.swarmctl("node", "drain", "w1")
+        lab.swarmctl("service", "update", "--quiet", "--domain-add=new.test", "shop")
+        https.site("new.test", "w1")  # DNS still names a drained node
+    finally:
+        lab.swarmctl("swarm", "update", f"--proxy-constraint-rm={selection}")
