@@ -123,7 +123,8 @@ class CertificateKeeper:
         job.dns_settings = secret.spec.data if secret else b""
         for each in map(snapshot.table(kinds.SITE_CERTIFICATE).by_name, domains):
             if each is not None and each.wanted_issuer == job.spec.directory:
-                job.chains[each.spec.name] = each.chain_pem if each.issuer == job.spec.directory else b""
+                may_ask = each.issuer == job.spec.directory and not each.HasField("failure")
+                job.chains[each.spec.name] = each.chain_pem if may_ask else b""
         return job
 
     async def _check(self, domains: list[str], checked: dict[str, float]) -> None:
@@ -154,7 +155,7 @@ class CertificateKeeper:
         try:
             results = await self.client(job) if job.chains else {}
         except SwarmError as error:
-            problem = SiteProblem(kind="order-failed", problem=str(error).rpartition("\n")[2])
+            problem = SiteProblem(kind=orders.ORDER_FAILED, problem=str(error).rpartition("\n")[2])
             results = dict.fromkeys(job.chains, AcmeResult(problem=problem))
 
         def decide(snapshot: Snapshot) -> list[Change]:

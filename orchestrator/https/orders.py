@@ -23,6 +23,7 @@ from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
 
 MINUTE, HOUR, WEEK = 60.0, 3600.0, 7 * DAY
 BACKOFF = (MINUTE, 10 * MINUTE, 100 * MINUTE, DAY)
+ORDER_FAILED = "order-failed"
 UNREACHABLE = "authority-unreachable"  # the kind of a failure that the authority did not see
 CHECK_PERIOD = 12 * HOUR  # of a domain without problems
 CHECK_LIFE = 10 * MINUTE  # an order that waited longer for its turn needs a new check
@@ -72,6 +73,8 @@ def due(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str],
         last, order_at = checked.get(domain, -math.inf), _order_at(certificate)
         if certificate.HasField("check"):
             period = min(MINUTE, max(1.0, (last - seconds_of(certificate.check.since)) / 4))
+        elif certificate.HasField("failure") and certificate.unchecked_address:
+            period = MINUTE
         else:
             period = CHECK_LIFE if order_at <= now else CHECK_PERIOD
         is_outdated = any(last < at <= now for at in (order_at, seconds_of(certificate.retry_at)))
@@ -95,9 +98,11 @@ def after_check(certificate: SiteCertificate, result: AcmeResult, now: float) ->
     certificate.registered_domain = result.registered_domain or certificate.registered_domain
     if result.HasField("problem"):
         _set_problem(certificate.check, result.problem, now)
-    elif certificate.HasField("check"):  # the fault that was mended may also have failed the last order
+    else:
+        is_mended = certificate.HasField("check") or (certificate.unchecked_address and not result.unchecked_address)
         certificate.ClearField("check")
-        if certificate.HasField("failure"):
+        certificate.unchecked_address = result.unchecked_address
+        if is_mended and certificate.HasField("failure"):  # the same fault may have failed the last order
             end_backoff(certificate, now)
     if _is_renewal(certificate) and 0 < result.renew < seconds_of(certificate.renew_at):
         certificate.renew_at.CopyFrom(timestamp(result.renew))

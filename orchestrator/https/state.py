@@ -12,7 +12,7 @@ from swarm.v1.routes_pb2 import Route, RouteSecret
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.https.issuers import INTERNAL, host_of
-from orchestrator.https.orders import serving
+from orchestrator.https.orders import ORDER_FAILED, serving
 from orchestrator.https.upkeep import RATE_LIMIT, deciding_routes
 from orchestrator.identity.authority import DAY
 from orchestrator.store import Snapshot, kinds
@@ -77,6 +77,8 @@ def _of_issued(certificate: SiteCertificate, now: float) -> CertificateState:
     lead = "cannot be ordered" if certificate.issuer == INTERNAL else f"{_expires(left)} and cannot be renewed"
     advice = problem.advice
     if not certificate.HasField("check"):
+        if certificate.unchecked_address and problem.kind == ORDER_FAILED:
+            advice = f"remove its AAAA record unless {certificate.unchecked_address} leads to a proxy node"
         sooner = "" if problem.kind == RATE_LIMIT else f", or now with: swarmctl route renew {name}"
         retry = f"the swarm tries again at {rfc3339(certificate.retry_at.seconds, 0)}{sooner}"
         advice = f"{advice}; {retry}" if advice else retry

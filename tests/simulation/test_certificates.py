@@ -38,6 +38,7 @@ class World:
         self.refusal: AcmeResult | None = None
         self.crashes = 0.0  # the share of orders after which the leader dies
         self.suggested = 0.0
+        self.unchecked = ""
         self.attempts: list[tuple[float, str]] = []
         self.issued: list[tuple[float, str]] = []
 
@@ -73,6 +74,7 @@ class World:
             for domain in orders.due(self.snapshot, self.checked, (), self.now).checks:
                 problem = SiteProblem(kind="dns-record", problem="wrong") if domain in self.wrong_records else None
                 result = AcmeResult(problem=problem, renew=self.suggested, registered_domain="example.com")
+                result.unchecked_address = self.unchecked
                 self._change(domain, orders.after_check, result)
                 self.checked[domain] = self.now
             for domain in orders.due(self.snapshot, self.checked, (), self.now).orders:
@@ -211,6 +213,18 @@ def test_a_mended_record_ends_the_wait_within_a_minute() -> None:
     world.wrong_records.clear()
     world.run(MINUTE)
     assert (len(world.issued), world.findings()) == (8, [])
+
+
+def test_a_record_that_the_leader_cannot_check_is_suspected_and_its_removal_ends_the_backoff() -> None:
+    world = World()
+    world.route("web", SHOP)
+    world.unchecked, world.refusal = "2001:db8::1", refusal()
+    world.run(6 * HOUR, step=HOUR)
+    assert "AAAA record unless 2001:db8::1" in world.findings()[0].advice
+
+    world.unchecked, world.refusal = "", None
+    world.run(MINUTE)
+    assert world.serving().issuer == LETS_ENCRYPT
 
 
 def test_a_failed_renewal_keeps_the_certificate_and_grows_urgent() -> None:

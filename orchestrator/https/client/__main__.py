@@ -29,7 +29,7 @@ def _check(job: AcmeJob, domain: str) -> AcmeResult:
         if domain.startswith(WILDCARD):
             dns_provider.provider(job, domain)
         elif not job.spec.skip_check:
-            checks.check_domain(job, domain)
+            result.unchecked_address = checks.check_domain(job, domain)
     except Problem as problem:
         result.problem.CopyFrom(problem.result.problem)
     return result

@@ -21,14 +21,13 @@ from swarm.version import VERSION
 from orchestrator.https.client import dns_provider
 from orchestrator.https.client.problems import Problem, reason
 from orchestrator.https.issuers import host_of
-from orchestrator.https.orders import UNREACHABLE
+from orchestrator.https.orders import ORDER_FAILED, UNREACHABLE
 from orchestrator.https.upkeep import RATE_LIMIT
 from orchestrator.identity.authority import key_pem
 
 REQUEST_TIMEOUT = 30  # seconds
 ISSUE_TIMEOUT = datetime.timedelta(minutes=3)
 DEFAULT_RETRY_AFTER = 3600  # seconds after a rate limit that names no time
-FAILED = "order-failed"
 
 
 def order(job: AcmeJob, domain: str) -> Issued:
@@ -43,7 +42,7 @@ def order(job: AcmeJob, domain: str) -> Issued:
                 continue
             challenge = next((each for each in authorization.body.challenges if isinstance(each.chall, wanted)), None)
             if challenge is None:
-                raise Problem(FAILED, f"the authority does not offer the challenge {wanted.typ}")
+                raise Problem(ORDER_FAILED, f"the authority does not offer the challenge {wanted.typ}")
             response, proof = challenge.response_and_validation(client.net.key)
             if wanted is challenges.DNS01:  # for HTTP-01, the proxies derive the proof from the request
                 records.enter_context(dns_provider.published(job, domain, proof))
@@ -52,7 +51,7 @@ def order(job: AcmeJob, domain: str) -> Issued:
         chain = client.poll_and_finalize(placed, datetime.datetime.now() + ISSUE_TIMEOUT).fullchain_pem.encode()
         leaf = x509.load_pem_x509_certificates(chain)[0]
     if leaf.public_key() != key.public_key():
-        raise Problem(FAILED, "the authority sent a certificate for another key")
+        raise Problem(ORDER_FAILED, "the authority sent a certificate for another key")
     return Issued(chain_pem=chain, private_key_pem=key_pem(key), expires=leaf.not_valid_after_utc.timestamp())
 
 
@@ -70,7 +69,9 @@ def suggested_renewals(job: AcmeJob, domains: Iterable[str]) -> dict[str, float]
 def _log_in(client: ClientV2, email: str) -> None:
     """The key identifies the account, so the swarm stores nothing else of it."""
     if client.external_account_required():
-        raise Problem(FAILED, "the authority requires an external account binding", "choose another --acme-directory")
+        raise Problem(
+            ORDER_FAILED, "the authority requires an external account binding", "choose another --acme-directory"
+        )
     try:
         client.new_account(messages.NewRegistration.from_data(email=email or None, terms_of_service_agreed=True))
     except errors.ConflictError as known:
@@ -114,7 +115,7 @@ def _problem(host: str, error: Exception, response: Any) -> Problem:
         text = f"{host} did not respond as an ACME server does (HTTP {response.status_code}, {type(error).__name__})"
     is_unseen = refusal is not None and refusal.code in ("connection", "dns", "unauthorized")
     advice = "check that the domain's records and port 80 can be reached from the internet" if is_unseen else ""
-    return Problem(RATE_LIMIT if is_limited else FAILED, text, advice, retry_after=wait)
+    return Problem(RATE_LIMIT if is_limited else ORDER_FAILED, text, advice, retry_after=wait)
 
 
 def _refusal(error: Exception) -> messages.Error | None:

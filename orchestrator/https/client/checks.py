@@ -32,21 +32,23 @@ def resolver(job: AcmeJob) -> dns.resolver.Resolver:
     return resolver_at(*parse_resolver(job.spec.resolver)) if job.spec.resolver else dns.resolver.Resolver()
 
 
-def check_domain(job: AcmeJob, domain: str) -> None:
-    """Raises Problem."""
+def check_domain(job: AcmeJob, domain: str) -> str:
+    """Returns the address of an AAAA record if this host lacks IPv6 to check it. Raises Problem."""
     records = [(type_, address) for type_ in ("A", "AAAA") for address in _addresses(job, domain, type_)]
     if not records:
         advice = f"add an A record for {domain} with the public address of each proxy node"
         raise Problem("dns-record", "DNS has no A or AAAA record for it", advice)
     closed: list[tuple[str, str, str]] = []
-    reached = False
+    reached, unchecked = False, ""
     for type_, address in records:
         try:
             is_ours = _is_ours(job, domain, address)
         except http.client.HTTPException:
             is_ours = False
         except OSError as error:
-            if type_ == "A" or error.errno not in _NO_IPV6:  # a leader without IPv6 cannot judge such a record
+            if type_ == "AAAA" and error.errno in _NO_IPV6:
+                unchecked = unchecked or address
+            else:
                 closed.append((type_, address, reason(error).lower()))
             continue
         if not is_ours:
@@ -62,6 +64,7 @@ def check_domain(job: AcmeJob, domain: str) -> None:
         if reached:
             raise Problem("dns-record", problem, f"correct or remove that record, or open the port there; {ANYWAY}")
         raise Problem("port-closed", problem, f"check the record, and open port 80 in all firewalls; {ANYWAY}")
+    return unchecked
 
 
 def _addresses(job: AcmeJob, domain: str, type_: str) -> list[str]:

@@ -30,7 +30,7 @@ def provider(job: AcmeJob, wildcard: str) -> Client:
     own = {key: settings.pop(key) for key in _OWN_KEYS if key in settings}
     config = {**own, "provider_name": name, "domain": wildcard.removeprefix(WILDCARD), name: settings}
     try:
-        return Client(ConfigResolver().with_dict(config))
+        return Client(ConfigResolver().with_dict(config))  # type: ignore[no-untyped-call]
     except ProviderNotAvailableError as error:
         problem = (
             f"the provider in the secret {job.spec.dns_secret} is not known, or needs a library that is not included"

@@ -3,7 +3,9 @@ DNS provider, and for the answers of an authority that Pebble cannot give."""
 
 from __future__ import annotations
 
+import errno
 import json
+import socket
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -162,6 +164,23 @@ def test_checks_name_the_wrong_record(job: AcmeJob, stub: Stub) -> None:
     ):
         found = problem_of(checks.check_domain, job, f"{domain}.example.com").problem
         assert found.kind == kind and text in found.problem
+
+
+def test_a_leader_without_ipv6_does_not_judge_aaaa_records(
+    job: AcmeJob, stub: Stub, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connect = socket.create_connection
+
+    def only_ipv4(address: tuple[str, int], *rest: Any) -> socket.socket:
+        if ":" in address[0]:
+            raise OSError(errno.ENETUNREACH, "Network is unreachable")
+        return connect(address, *rest)
+
+    stub.pebble.dns("add-a", "both.example.com", addresses=["127.0.0.1"])
+    stub.pebble.dns("add-aaaa", "both.example.com", addresses=["::1"])
+    monkeypatch.setattr(socket, "create_connection", only_ipv4)
+
+    assert checks.check_domain(job, "both.example.com") == "::1"
 
 
 def test_failed_orders_say_why(job: AcmeJob, stub: Stub) -> None:
