@@ -14,8 +14,12 @@ MAX_NAMED = 5  # services that the error names
 
 
 def check_unused(snapshot: Snapshot, what: str, uses: Callable[[ServiceSpec], bool]) -> None:
-    """Raises InUse if `uses` is true for the spec of any service. `what` names the object, as in `network "back"`."""
-    services = sorted(service.spec.name for service in snapshot.services if not service.removing and uses(service.spec))
+    """Raises InUse if `uses` is true for the spec of any service or canary. `what` names the object, as in `network "back"`."""
+    services = sorted(
+        service.spec.name
+        for service in snapshot.services
+        if not service.removing and any(map(uses, snapshot.specs_of(service)))
+    )
     if services:
         named = some_of([f'"{service}"' for service in services], MAX_NAMED)
         users, them = ("service", "that") if len(services) == 1 else ("services", "those")

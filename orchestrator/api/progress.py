@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarm.clock import duration
 from swarm.v1 import control_pb2, types_pb2
+from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.api.listing import fitting
 from orchestrator.controllers.progress import RolloutProgress, TaskCounts
@@ -16,7 +17,9 @@ def summarize(counts: TaskCounts, service: types_pb2.Service) -> control_pb2.Ser
     """The data for one line of `service ls`."""
     found = counts.of(service)
     problem = counts.problem(service) if found.running < found.left else ""
-    return control_pb2.ServiceSummary(service=service, problem=problem, **found._asdict())
+    return control_pb2.ServiceSummary(
+        service=service, problem=problem, canary_running=len(counts.canary_tasks(service)), **found._asdict()
+    )
 
 
 def shown_progress(
@@ -36,3 +39,15 @@ def shown_progress(
         arrived_count=len(arrived),
         watching=None if progress.stable_in is None else duration(progress.stable_in),
     )
+
+
+def comparison(snapshot: Snapshot, service: types_pb2.Service, traffic: Traffic) -> control_pb2.Comparison:
+    """The responses of the current revision, of the canary, and of each other revision that has any."""
+    responses, found = traffic.services[service.id].revisions, control_pb2.Comparison(missing=traffic.missing)
+    shown = {service.revision_id: "current", service.canary.revision_id: "canary"}
+    states = {service.previous_revision_id: "previous", **shown}
+    for revision in sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number):
+        if revision.id in responses or revision.id in shown:
+            image, state = revision.spec.task.container.image, states.get(revision.id, "")
+            found.revisions.add(number=revision.number, state=state, image=image, responses=responses.get(revision.id))
+    return found

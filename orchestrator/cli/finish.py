@@ -11,8 +11,12 @@ from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 DRY_RUN = "Show what would change and which tasks would be replaced, and change nothing"
 
 
-def finish(managers: Managers, name: str, changed: Changed, options: WaitFlags, *, dry_run: bool) -> None:
-    """Prints the result of a dry run. Otherwise waits until the change has finished, unless the flags say not to."""
+def finish(
+    managers: Managers, name: str, changed: Changed, options: WaitFlags, *, dry_run: bool, canary: bool = False
+) -> None:
+    """Prints the result of a dry run. Otherwise waits until the change has finished, unless the flags say not to.
+
+    `canary`: the change concerns the service's canary."""
     if dry_run:
         from orchestrator.cli.formatting.spec_diff import print_preview
 
@@ -24,4 +28,4 @@ def finish(managers: Managers, name: str, changed: Changed, options: WaitFlags, 
     if not options.detach:
         from orchestrator.cli.progress import wait  # not for `--help`
 
-        wait.wait(managers, changed.response.service, quiet=options.quiet, timeout=wait_seconds(options))
+        wait.wait(managers, changed.response.service, quiet=options.quiet, timeout=wait_seconds(options), canary=canary)

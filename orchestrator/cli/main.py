@@ -71,6 +71,8 @@ GROUPS: dict[str, Group] = {
             "scale": Entry(".service.scale:scale", "Set the number of replicas of services"),
             "update": Entry(".service.update:update", "Change a service"),
             "rollback": Entry(".service.scale:rollback", "Roll a service back to an earlier revision"),
+            "promote": Entry(".service.canary:promote", "Update a service to the revision of its canary"),
+            "compare": Entry(".service.canary:compare", "Compare the errors and latency of a service's revisions"),
             "explain": Entry(".system.status:explain", "Explain the placement of a service's tasks"),
             "history": Entry(".service.revisions:history", "List the revisions of a service"),
             "diff": Entry(".service.revisions:diff", "Show what differs between two revisions"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from swarm.errors import NotFound
@@ -86,6 +87,8 @@ def change_service(
     no_resolve_image: bool = False,
     dry_run: bool = False,
     login: types.LoginSpec | None = None,
+    canary_tasks: int = 0,
+    canary_percent: int | None = None,
 ) -> Changed:
     """Reads a service, calls `change` on its spec, and writes it. Repeats this if another client wrote the service
     meanwhile. `login`: the service's new login for the image's registry; without it, the service keeps its logins."""
@@ -94,17 +97,30 @@ def change_service(
         read = get_service(managers, reference)
         request = control.UpdateServiceRequest(
             reference=read.id,
-            spec=change(read.spec),
+            spec=change(spec_to_change(managers, read, canary=bool(canary_tasks))),
             version=read.meta.version,
             no_resolve_image=no_resolve_image,
             dry_run=dry_run,
             login=login,
+            canary_tasks=canary_tasks,
+            canary_percent=canary_percent,
         )
         return Changed(read, managers.call(lambda stub: stub.UpdateService, request, timeout=RESOLVE_TIMEOUT))
 
     changed = retry_conflicts(attempt)
     show_warnings(changed.response.warnings)
     return changed
+
+
+def spec_to_change(managers: Managers, service: types.Service, *, canary: bool) -> types.ServiceSpec:
+    """The service's spec. With `canary` it has the task spec of the service's canary, if there is one."""
+    spec = deepcopy(service.spec)
+    if canary and service.HasField("canary"):
+        listed = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service.id))
+        for revision in listed.revisions:
+            if revision.id == service.canary.revision_id:
+                spec.task.CopyFrom(revision.spec.task)
+    return spec
 
 
 def roll_back(managers: Managers, reference: str, *, revision: int = 0, dry_run: bool = False) -> Changed:

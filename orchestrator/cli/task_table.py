@@ -106,6 +106,8 @@ def task_row(line: Line, whole: bool, now: float) -> list[str | Cell]:
     """One row of the table."""
     task, names, status = line.task, line.names, line.task.status
     name = names.task or f"{task.service_name}.{task.slot or task.node_id}"
+    if task.canary:
+        name += " (canary)"
     state = words.enum_word(types.TaskState.DESCRIPTOR, status.state)
     age = f" {words.ago(output.since(status.at, now))}" if status.HasField("at") else ""
     return [

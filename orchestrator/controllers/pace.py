@@ -14,6 +14,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_READY,
     UPDATE_STATE_ROLLBACK_PAUSED,
     UPDATE_STATE_ROLLBACK_STARTED,
+    UPDATE_STATE_UPDATING,
     Service,
     Task,
     UpdateConfig,
@@ -25,6 +26,7 @@ from orchestrator.store import earliest
 from orchestrator.store.states import has_run, is_ended, is_healthy, needs_old_address
 
 DEFAULT_MONITOR = 5.0  # seconds
+VERDICT_TIMEOUT = 10.0  # seconds after the monitor period for which an update waits for the judge
 CRASH_LOOP = 2  # crashes of one version in a slot after which other slots do not wait for it
 
 
@@ -40,9 +42,18 @@ def monitor_period(config: UpdateConfig) -> float:
     return seconds_of(config.monitor) if config.HasField("monitor") else DEFAULT_MONITOR
 
 
+def awaits_verdict(service: Service, task: Task) -> bool:
+    """Whether this is a new task of a routed service's update, and its responses have not been judged yet."""
+    status = service.update_status
+    if not service.spec.routes or status.state != UPDATE_STATE_UPDATING or task.HasField("verdict"):
+        return False
+    return task.revision_id == service.revision_id and seconds_of(task.meta.created_at) >= seconds_of(status.started_at)
+
+
 def outlived_at(service: Service, task: Task) -> float:
     """The wall-clock time at which a running task has outlived its monitor period."""
-    return seconds_of(task.status.recorded_at) + monitor_period(config_of(service))
+    end = seconds_of(task.status.recorded_at) + monitor_period(config_of(service))
+    return end + VERDICT_TIMEOUT if awaits_verdict(service, task) else end
 
 
 def parallelism(config: UpdateConfig, slots: int) -> int:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from swarm.v1.types_pb2 import Task
 
+from orchestrator.controllers.canaries import reconcile_canary
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.service_view import ServiceView
@@ -25,6 +26,8 @@ def preview(snapshot: Snapshot, service_id: str, now: float) -> Preview:
     view = ServiceView(snapshot, service, revision, now, str, ReplacementBudget())
     slots, mode = view.slots(), mode_of(service)
     changes, stay, _ = mode.arrange(view, slots)
+    if not service.stopped:
+        changes += reconcile_canary(view, slots, ()).changes
     stopped = {change.task_id for change in changes if isinstance(change, SetDesiredState)}
     return Preview(
         replaced=[slot.newest for slot in stay if mode.updates_slots and view.is_dirty(slot.newest)],

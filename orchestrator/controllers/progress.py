@@ -43,15 +43,17 @@ from swarm.v1.types_pb2 import (
     UpdateStatus,
 )
 
+from orchestrator.controllers.canaries import canary_state
 from orchestrator.controllers.dependencies import describe, unmet_dependency
 from orchestrator.controllers.modes import Mode, mode_of
-from orchestrator.controllers.pace import monitor_period
+from orchestrator.controllers.pace import awaits_verdict, monitor_period, outlived_at
 from orchestrator.controllers.restarts import exited_by_itself, failures_up_to, restart_at
 from orchestrator.controllers.service_view import ServiceState, Slot
 from orchestrator.controllers.slots import policy_of
 from orchestrator.controllers.stall_reason import remark_on, stall_reason
+from orchestrator.controllers.updates import failures
 from orchestrator.store import Snapshot
-from orchestrator.store.states import is_ended, is_healthy, is_live, is_paused, is_wanted
+from orchestrator.store.states import is_ended, is_healthy, is_live, is_paused, is_wanted, was_rolled_back
 from orchestrator.store.task_table import slot_key
 
 MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot exit in a row, which takes at least 7 s
@@ -92,12 +94,22 @@ class TaskCounts:
 
     def of(self, service: Service) -> Counts:
         running, healthy = self._snapshot.tasks.running(service.id)
+        canary = self.canary_tasks(service)
+        running, healthy = running - len(canary), healthy - sum(map(is_healthy, canary))
         return Counts(
             desired=0 if service.removing else mode_of(service).desired(self._snapshot, service),
             running=running - self._lost[service.id, "running"],
             healthy=healthy - self._lost[service.id, "healthy"],
             completed=mode_of(service).completed(self._snapshot, service),
         )
+
+    def canary_tasks(self, service: Service) -> list[Task]:
+        """The running tasks of the service's canary, except on lost nodes. The other counts leave them out."""
+        if not service.HasField("canary"):
+            return []
+        lost = set(self._snapshot.nodes.ids_in(NODE_STATE_DOWN))
+        tasks = (task for task in self._snapshot.tasks.of_service(service.id) if task.canary and is_live(task))
+        return [task for task in tasks if task.status.state == TASK_STATE_RUNNING and task.node_id not in lost]
 
     def problem(self, service: Service) -> str:
         """Why a task of the service does not run, from the status of this task or of the one before it. May be empty."""
@@ -165,6 +177,36 @@ def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: flo
     progress.outcome, progress.message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
     if progress.outcome == OUTCOME_UNSPECIFIED and not progress.message:
         progress.message = stall_reason(snapshot, service, now) or _remark(state, slots)
+    return progress
+
+
+def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutProgress:
+    """The progress of a service's canary. It has converged when its tasks have passed the monitor period."""
+    name, progress = service.spec.name, RolloutProgress()
+    state = canary_state(ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now))
+    if state is None and was_rolled_back(service):
+        reason = service.update_status.message.partition(": ")[2]
+        return RolloutProgress(OUTCOME_ROLLED_BACK, f"the canary of service {name} was rolled back: {reason}")
+    if state is None or service.removing:
+        return RolloutProgress(OUTCOME_FAILED, f"the canary of service {name} was ended by another command")
+    mode = mode_of(service)
+    slots = mode.awaited(state, state.slots()) or ()
+    for slot in slots:
+        _list_for(state, mode, slot, progress).append(slot.newest)
+    if not progress.pending and len(slots) == mode.desired(snapshot, state.service):
+        left = (
+            outlived_at(state.service, task) - now for task in progress.arrived if awaits_verdict(state.service, task)
+        )
+        progress.stable_in = _stable_in(service, progress.arrived, now) or min(1.0, max([0.0, *left]))
+    if failure := service.canary.failure or failures(state, slots, len(slots)):
+        if service.canary.failure:  # otherwise the next round applies the failure action
+            progress.outcome, progress.message = OUTCOME_PAUSED, f"the canary of service {name} is paused: {failure}"
+    elif failure := _failure(state, progress):
+        progress.outcome, progress.message = OUTCOME_FAILED, f"the canary of service {name} does not run: {failure}"
+    elif progress.stable_in == 0:
+        progress.outcome, progress.message = OUTCOME_CONVERGED, f"the canary of service {name} runs"
+    else:
+        progress.message = stall_reason(snapshot, service, now)
     return progress
 
 

@@ -39,6 +39,7 @@ def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | 
     for tasks in sorted(history, key=lambda tasks: tasks[0].id):
         changes += [Remove(kinds.TASK, task.id) for task in _forgettable(snapshot, service, tasks, is_idle=is_idle)]
     referenced = {service.revision_id, service.previous_revision_id, *(run.revision_id for run in service.runs)}
+    referenced.add(service.canary.revision_id)
     revisions = sorted(snapshot.revisions.of_service(service_id), key=lambda revision: revision.number)
     for revision in revisions[:-KEPT_REVISIONS]:
         if revision.id not in referenced and not snapshot.tasks.any_of_revision(revision.id):

@@ -71,6 +71,10 @@ class Slot:
     def older(self) -> list[Task]:
         return self.current[:-1]
 
+    @property
+    def is_canary(self) -> bool:
+        return bool(self.current) and self.current[-1].canary
+
 
 @dataclass
 class ServiceState:
@@ -80,6 +84,7 @@ class ServiceState:
     service: Service
     revision: ServiceRevision
     now: float  # wall clock
+    is_canary: bool = field(default=False, kw_only=True)  # see `canaries.canary_state`
     _dirty: dict[str, bool] = field(default_factory=dict, init=False)
     _conditions: dict[tuple[str, int], NodeCondition] = field(default_factory=dict, init=False)
 
@@ -282,7 +287,9 @@ class ServiceView(ServiceState):
     @cached_property
     def _blank_task(self) -> Task:
         service, status = self.service, TaskStatus(state=TASK_STATE_NEW, at=timestamp(self.now))
-        return Task(service_id=service.id, service_name=service.spec.name, revision_id=self.revision.id, status=status)
+        task = Task(service_id=service.id, service_name=service.spec.name, revision_id=self.revision.id, status=status)
+        task.canary = self.is_canary
+        return task
 
 
 def stop(task: Task) -> Change:

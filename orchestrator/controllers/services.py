@@ -1,10 +1,13 @@
-"""Reconciles one service: adds and removes slots, continues its update, reconciles each remaining slot, and reaps."""
+"""Reconciles one service: adds and removes slots, continues its update and canary, reconciles the other slots, and reaps."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+from swarm.v1.types_pb2 import Task
+
 from orchestrator.controllers.agenda import Agenda
+from orchestrator.controllers.canaries import reconcile_canary
 from orchestrator.controllers.dependencies import unmet_dependency
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.modes import mode_of
@@ -14,7 +17,7 @@ from orchestrator.controllers.reaper import reap_service
 from orchestrator.controllers.service_view import ServiceView
 from orchestrator.controllers.slots import reconcile_slot
 from orchestrator.controllers.updates import UpdateDecision, reconcile_update
-from orchestrator.store import Decision, Snapshot, Update, copy_of, earliest
+from orchestrator.store import Create, Decision, Snapshot, Update, copy_of, earliest
 
 
 def reconcile_service(
@@ -47,14 +50,21 @@ def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
             released.waiting = False
             return Decision((Update(released),))  # the next round deploys the service
         # While the service waits, keep its previous tasks running, but start no new tasks for a job.
-        changes, stay, wake_at = Arrangement([], [slot for slot in slots if slot.current and mode.updates_slots])
+        replicas = [slot for slot in slots if slot.current and not slot.is_canary]
+        changes, stay, wake_at = Arrangement([], replicas if mode.updates_slots else [])
         update = UpdateDecision()
     else:
         changes, stay, wake_at = mode.arrange(view, slots)
         # Skip the slots that the update changes: a slot gets at most one new task in each round.
         update = reconcile_update(view, stay) if mode.updates_slots else UpdateDecision()
-    changes += update.changes
-    wakes: list[float | None] = [wake_at, update.wake_at]
+    if update.has_failed:
+        return update  # no failed task may take over; the changed service gets a new round
+    opened = {each.object.slot for each in changes if isinstance(each, Create) and isinstance(each.object, Task)}
+    # A round may write the service only once.
+    is_written = any(isinstance(change, Update) for change in update.changes)
+    canary = Decision() if service.stopped or is_written else reconcile_canary(view, slots, opened)
+    changes += [*update.changes, *canary.changes]
+    wakes: list[float | None] = [wake_at, update.wake_at, canary.wake_at]
     limiter = HandoverLimiter(view, stay)
     for slot in stay:
         if slot.key not in update.begun:

@@ -27,6 +27,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_READY,
     TASK_STATE_RUNNING,
     UPDATE_ORDER_START_FIRST,
+    UPDATE_STATE_PAUSED,
     RestartPolicy,
     ServiceRevision,
     Task,
@@ -38,7 +39,15 @@ from orchestrator.controllers.pace import HandoverLimiter, config_of, outlived_a
 from orchestrator.controllers.restarts import backoff, exited_by_itself, failures_up_to, restart_at
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.store import Change, Decision, SetDesiredState, earliest
-from orchestrator.store.states import is_ended, is_healthy, is_live, is_paused, is_unplaceable, needs_old_address
+from orchestrator.store.states import (
+    is_ended,
+    is_healthy,
+    is_live,
+    is_paused,
+    is_serving,
+    is_unplaceable,
+    needs_old_address,
+)
 
 DRAIN_GRACE_PERIOD = 30.0  # seconds that a task on a drained node may keep serving while its successor is prepared
 
@@ -64,6 +73,9 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     plan = _Plan()
     if _is_abandoned(view, slot):
         return Decision((stop(slot.newest),))
+    if _is_judged_bad(view, slot.newest) and (revision_id := _serving_old_revision(view)):
+        stopped = [stop(task) for task in slot.current]
+        return Decision((*stopped, view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)))
     newest, older = slot.newest, list(_still_useful(view, slot, plan))
     keeper = next((task for task in reversed(older) if not view.is_dirty(task)), None)
     if keeper is not None and view.is_dirty(newest):
@@ -94,6 +106,7 @@ def is_quiet(view: ServiceView, slot: Slot) -> bool:
         and newest.desired_state == TASK_STATE_RUNNING
         and view.node_condition(newest) is NodeCondition.OK
         and (not is_ended(newest) or restart_at(newest, slot.tasks, policy_of(view, newest)) is None)
+        and not _is_judged_bad(view, newest)
     )
 
 
@@ -114,7 +127,24 @@ def _is_abandoned(view: ServiceView, slot: Slot) -> bool:
     """Whether the slot keeps its old task because the update is paused before the new one works."""
     if not slot.older or not is_paused(view.service) or view.is_dirty(slot.newest) or not view.is_dirty(slot.older[-1]):
         return False
-    return slot.newest.desired_state == TASK_STATE_READY or not is_healthy(slot.newest)
+    newest = slot.newest
+    has_passed = not view.service.spec.routes or (newest.HasField("verdict") and not newest.verdict.failure)
+    return newest.desired_state == TASK_STATE_READY or not is_healthy(newest) or not has_passed
+
+
+def _is_judged_bad(view: ServiceView, task: Task) -> bool:
+    """Whether the task's 5xx responses have paused the update. A paused canary gets no share of the requests anyway."""
+    is_bad = task.HasField("verdict") and bool(task.verdict.failure) and not task.canary
+    return is_bad and view.service.update_status.state == UPDATE_STATE_PAUSED and not view.is_dirty(task)
+
+
+def _serving_old_revision(view: ServiceView) -> str:
+    """The newest old revision that still serves, and that can get more tasks. Empty if there is none."""
+    tasks = view.snapshot.tasks.of_service(view.service.id)
+    serving = {task.revision_id for task in tasks if is_serving(task) and not task.canary and not task.verdict.failure}
+    old = [view.snapshot.revisions[id_] for id_ in serving if view.spec_is_old(id_) and id_ in view.snapshot.revisions]
+    usable = [revision for revision in old if not view.snapshot.missing(revision.spec.task)]
+    return max(usable, key=lambda revision: revision.number).id if usable else ""
 
 
 def _restart(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:

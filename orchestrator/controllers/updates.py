@@ -4,8 +4,9 @@ The whole state of an update is in the store: in the service and its tasks. Thes
 
 * *dirty*: its newest task has an old spec.
 * *in flight*: it got a new task, and this task has not taken over yet or the update's delay has not passed. At most
-  `parallelism` slots are in flight. Slots whose new task cannot be placed do not count, so that the others proceed.
-* *failed*: a task of the new revision exited before it ran or within the monitor period.
+  `parallelism` slots are in flight. With routes, a slot also stays in flight until its new task has a verdict (`judging`).
+  Slots whose new task cannot be placed do not count, so that the others proceed.
+* *failed*: a task of the new revision exited before it ran or within the monitor period, or the verdict on it is a failure.
 
 An update is complete when no slot is dirty or in flight and the last monitor period is over.
 """
@@ -39,10 +40,10 @@ from swarm.v1.types_pb2 import (
     UpdateStatus,
 )
 
-from orchestrator.controllers.pace import config_of, monitor_period, parallelism
+from orchestrator.controllers.pace import awaits_verdict, config_of, monitor_period, outlived_at, parallelism
 from orchestrator.controllers.restarts import exited_by_itself, restart_at, running_seconds
 from orchestrator.controllers.rollbacks import restored_spec
-from orchestrator.controllers.service_view import ServiceView, Slot
+from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.controllers.slots import begin_update, policy_of
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.store.states import is_ended, is_healthy, is_unplaceable
@@ -59,6 +60,7 @@ class UpdateDecision(Decision):
     """A decision that also names the slots that got a new task."""
 
     begun: frozenset[SlotKey] = frozenset()
+    has_failed: bool = False
 
 
 @dataclass
@@ -104,10 +106,8 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
         changes = [*changes, Update(service)]
     config, total = config_of(service), len(slots) + len(view.idle)
     progress = _measure(view, service, config, slots)
-    if _too_many_failed(progress, config, total):
-        acted = _act_on_failure(view, service, config, progress, slots)
-        if acted is not None:
-            return UpdateDecision((Update(acted),))
+    if what := _too_many(progress.failed, config, total):
+        return UpdateDecision((Update(_act_on_failure(view, service, config, what, slots)),), has_failed=True)
     if progress.dirty:
         room = max(0, parallelism(config, total) - progress.in_flight) if progress.unplaced < MAX_UNPLACED else 0
         chosen = sorted(progress.dirty, key=lambda slot: (is_healthy(slot.newest), slot.key))[:room]
@@ -130,7 +130,7 @@ def end_rollback(status: UpdateStatus, now: float) -> None:
     status.completed_at.CopyFrom(timestamp(now))
 
 
-def _measure(view: ServiceView, service: Service, config: UpdateConfig, slots: Sequence[Slot]) -> _UpdateState:
+def _measure(view: ServiceState, service: Service, config: UpdateConfig, slots: Sequence[Slot]) -> _UpdateState:
     progress = _UpdateState()
     began = seconds_of(service.update_status.started_at)
     monitor = monitor_period(config)
@@ -154,11 +154,13 @@ def _measure(view: ServiceView, service: Service, config: UpdateConfig, slots: S
             continue
         if newest.status.state == TASK_STATE_RUNNING and newest.desired_state == TASK_STATE_RUNNING:
             ran_since = seconds_of(newest.status.recorded_at)
-            if slot.older or slot.leaving or ran_since + delay > view.now:
+            watched_until = outlived_at(service, newest)
+            settled_at = max(ran_since + delay, watched_until if awaits_verdict(service, newest) else 0.0)
+            if slot.older or slot.leaving or settled_at > view.now:
                 progress.in_flight += 1
-                progress.settling += [ran_since + delay] if ran_since + delay > view.now else []
-            if ran_since + monitor > view.now:
-                progress.watched.append(ran_since + monitor)
+                progress.settling += [settled_at] if settled_at > view.now else []
+            if watched_until > view.now:
+                progress.watched.append(watched_until)
         elif failure is None:  # the update does not wait for failed slots
             progress.unfinished += 1
             progress.unplaced += is_unplaceable(newest)
@@ -166,20 +168,19 @@ def _measure(view: ServiceView, service: Service, config: UpdateConfig, slots: S
     return progress
 
 
-def _was_updated(view: ServiceView, slot: Slot) -> bool:
+def _was_updated(view: ServiceState, slot: Slot) -> bool:
     """Whether the slot had a task with an old spec. It had none if scaling has just added it."""
     return any(task.id != slot.newest.id and view.is_dirty(task) for task in slot.tasks)
 
 
-def _failure(view: ServiceView, slot: Slot, began: float, monitor: float) -> Task | None:
+def _failure(view: ServiceState, slot: Slot, began: float, monitor: float) -> Task | None:
     """A task of this slot and the new revision that failed during the update, or None."""
     for task in reversed(slot.tasks):
-        if (
-            task.revision_id == view.revision.id
-            and exited_by_itself(task)
-            and seconds_of(task.meta.created_at) >= began
-            and (running_seconds(task) <= monitor)
-        ):
+        if task.revision_id != view.revision.id or seconds_of(task.meta.created_at) < began:
+            continue
+        if task.verdict.failure:
+            return task
+        if exited_by_itself(task) and running_seconds(task) <= monitor:
             meant_to_end = task.status.state == TASK_STATE_COMPLETE and policy_of(view, task).condition not in (
                 RESTART_CONDITION_UNSPECIFIED,
                 RESTART_CONDITION_ANY,
@@ -189,20 +190,25 @@ def _failure(view: ServiceView, slot: Slot, began: float, monitor: float) -> Tas
     return None
 
 
-def _too_many_failed(progress: _UpdateState, config: UpdateConfig, slots: int) -> bool:
-    return bool(progress.failed) and len(progress.failed) / max(1, slots) > config.max_failure_ratio
+def failures(view: ServiceState, slots: Sequence[Slot], total: int) -> str:
+    """What has failed in these slots, if the failure action applies to an update of `total` slots. Empty otherwise."""
+    config = config_of(view.service)
+    return _too_many(_measure(view, view.service, config, slots).failed, config, total)
+
+
+def _too_many(failed: Sequence[Task], config: UpdateConfig, slots: int) -> str:
+    is_tolerated = not failed or len(failed) / max(1, slots) <= config.max_failure_ratio
+    if is_tolerated or config.failure_action == FAILURE_ACTION_CONTINUE:
+        return ""
+    task = failed[0]
+    why = task.verdict.failure or task.status.error or f"it ended with exit code {task.status.container.exit_code}"
+    return f"{len(failed)} failed, first {task_name(task.service_name, task.slot, task.node_id)}: {why}"
 
 
 def _act_on_failure(
-    view: ServiceView, service: Service, config: UpdateConfig, progress: _UpdateState, slots: Sequence[Slot]
-) -> Service | None:
-    """The changed service after too many failures: paused or rolling back. None if the update continues."""
-    if config.failure_action == FAILURE_ACTION_CONTINUE:
-        return None
-    task = progress.failed[0]
-    name = task_name(task.service_name, task.slot, task.node_id)
-    why = task.status.error or f"it ended with exit code {task.status.container.exit_code}"
-    what = f"{len(progress.failed)} failed, first {name}: {why}"
+    view: ServiceView, service: Service, config: UpdateConfig, what: str, slots: Sequence[Slot]
+) -> Service:
+    """The changed service after too many failures: paused or rolling back."""
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:
         return _with_status(view, service, UPDATE_STATE_ROLLBACK_PAUSED, f"rollback paused: {what}")
     if config.failure_action == FAILURE_ACTION_ROLLBACK:

@@ -31,7 +31,7 @@ def _of_variant(snapshot: Snapshot, image: Image, variant: ImageVariant, now: fl
     if len(holders) >= min(2, len(snapshot.nodes)) or not (services := catalog.services_of(snapshot, image)):
         return
     name = f"{catalog.used_as(snapshot, image)}@{image.id[7:19]}"
-    running = [each.spec.name for each in services if catalog.runs(each, image)]
+    running = [each.spec.name for each in services if catalog.runs(snapshot, each, image)]
     need = f"service {some_of(running)}" if running else f"a rollback of {some_of([s.spec.name for s in services])}"
     need = f"services {some_of(running)} need" if len(running) > 1 else f"{need} needs"
     subject = f"for {show_platform(variant.platform)} " if image.index else ""

@@ -36,10 +36,13 @@ def service_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
         if not service.removing:
             yield from _service(snapshot, counts, service, now)
+            if service.HasField("canary"):
+                yield _canary(snapshot, counts, service, now)
 
 
 def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:
-    name, found, tasks = service.spec.name, counts.of(service), list(snapshot.tasks.of_service(service.id))
+    name, found = service.spec.name, counts.of(service)
+    tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
     missing = found.running < found.left
     unplaced = [task for task in tasks if is_live(task) and task.status.state == types.TASK_STATE_PENDING]
     waits_since = min((seconds_of(task.meta.created_at) for task in unplaced), default=0.0)
@@ -107,6 +110,22 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         waits = "waits for another service" if service.waiting else f"is starting ({_running(found)})"
         yield finding("service", name, "starting", waits, f"swarmctl service ps {name}", severity=NOTE)
     yield from _history(snapshot, service, tasks, now)
+
+
+def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Finding:
+    """A canary waits for a decision, so it is always worth a note."""
+    name, canary = service.spec.name, service.canary
+    what, since = f"has a canary of revision {canary.revision}", seconds_of(canary.started_at)
+    running, end = len(counts.canary_tasks(service)), f"swarmctl service rollback {name}"
+    crashing = _crashing([task for task in snapshot.tasks.of_service(service.id) if task.canary], now)
+    if why := canary.failure or (crashing[0] if crashing else ""):
+        problem = f"{what} that {'is paused' if canary.failure else 'keeps failing'}: {why}"
+        return finding("service", name, "canary-failed", problem, f"end it: {end}", since=since)
+    reason = stall_reason(snapshot, service, now) if running < canary.tasks else ""
+    problem = f"{what} ({running} of {canary.tasks} running)" + (f": {reason}" if reason else "")
+    return finding(
+        "service", name, "canary", problem, f"swarmctl service promote {name}, or {end}", severity=NOTE, since=since
+    )
 
 
 def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float) -> Iterator[Finding]:

@@ -92,9 +92,9 @@ def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
     return sorted((each for each in found if each is not None and not each.removing), key=lambda each: each.spec.name)
 
 
-def runs(service: Service, image: Image) -> bool:
-    """Whether the service's current spec uses the image."""
-    return service.spec.task.container.image_digest in digests_of(image)
+def runs(snapshot: Snapshot, service: Service, image: Image) -> bool:
+    """Whether the service's current spec or its canary uses the image."""
+    return not digests_of(image).isdisjoint(spec.task.container.image_digest for spec in snapshot.specs_of(service))
 
 
 def used_as(snapshot: Snapshot, image: Image) -> str:

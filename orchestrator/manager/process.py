@@ -61,6 +61,7 @@ from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import commit_bootstrap, is_bootstrapping
 from orchestrator.manager.images import AgentImages
 from orchestrator.manager.joining import Joining
+from orchestrator.manager.judge import Judge
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.leadership import LeaderWork
 from orchestrator.manager.options import RunOptions
@@ -137,6 +138,7 @@ class Manager:
                 self._notifier.run,
                 self._unlisted.run,
                 self._tracker.run,
+                Judge(self.store, self._transactions, self._channels.to_agent, self._clock).run,
                 CertificateKeeper(
                     self.store, self._transactions, clock=self._clock, ids=id_source(), in_lab=in_lab()
                 ).run,

@@ -108,10 +108,19 @@ def _service_fields(service: types.Service) -> dict[str, str]:
         "image": service.spec.task.container.image,
         "updatestate": _word(types.UpdateState, service.update_status.state).replace("_", " "),
         "stopped": str(service.stopped).lower(),
+        "canary": _canary(service.canary),
     }
     if mode_name(service.spec) == "replicated":
         fields["replicas"] = str(service.spec.mode.replicated.replicas)
     return fields
+
+
+def _canary(canary: types.Canary) -> str:
+    """`revision 4 x2`, or `none`."""
+    if not canary.tasks:
+        return "none"
+    share = f" at {canary.percent}%" if canary.HasField("percent") else ""
+    return f"revision {canary.revision} x{canary.tasks}{' paused' if canary.failure else share}"
 
 
 def _of_task(old: types.Task | None, new: types.Task | None, snapshot: Snapshot) -> Described:

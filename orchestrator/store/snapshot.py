@@ -16,7 +16,16 @@ from typing import Any, Final, NamedTuple
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import AlreadyExists, Conflict
 from swarm.names import PREDEFINED_NETWORKS
-from swarm.v1.types_pb2 import TASK_STATE_ORPHANED, TASK_STATE_REJECTED, Cluster, Meta, Task, TaskSpec
+from swarm.v1.types_pb2 import (
+    TASK_STATE_ORPHANED,
+    TASK_STATE_REJECTED,
+    Cluster,
+    Meta,
+    Service,
+    ServiceSpec,
+    Task,
+    TaskSpec,
+)
 
 from orchestrator.store import kinds
 from orchestrator.store.changes import Change, Create, Remove, SetTaskStatus, Update
@@ -52,6 +61,11 @@ class Snapshot:
     def get(self, kind: Kind[ObjectT], id_: str) -> ObjectT | None:
         """The object of that kind and id, or None."""
         return self.table(kind).get(id_)
+
+    def specs_of(self, service: Service) -> list[ServiceSpec]:
+        """The specs from which the service gets new tasks: its own, and that of its canary."""
+        canary = self.revisions.get(service.canary.revision_id)
+        return [service.spec] if canary is None else [service.spec, canary.spec]
 
     def missing(self, task: TaskSpec) -> str:
         """The first missing object that a stored task spec refers to, for example `secret "key"`. Empty if none is missing."""

@@ -99,12 +99,3 @@ def is_paused(service: Service) -> bool:
 def was_rolled_back(service: Service) -> bool:
     """Whether a failed update was rolled back automatically. Only a rollback on request leaves a previous revision."""
     return service.update_status.state == UPDATE_STATE_ROLLBACK_COMPLETED and not service.previous_revision_id
-
-
-def canary_percent(service: Service) -> int:
-    """The share of the routed requests that go to the service's canary. 0 if it has none, or if the canary has failed."""
-    canary = service.canary
-    if not canary.tasks or canary.failure:
-        return 0
-    by_number = round(100 * canary.tasks / (canary.tasks + service.spec.mode.replicated.replicas))
-    return canary.percent or max(1, by_number)

@@ -60,6 +60,10 @@ def percentile(responses: Responses, share: float) -> float | None:
     return None
 
 
+def latency_text(seconds: float) -> str:
+    return f"{seconds:.1f} s" if seconds >= 1 else f"{max(1, round(seconds * 1000))} ms"
+
+
 def summary(responses: Responses, seconds: float) -> str:
     """Rate, errors and latency for users: `12/s, 0.4 % 5xx, p95 23 ms`."""
     number = count(responses)
@@ -71,5 +75,5 @@ def summary(responses: Responses, seconds: float) -> str:
         f"{round(100 * errors(responses) / number, 1):g} % 5xx",
     ]
     if (latency := percentile(responses, 0.95)) is not None:
-        parts.append(f"p95 {latency:.1f} s" if latency >= 1 else f"p95 {max(1, round(latency * 1000))} ms")
+        parts.append(f"p95 {latency_text(latency)}")
     return ", ".join(parts)

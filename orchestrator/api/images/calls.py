@@ -100,5 +100,7 @@ def _listed(snapshot: Snapshot, image: types_pb2.Image) -> messages.PublishedIma
         down = sorted(node_name(node) for node in nodes if node and node.status.state != types_pb2.NODE_STATE_READY)
         listed.variants.add(image_id=variant.image_id, holders=holders, down_holders=down)
     for service in catalog.services_of(snapshot, image):
-        (listed.services if catalog.runs(service, image) else listed.rollback_services).append(service.spec.name)
+        (listed.services if catalog.runs(snapshot, service, image) else listed.rollback_services).append(
+            service.spec.name
+        )
     return listed

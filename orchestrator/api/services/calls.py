@@ -16,6 +16,7 @@ from swarm.specs.routes import route_secrets, take_labels
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.node_pb2 import ResolveImageResponse
+from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.api import lists, views
 from orchestrator.api.calls import Calls, Context, require_written
@@ -23,18 +24,20 @@ from orchestrator.api.credentials import check_service_login, own_auth, with_ser
 from orchestrator.api.images.resolving import OwnImage, find_own
 from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find_service
-from orchestrator.api.progress import shown_progress, summarize
+from orchestrator.api.progress import comparison, shown_progress, summarize
 from orchestrator.api.services import changes as services
 from orchestrator.api.services import port_conflicts
+from orchestrator.api.services.canaries import as_promoted, canary_warnings, with_canary_tasks
 from orchestrator.api.services.image_ports import set_image_ports
 from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.api.services.routes import check_proxy_ports, check_routes, check_secrets
 from orchestrator.api.services.stacks import check_stack
+from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
 from orchestrator.api.volumes.single_writers import writer_warnings
 from orchestrator.controllers.moves import begin_moves
-from orchestrator.controllers.progress import TaskCounts, measure
+from orchestrator.controllers.progress import TaskCounts, measure, measure_canary
 from orchestrator.controllers.stall_reason import SLOW
 from orchestrator.findings.proxies import missing_proxies
 from orchestrator.identity.membership import require_cluster
@@ -43,6 +46,7 @@ from orchestrator.images.publishing import publish
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.threads import in_thread
 
+COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
 WATCH_DELAY_PER_TASK = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
 
 
@@ -50,7 +54,11 @@ def _writer_warnings(snapshot: Snapshot, request: control_pb2.UpdateServiceReque
     with suppress(SwarmError):  # the update itself reports it, on the newest state
         service = find_service(snapshot, request.reference)
         spec = request.spec if request.version else services.scaled_spec(service, request.spec)
-        return [] if request.rollback else writer_warnings(snapshot, spec, service.spec)
+        return (
+            []
+            if request.rollback
+            else writer_warnings(snapshot, with_canary_tasks(spec, request.canary_tasks), service.spec)
+        )
     return []
 
 
@@ -129,8 +137,10 @@ class ServiceCalls(Calls):
         self, request: control_pb2.UpdateServiceRequest, context: Context
     ) -> control_pb2.UpdateServiceResponse:
         warnings = self._check_login(request)
-        if request.version and not request.rollback:
-            current = find_service(self.store.snapshot(), request.reference)
+        current = find_service(self.store.snapshot(), request.reference)
+        if request.version and not (request.rollback or request.promote):
+            if request.canary_tasks and current.HasField("canary"):  # so that its image stays pinned
+                current = as_promoted(self.store.snapshot(), current)
             self._check_spec(request.spec)
             warnings += await self._check_routes(request.spec, current.spec)
             warnings += await self._pin(request, current)
@@ -141,7 +151,7 @@ class ServiceCalls(Calls):
         if request.dry_run:
             preview = partial(services.preview_change, request=request, now=now, ids=self.ids)
             response = await in_thread(await self._read(), preview)
-            response.warnings.extend(warnings)
+            response.warnings.extend([*warnings, *canary_warnings(current, response.service, request)])
             return response
 
         def decide(snapshot: Snapshot) -> list[Change]:
@@ -151,6 +161,7 @@ class ServiceCalls(Calls):
 
         written = await self._write(types_pb2.Service, request.request_id, decide)
         service = written or find_service(self.store.snapshot(), request.reference)
+        warnings += canary_warnings(current, service, request)
         return control_pb2.UpdateServiceResponse(service=service, warnings=warnings)
 
     async def SetServiceStopped(
@@ -296,20 +307,27 @@ class ServiceCalls(Calls):
         with watch:
             service: types_pb2.Service | None = find_service(snapshot, request.reference)
             shown: control_pb2.ServiceProgress | None = None
+            compares, traffic, read_at = request.compare or request.canary, Traffic(), float("-inf")
             while service is not None:
                 # Clients of the first release do not send `before`. They determine by themselves how earlier updates ended.
                 before = request.before if request.HasField("before") else service.update_status
-                progress = await in_thread(
-                    snapshot, partial(measure, service=service, before=before, now=self.clock.wall())
-                )
+                measuring = measure_canary if request.canary else partial(measure, before=before)
+                progress = await in_thread(snapshot, partial(measuring, service=service, now=self.clock.wall()))
                 current = await in_thread(snapshot, partial(shown_progress, service=service, progress=progress))
+                compares |= service.update_status.state == types_pb2.UPDATE_STATE_UPDATING
+                timeout = progress.stable_in or (None if progress.outcome else SLOW)
+                if compares and service.spec.routes:
+                    if progress.outcome or self.clock.monotonic() >= read_at + COMPARE_INTERVAL:
+                        traffic = await read_traffic(snapshot, self.agent_channel, service_ids=[service.id])
+                        read_at = self.clock.monotonic()
+                    current.comparison.CopyFrom(comparison(snapshot, service, traffic))
+                    timeout = timeout and min(timeout, COMPARE_INTERVAL)
                 if current != shown:
                     yield current
                     shown = current
                 await asyncio.sleep(current.summary.desired * WATCH_DELAY_PER_TASK)
                 try:
-                    under_way = progress.outcome == control_pb2.OUTCOME_UNSPECIFIED
-                    async with asyncio.timeout(progress.stable_in or (SLOW if under_way else None)):
+                    async with asyncio.timeout(timeout):
                         snapshot = await views.next_change_of(watch, service.id)
                 except TimeoutError:  # the monitor period is over, or a task has taken long for a step
                     snapshot = self.store.snapshot()

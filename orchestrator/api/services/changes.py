@@ -19,6 +19,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find, find_network
+from orchestrator.api.services.canaries import as_canary, as_promoted
 from orchestrator.api.services.routes import check_routes, name_secrets
 from orchestrator.api.volumes.declarations import name_declared
 from orchestrator.api.volumes.single_writers import check_writers
@@ -79,11 +80,17 @@ def update_service(
         return [Update(changed)] if changed != service else []
     number = 1 + max((revision.number for revision in snapshot.revisions.of_service(service.id)), default=0)
     revision = types_pb2.ServiceRevision(id=ids(), service_id=service.id, number=number, spec=stored)
+    written: Change = Create(revision)
+    if (tried := snapshot.revisions.get(service.canary.revision_id)) is not None and tried.spec.task == stored.task:
+        revision = copy_of(tried)  # the canary is promoted
+        revision.spec.CopyFrom(stored)
+        written = Update(revision)
+    changed.ClearField("canary")
     changed.previous_revision_id = service.revision_id
     changed.revision_id = revision.id
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
-    return [*(remember_routes(current, service) if current else ()), Create(revision), Update(changed)]
+    return [*(remember_routes(current, service) if current else ()), written, Update(changed)]
 
 
 def _check_kernel_names(spec: types_pb2.ServiceSpec, *, known: types_pb2.ServiceSpec) -> None:
@@ -134,10 +141,16 @@ def scaled_spec(service: types_pb2.Service, spec: types_pb2.ServiceSpec) -> type
 def roll_back_service(
     snapshot: Snapshot, service: types_pb2.Service, version: int, now: float, number: int = 0
 ) -> list[Change]:
-    """Restores the task spec of revision `number`, or of the previous revision if `number` is 0.
+    """Restores the task spec of revision `number`, or of the previous revision if `number` is 0. It ends a canary,
+    and without a number it then does nothing else.
 
     `restored_spec` says what else it restores. Raises FailedPrecondition, Conflict, NotFound."""
     check_updatable(service, version or service.meta.version)
+    if service.HasField("canary"):
+        service = copy_of(service)
+        service.ClearField("canary")
+        if number in (0, snapshot.revisions[service.revision_id].number):
+            return [Update(service)]
     previous = _numbered(snapshot, service, number) if number else snapshot.revisions.get(service.previous_revision_id)
     if previous is None:
         name = service.spec.name
@@ -185,12 +198,17 @@ def _numbered(snapshot: Snapshot, service: types_pb2.Service, number: int) -> ty
 def change_service(
     snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource
 ) -> list[Change]:
-    """The changes for an UpdateService request. It asks for a rollback, a new spec, or only other replicas."""
+    """The changes for an UpdateService request. It asks for a rollback, a promotion, a new spec, or only other replicas."""
     service = find(snapshot, kinds.SERVICE, request.reference)
     if request.rollback:
         return roll_back_service(snapshot, service, request.version, now, request.revision)
-    if request.version:
+    if request.promote:
+        promoted = as_promoted(snapshot, service).spec
+        return update_service(snapshot, service, promoted, request.version or service.meta.version, ids=ids)
+    if request.version or request.canary_tasks:
         changes = update_service(snapshot, service, request.spec, request.version, ids=ids)
+        if request.canary_tasks:
+            return as_canary(snapshot, service, changes, request, now)
         return [Update(copy_of(service))] if request.always_write and not changes else changes
     scaled = scaled_spec(service, request.spec)
     check_service_spec(scaled)
@@ -239,7 +257,10 @@ def list_revisions(snapshot: Snapshot, reference: str) -> control_pb2.ListRevisi
     service = find(snapshot, kinds.SERVICE, reference)
     revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number, reverse=True)
     return control_pb2.ListRevisionsResponse(
-        revisions=revisions, current_id=service.revision_id, previous_id=service.previous_revision_id
+        revisions=revisions,
+        current_id=service.revision_id,
+        previous_id=service.previous_revision_id,
+        canary_id=service.canary.revision_id,
     )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 
 from swarm.clock import rfc3339, seconds_of
 from swarm.specs import wording
-from swarm.specs.modes import is_job
+from swarm.specs.modes import canary_percent, is_job
 from swarm.specs.services import SECTIONS
 from swarm.specs.setting import Section
 from swarm.v1 import control_pb2 as control
@@ -46,6 +46,8 @@ def service_lines(summary: control.ServiceSummary, names: Mapping[str, str]) -> 
         yield field_line("Running", f"{summary.running} of {summary.desired}, {summary.healthy} healthy")
     if service.update_status.state:
         yield from _update_status(service.update_status)
+    if service.HasField("canary"):
+        yield from _canary(summary)
     for section in SECTIONS[1:]:
         if not (is_job(spec) and section.title in ("Updates", "Rollbacks")):
             yield from _section(section, spec, names)
@@ -93,6 +95,18 @@ def _update_status(status: types.UpdateStatus) -> Iterator[str]:
         yield field_line("Completed", moment(status.completed_at), 1)
     if status.message:
         yield field_line("Message", status.message, 1)
+
+
+def _canary(summary: control.ServiceSummary) -> Iterator[str]:
+    canary = summary.service.canary
+    yield "Canary:"
+    yield field_line("Revision", f"{canary.revision} ({canary.image})", 1)
+    yield field_line("Running", f"{summary.canary_running} of {canary.tasks}", 1)
+    if summary.service.spec.routes:
+        yield field_line("Share", f"{canary_percent(summary.service)} % of the requests", 1)
+    yield field_line("Started", moment(canary.started_at), 1)
+    if canary.failure:
+        yield field_line("Paused", canary.failure, 1)
 
 
 def moment(value: object) -> str:

@@ -82,6 +82,8 @@ def _replicas(summary: control.ServiceSummary) -> str:
     most = summary.service.spec.task.placement.max_replicas_per_node
     if most:
         text += f" (max {most} per node)"
+    if (canary := summary.service.canary).tasks:
+        text += f" (+{summary.canary_running}/{canary.tasks} canary{', paused' if canary.failure else ''})"
     if summary.service.removing:
         text += " (removing)"
     elif summary.service.stopped:

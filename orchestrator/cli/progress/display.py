@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import sys
+import time
 from typing import Any
 
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.rows import problem_of, task_label
+from orchestrator.cli.progress.comparison import comparison_lines
 from orchestrator.cli.progress.tracker import Tracker
+
+COMPARE_INTERVAL = 10.0  # seconds between two tables of responses in a pipe
 
 
 def display(quiet: bool) -> Display:
@@ -39,6 +43,7 @@ class Lines(Display):
     def __init__(self) -> None:
         self._summary = ""
         self._is_verifying = False
+        self._compared_at = time.monotonic()
 
     def show(self, tracker: Tracker) -> None:
         summary, remark = tracker.summary(), tracker.remark()
@@ -46,6 +51,10 @@ class Lines(Display):
             output.line(summary)
         if remark and not self._is_verifying:  # print it only once, not every second
             output.line(remark)
+        if tracker.has_finished or time.monotonic() - self._compared_at >= COMPARE_INTERVAL:
+            self._compared_at = time.monotonic()
+            for line in comparison_lines(tracker.latest.comparison):
+                output.line(line)
         sys.stdout.flush()
         self._summary, self._is_verifying = summary, bool(remark)
 
@@ -71,7 +80,9 @@ class Redrawn(Display):
         self._live.stop()
 
     def show(self, tracker: Tracker) -> None:
-        lines = [(tracker.summary(), "bold"), *task_lines(tracker, self._console.size)]
+        compared, (width, height) = comparison_lines(tracker.latest.comparison), self._console.size
+        lines = [(tracker.summary(), "bold"), *task_lines(tracker, (width, height - len(compared)))]
+        lines += [(line, "") for line in compared]
         lines += [(tracker.remark(), "")] if tracker.remark() else []
         self._live.update(_styled("\n", "").join(_styled(text, style) for text, style in lines), refresh=True)
 
@@ -115,7 +126,7 @@ def task_lines(tracker: Tracker, size: tuple[int, int]) -> list[tuple[str, str]]
         state = task.status.state
         word = words.enum_word(types.TaskState.DESCRIPTOR, state)
         reached = _STEPS.index(state) + 1 if state in _STEPS else len(_STEPS) if arrived else 0
-        is_old = task.revision_id != tracker.latest.summary.service.revision_id
+        is_old = not task.canary and task.revision_id != tracker.latest.summary.service.revision_id
         if state == types.TASK_STATE_RUNNING and not arrived and not task.run and is_old:
             word, reached = "to be updated", 0
         bar = ("=" * (length * reached // len(_STEPS)) + ">").ljust(length + 1)

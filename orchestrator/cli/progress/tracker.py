@@ -18,6 +18,7 @@ class Tracker:
     """Keeps the latest response, and remembers which errors of tasks were shown."""
 
     latest: control.ServiceProgress = field(default_factory=control.ServiceProgress)
+    canary: bool = False  # the responses are about the service's canary
     _shown: set[tuple[str, str]] = field(default_factory=set)
 
     def feed(self, progress: control.ServiceProgress) -> list[str]:
@@ -39,7 +40,8 @@ class Tracker:
     @property
     def counts(self) -> tuple[int, int]:
         """How many tasks are in the wanted state, and how many there should be."""
-        return self.latest.arrived_count, self.latest.summary.desired
+        summary = self.latest.summary
+        return self.latest.arrived_count, summary.service.canary.tasks if self.canary else summary.desired
 
     @property
     def waits(self) -> str:
@@ -52,7 +54,7 @@ class Tracker:
         done, desired = self.counts
         if is_job(self.latest.summary.service.spec):
             return f"job progress: {done} out of {desired} complete{self.waits}"
-        return f"overall progress: {done} out of {words.plural(desired, 'task')}{self.waits}"
+        return f"{'canary' if self.canary else 'overall'} progress: {done} out of {words.plural(desired, 'task')}{self.waits}"
 
     def remark(self) -> str:
         """What the change still waits for after all tasks run. Empty if some tasks do not run, or if it has finished."""

@@ -55,16 +55,18 @@ def wait(
     quiet: bool = False,
     timeout: float | None = None,
     timeouts: Timeouts | None = None,
+    canary: bool = False,
 ) -> None:
-    """Waits until a change of a service has finished. `service` is the service after the change.
+    """Waits until a change of a service has finished. `service` is the service after the change. With `canary`, it
+    waits for the tasks of the service's canary.
 
     Raises NotConverged if the change failed, or after `timeout` seconds. Returns with a note on Ctrl-C.
     """
-    tracker, name = Tracker(), service.spec.name
+    tracker, name = Tracker(canary=canary), service.spec.name
     shown = display(quiet)
     try:
         with shown, _alarm(timeout):
-            for progress in _watch(managers, service, timeouts or Timeouts(), shown.problem):
+            for progress in _watch(managers, service, timeouts or Timeouts(), shown.problem, canary=canary):
                 for problem in tracker.feed(with_outcome(progress, service, lambda: _tasks(managers, service))):
                     shown.problem(problem)
                 shown.show(tracker)
@@ -88,11 +90,18 @@ def wait(
         raise NotFound(f"service {name} was removed while it was waited for")
     message = tracker.latest.message or f"service {name} converged"
     if tracker.latest.outcome == control.OUTCOME_PAUSED:
-        message += f"; correct it with `swarmctl service update`, or return with `swarmctl service rollback {name}`"
+        update = "update --canary N" if canary else "update"
+        message += f"; correct it with `swarmctl service {update}`, or return with `swarmctl service rollback {name}`"
     if not tracker.latest.converged:
         raise NotConverged(message)
     if not quiet:
         output.line(f"verify: {message[0].upper()}{message[1:]}")
+    if canary and not quiet:
+        if service.spec.routes:
+            output.line("Reach only the canary:  with the header `Swarm-Canary: always`")
+            output.line(f"Compare the revisions:  swarmctl service compare {name}")
+        output.line(f"Update all tasks:       swarmctl service promote {name}")
+        output.line(f"Or end the canary:      swarmctl service rollback {name}")
 
 
 def _is_update(tracker: Tracker) -> bool:
@@ -107,11 +116,16 @@ def _tasks(managers: Caller[ControlStub], service: types.Service) -> Iterator[ty
 
 
 def _watch(
-    managers: Caller[ControlStub], service: types.Service, timeouts: Timeouts, warn: Callable[[str], None]
+    managers: Caller[ControlStub],
+    service: types.Service,
+    timeouts: Timeouts,
+    warn: Callable[[str], None],
+    *,
+    canary: bool,
 ) -> Iterator[control.ServiceProgress]:
     """Yields the service's progress. Retries if a manager does not know a new service yet, or if no manager responds: the
     change continues without this client. Raises Unavailable after a long outage."""
-    request = control.WatchServiceRequest(reference=service.id, before=service.update_status)
+    request = control.WatchServiceRequest(reference=service.id, before=service.update_status, canary=canary)
     started, outage, warned = time.monotonic(), Outage(timeouts.outage), False
     while True:
         try:

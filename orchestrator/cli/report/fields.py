@@ -17,6 +17,7 @@ from orchestrator.cli.formatting.messages import Fields, UserKeys, as_json
 _TEXTS = {
     kind: frozenset(names.split())
     for kind, names in {
+        "Canary": "revision_id image failure",
         "ClosedPath": "node_id error",
         "ContainerSpec": "image image_digest stop_signal capabilities_add capabilities_drop",
         "ContainerStatus": "container_id image_digest",
@@ -42,14 +43,15 @@ _TEXTS = {
         "Task": "id service_id service_name revision_id node_id",
         "TaskStatus": "message error",
         "UpdateStatus": "message",
+        "Verdict": "failure",
         "VirtualIp": "network_id address",
     }.items()
 }
 _EVENT_ATTRIBUTES = frozenset((
     "name", "service", "node", "exitCode", "error", "reason", "term", "leader", "state", "availability", "role", "image",
-    "updatestate", "stopped", "replicas",
+    "updatestate", "stopped", "replicas", "canary",
 ))  # fmt: skip
-_SENTENCES = frozenset({"problem", "advice", "message", "error", "reason"})
+_SENTENCES = frozenset({"problem", "advice", "message", "error", "reason", "failure"})
 _SETTINGS = frozenset({"env", "command", "args", "test", "labels", "engine_labels", "options"})
 MIN_LENGTH = 6  # a shorter value, such as "true" or "8080", is a word of many sentences
 

@@ -61,7 +61,8 @@ class Mode(ABC):
         """The slots that must reach their goal before a change of the service has converged. Leaves out slots on lost nodes.
 
         None if the change affects only future runs of a scheduled job."""
-        return [slot for slot in slots if slot.current and state.node_condition(slot.newest) is not NodeCondition.LOST]
+        own = (slot for slot in slots if slot.current and slot.is_canary == state.is_canary)
+        return [slot for slot in own if state.node_condition(slot.newest) is not NodeCondition.LOST]
 
 
 class Unknown(Mode):

@@ -29,7 +29,7 @@ class Replicated(Mode):
         return service.spec.mode.replicated.replicas
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        claimed = [slot for slot in slots if slot.current]
+        claimed = [slot for slot in slots if slot.current and not slot.is_canary]
         surplus = len(claimed) + len(view.idle) - self.desired(view.snapshot, view.service)
         if surplus > 0:
             victims = victims_first([*claimed, *view.slots(view.idle)])
@@ -39,7 +39,7 @@ class Replicated(Mode):
             keys = {slot.key for slot in victims}
             changes = [stop(task) for slot in victims for task in slot.current]
             return Arrangement(changes, [slot for slot in claimed if slot.key not in keys])
-        stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in claimed}
+        stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
         if not keeps_data(view.revision.spec.task):
             busy |= stopping
         awake = filterfalse(view.idle.__contains__, count(view.first_awake))

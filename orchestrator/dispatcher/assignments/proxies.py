@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from swarm.feature_levels import level_of_node
+from swarm.specs.modes import canary_percent
 from swarm.specs.proxies import is_proxy_node
 from swarm.specs.routes import default_port, route_secrets
 from swarm.v1 import types_pb2 as types
@@ -21,7 +22,7 @@ from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.needs import Needs
 from orchestrator.dispatcher.assignments.sections import Section
 from orchestrator.dispatcher.assignments.wire import Fragments
-from orchestrator.store import Key, Kind, Snapshot, features, kinds, states
+from orchestrator.store import Key, Kind, Snapshot, features, kinds
 
 SETTINGS_ID = "proxy"
 
@@ -112,9 +113,7 @@ class Proxies:
 def routed_service(service: types.Service, revisions: Iterable[types.ServiceRevision]) -> RoutedService:
     routed = RoutedService(id=service.id, name=service.spec.name, routes=service.spec.routes)
     if service.HasField("canary"):
-        routed.canary.CopyFrom(
-            CanaryTraffic(revision_id=service.canary.revision_id, percent=states.canary_percent(service))
-        )
+        routed.canary.CopyFrom(CanaryTraffic(revision_id=service.canary.revision_id, percent=canary_percent(service)))
     if any(not route.port for route in routed.routes):
         for revision in revisions:
             # Tasks may be older than the route. Their revision need not know the ports of its image.

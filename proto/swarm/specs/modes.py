@@ -11,7 +11,7 @@ from swarm.errors import InvalidArgument
 from swarm.specs import quantities
 from swarm.specs.checks import refuse
 from swarm.specs.setting import Flag, Given, One, Setting, SettingContext
-from swarm.v1.types_pb2 import RESTART_CONDITION_ANY, RESTART_CONDITION_ON_FAILURE, ServiceMode, ServiceSpec
+from swarm.v1.types_pb2 import RESTART_CONDITION_ANY, RESTART_CONDITION_ON_FAILURE, Service, ServiceMode, ServiceSpec
 
 MAX_REPLICAS = 20_000
 _COUNTS = {"replicated": "replicas", "replicated-job": "total_completions"}  # the field with the number of replicas
@@ -119,3 +119,12 @@ class MaxConcurrent(One):
         if self.flag in given and mode_name(spec) != "replicated-job":
             raise InvalidArgument(f"--{self.flag} is for --mode replicated-job")
         super().apply(spec, given, context)
+
+
+def canary_percent(service: Service) -> int:
+    """The share of the routed requests that go to the service's canary. 0 if it has none, or if the canary has failed."""
+    canary = service.canary
+    if not canary.tasks or canary.failure:
+        return 0
+    by_number = round(100 * canary.tasks / (canary.tasks + service.spec.mode.replicated.replicas))
+    return canary.percent if canary.HasField("percent") else max(1, by_number)

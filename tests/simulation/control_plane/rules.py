@@ -115,12 +115,13 @@ class Rules:
         if service.removing or service.stopped or is_job(service.spec):
             return
         slots = {key: [task for task in tasks if is_wanted(task)] for key, tasks in after.tasks.slots(service.id)}
-        slots = {key: tasks for key, tasks in slots.items() if tasks}
+        slots = {key: tasks for key, tasks in slots.items() if tasks and not tasks[-1].canary}
         stopped = [
             old
             for key in slots
             for old in before.tasks.in_slot(service.id, key)
             if is_serving(old)
+            and not old.verdict.failure
             and not is_wanted(after.tasks[old.id])
             and _is_usable(after, old.node_id)
             and not _data_leaves(after, service, old.node_id)
@@ -207,6 +208,11 @@ class Rules:
             f"{task.id} beside {[other.id for other in others]}"
         )
 
+    def _canary_runs(self, world: World, service: Service) -> None:
+        tasks = [task for task in world.snapshot.tasks.of_service(service.id) if task.canary and is_wanted(task)]
+        wanted = service.canary.tasks if replicas_of(service.spec) and not service.stopped else 0
+        assert [(task.revision_id, is_serving(task)) for task in tasks] == [(service.canary.revision_id, True)] * wanted
+
     def at_rest(self, world: World) -> None:
         """The cluster had time and no new faults: everything is as the specs say."""
         snapshot = world.snapshot
@@ -220,10 +226,11 @@ class Rules:
             paused = service.update_status.state in (UPDATE_STATE_PAUSED, UPDATE_STATE_ROLLBACK_PAUSED)
             current: dict[SlotKey, list[Task]] = defaultdict(list)
             for task in snapshot.tasks.of_service(service.id):
-                if task.desired_state <= TASK_STATE_RUNNING:
+                if task.desired_state <= TASK_STATE_RUNNING and not task.canary:
                     current[slot_key(task)].append(task)
             if not usable:
                 continue
+            self._canary_runs(world, service)
             if service.stopped:
                 assert not current, f"{service.spec.name} is stopped and has tasks"
                 continue

@@ -26,7 +26,7 @@ def history(context: typer.Context, service: Service, *, options: SwarmListOptio
     """List the revisions of a service: its earlier task specs, newest first."""
     managers = reading(context, options.stale)
     response = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service))
-    states = {response.previous_id: "previous", response.current_id: "current"}
+    states = {response.previous_id: "previous", response.current_id: "current", response.canary_id: "canary"}
     older = dict(zip((one.id for one in response.revisions), response.revisions[1:], strict=False))
 
     def row(revision: types.ServiceRevision) -> list[str | Cell]:
@@ -57,7 +57,8 @@ Revision = Annotated[int | None, typer.Argument(metavar="[REVISION]", min=1, hel
 def diff(context: typer.Context, service: Service, first: Revision = None, second: Revision = None) -> None:
     """Show what differs between two revisions of a service.
 
-    By default the previous and the current one; with one number that one and the current one.
+    By default the previous and the current one, or the current one and the canary;
+    with one number that one and the current one.
     """
     managers = session(context).control()
     response = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service))
@@ -70,6 +71,8 @@ def diff(context: typer.Context, service: Service, first: Revision = None, secon
             raise NotFound(f"service {service} has no revision {number}; it has {known}")
         return by_number[number]
 
+    if first is None and response.canary_id:
+        first, second = by_id[response.current_id].number, by_id[response.canary_id].number
     others = [revision for revision in response.revisions if revision.id != response.current_id]
     old = by_id.get(response.previous_id, next(iter(others), None)) if first is None else numbered(first)
     if old is None:

@@ -63,7 +63,7 @@ class RollbackFlags(WaitFlags):
 
 @takes(RollbackFlags)
 def rollback(context: typer.Context, service: Service, *, options: RollbackFlags) -> None:
-    """Return a service's tasks to an earlier spec. Replicas, labels and ports stay as they are."""
+    """End a service's canary, or return its tasks to an earlier spec. Replicas, labels and ports stay as they are."""
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers = session(context).control()
     changed = roll_back(managers, service, revision=options.to or 0, dry_run=options.dry_run)

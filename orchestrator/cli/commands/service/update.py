@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 from dataclasses import dataclass
 from functools import cache
 from typing import Annotated
 
 import typer
 from swarm.errors import InvalidArgument
+from swarm.specs.modes import MAX_REPLICAS
 from swarm.specs.services import changed_spec, flags
 from swarm.specs.setting import Given, SettingContext
 from swarm.v1 import control_pb2 as control
@@ -16,9 +18,15 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.cli.finish import DRY_RUN, finish
 from orchestrator.cli.invocation import Service, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import change_service, get_service, roll_back
+from orchestrator.cli.objects import change_service, get_service, roll_back, spec_to_change
 from orchestrator.cli.progress.flags import ChangeFlags, wait_seconds
 from orchestrator.cli.user_credentials import service_login
+
+
+def _percent(text: str) -> int:
+    if not re.fullmatch(r"(100|[0-9]{1,2})%?", text):
+        raise typer.BadParameter(f"{text!r} is not a whole percentage from 0 to 100")
+    return int(text.rstrip("%"))
 
 
 @dataclass
@@ -26,6 +34,25 @@ class UpdateFlags(ChangeFlags):
     """The flags of `service update` that are no settings of the service."""
 
     rollback: Annotated[bool, typer.Option("--rollback", help="Return to the previous revision")] = False
+    canary: Annotated[
+        int | None,
+        typer.Option(
+            "--canary",
+            metavar="N",
+            min=1,
+            max=MAX_REPLICAS,
+            help="Try the change on N more tasks, and replace none yet",
+        ),
+    ] = None
+    canary_share: Annotated[
+        int | None,
+        typer.Option(
+            "--canary-share",
+            metavar="PERCENT",
+            parser=_percent,
+            help="The canary's share of the requests to the service's domains (default: by the number of tasks)",
+        ),
+    ] = None
     dry_run: Annotated[bool, typer.Option("--dry-run", help=DRY_RUN)] = False
 
 
@@ -36,9 +63,11 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
     Only what is named changes; tasks are replaced as the service's --update-… settings say.
     """
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+    if options.canary_share is not None and not options.canary:
+        raise InvalidArgument("--canary-share needs --canary, the number of the canary's tasks")
     managers = session(context).control()
     if options.rollback:
-        if given:
+        if given or options.canary:
             raise InvalidArgument(
                 "--rollback returns to the task spec of the previous revision; give it without other changes"
             )
@@ -52,7 +81,7 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
         setting_context = SettingContext(os.environ, network_id=network_id)
         login = None
         if options.with_registry_auth:
-            present = get_service(managers, service).spec
+            present = spec_to_change(managers, get_service(managers, service), canary=bool(options.canary))
             login = service_login(managers, changed_spec(present, given, setting_context).task.container.image)
         changed = change_service(
             managers,
@@ -61,5 +90,7 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
             no_resolve_image=options.no_resolve_image,
             dry_run=options.dry_run,
             login=login,
+            canary_tasks=options.canary or 0,
+            canary_percent=options.canary_share,
         )
-    finish(managers, service, changed, options, dry_run=options.dry_run)
+    finish(managers, service, changed, options, dry_run=options.dry_run, canary=bool(options.canary))

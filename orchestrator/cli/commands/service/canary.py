@@ -1,0 +1,45 @@
+"""`swarmctl service promote | compare`. `service update --canary` starts a canary, and `service rollback` ends it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+from swarm.errors import FailedPrecondition
+from swarm.v1 import control_pb2 as control
+
+from orchestrator.cli.finish import DRY_RUN, finish
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import Service, session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.objects import Changed, get_service
+from orchestrator.cli.progress.comparison import comparison_lines
+from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+
+
+@dataclass
+class PromoteFlags(WaitFlags):
+    dry_run: Annotated[bool, typer.Option("--dry-run", help=DRY_RUN)] = False
+
+
+@takes(PromoteFlags)
+def promote(context: typer.Context, service: Service, *, options: PromoteFlags) -> None:
+    """Update all tasks of a service to the revision of its canary, as its --update-… settings say."""
+    wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+    managers = session(context).control()
+    read = get_service(managers, service)
+    request = control.UpdateServiceRequest(reference=read.id, promote=True, dry_run=options.dry_run)
+    changed = Changed(read, managers.call(lambda stub: stub.UpdateService, request))
+    finish(managers, service, changed, options, dry_run=options.dry_run)
+
+
+def compare(context: typer.Context, service: Service) -> None:
+    """Show the requests, 5xx responses and latency of a service's revisions in the last minute."""
+    request = control.WatchServiceRequest(reference=service, compare=True)
+    for progress in session(context).control().stream(lambda stub: stub.WatchService, lambda: request):
+        if not progress.comparison.revisions:
+            raise FailedPrecondition(f'service "{service}" has no domain, so no proxy counts its requests')
+        for line in comparison_lines(progress.comparison):
+            output.line(line)
+        return

@@ -1,0 +1,193 @@
+"""Judges the new tasks of a routed service's update or canary by their 5xx responses. Pure.
+
+New tasks fail if their rate is *clearly higher* than that of the old revisions, and if chance cannot explain the difference.
+Both are measured over the same seconds, so an outage or a client that hits both changes nothing. If no old task is left,
+the old figures are those of the last minutes. `manager.judge` gets the figures and stores the verdicts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from math import exp, lgamma
+from typing import Generic, NamedTuple, TypeVar
+
+from swarm.clock import seconds_of
+from swarm.specs.modes import canary_percent
+from swarm.traffic import MAX_WINDOW, count, errors
+from swarm.v1.traffic_pb2 import Responses, ServiceTraffic
+from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
+
+from orchestrator.controllers.canaries import canary_state
+from orchestrator.controllers.pace import awaits_verdict, monitor_period
+from orchestrator.controllers.service_view import ServiceState
+from orchestrator.store import Change, Snapshot, Update, copy_of
+from orchestrator.store.states import is_serving
+
+INTERVAL = 5.0  # seconds until the first look at a task, and between looks
+RECENT = 2.0  # seconds that count as "now"
+BEFORE = 10.0  # seconds before the new tasks started, in which the old ones may have begun to fail
+MIN_ERRORS = 5
+MIN_INCREASE = 0.05  # of the rate of errors
+ENOUGH = 20  # requests that show that a task works
+SIGNIFICANCE = 1e-5  # small, because a canary is looked at again and again
+
+T = TypeVar("T")
+
+
+class Rate(NamedTuple):
+    errors: int
+    requests: int
+
+    @classmethod
+    def of(cls, *parts: Responses | None) -> Rate:
+        found = [part for part in parts if part is not None]
+        return cls(sum(map(errors, found)), sum(map(count, found)))
+
+    @property
+    def share(self) -> float:
+        return self.errors / max(1, self.requests)
+
+    def without(self, part: Rate) -> Rate:
+        return Rate(max(0, self.errors - part.errors), max(0, self.requests - part.requests))
+
+    def exceeds(self, old: Rate) -> bool:
+        """Whether it is clearly higher: by 5 points, and with twice the errors or half the successes."""
+        return self.share >= max(old.share + MIN_INCREASE, min(2 * old.share, (1 + old.share) / 2))
+
+    def __str__(self) -> str:
+        return f"{self.errors} of {self.requests} ({round(100 * self.share, 1):g} %)"
+
+
+def chance(new: Rate, old: Rate) -> float:
+    """The probability that the new tasks get at least this many of all errors by chance: Fisher's exact test, one-sided."""
+
+    def ways(total: int, chosen: int) -> float:
+        return lgamma(total + 1) - lgamma(chosen + 1) - lgamma(total - chosen + 1)
+
+    failed = new.errors + old.errors
+    everything, found = ways(new.requests + old.requests, failed), 0.0
+    for number in range(new.errors, min(failed, new.requests) + 1):
+        term = exp(ways(new.requests, number) + ways(old.requests, failed - number) - everything)
+        found += term
+        if term <= found * 1e-6 and new.share > old.share:  # the terms only shrink from here
+            break
+    return found
+
+
+@dataclass(frozen=True)
+class Windows(Generic[T]):
+    """Periods that all end now: their lengths in seconds, or the responses in them."""
+
+    recent: T
+    during: T  # since the new tasks began to serve
+    lately: T  # BEFORE longer
+    remembered: T  # all that the proxies know
+
+
+@dataclass(frozen=True)
+class Trial:
+    """The new tasks of one service that are due for a look."""
+
+    service_id: str
+    revision_id: str
+    tasks: Sequence[Task]
+    finished: frozenset[str]  # ids of those whose monitor period is over, and which have no verdict yet
+    seconds: float  # since the first of them began to serve
+    old_serve: bool  # whether tasks of other revisions get requests now
+    is_sticky: bool
+    has_share: bool  # false if the tasks get only requests that ask for them, which are unlike those of the old tasks
+
+    @property
+    def windows(self) -> Windows[float]:
+        during = min(max(1.0, self.seconds), MAX_WINDOW - BEFORE)
+        return Windows(min(RECENT, during), during, during + BEFORE, MAX_WINDOW)
+
+
+def is_judged(service: Service) -> bool:
+    """Whether the service has routes, and an update or a canary is under way. A rollback is never judged."""
+    if not service.spec.routes or service.removing or service.stopped:
+        return False
+    return not service.canary.failure if service.HasField("canary") else _is_updating(service)
+
+
+def _is_updating(service: Service) -> bool:
+    return service.update_status.state == UPDATE_STATE_UPDATING
+
+
+def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
+    """None if no task is due. The tasks of an update are judged in their monitor period, those of a canary until it ends."""
+    own = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
+    state = canary_state(own) or own
+    serving = [task for task in snapshot.tasks.of_service(service.id) if is_serving(task)]
+    monitor = monitor_period(service.spec.update)
+    ages = {task.id: now - seconds_of(task.status.recorded_at) for task in serving}
+    tasks = [
+        task
+        for task in serving
+        if task.revision_id == state.revision.id
+        and (awaits_verdict(state.service, task) or (state.is_canary and not task.verdict.failure))
+        and ages[task.id] >= min(monitor, INTERVAL)
+    ]
+    if not tasks:
+        return None
+    has_old = any(task.revision_id != state.revision.id for task in serving)
+    return Trial(
+        service.id,
+        state.revision.id,
+        tasks,
+        finished=frozenset(task.id for task in tasks if ages[task.id] >= monitor and not task.HasField("verdict")),
+        seconds=max(ages[task.id] for task in tasks),
+        old_serve=has_old and canary_percent(service) < 100,
+        is_sticky=any(route.sticky for route in service.spec.routes),
+        has_share=not state.is_canary or canary_percent(service) > 0,
+    )
+
+
+def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
+    """Why tasks fail, by id. A task fails by its own responses, or if it has its part in those of the whole revision."""
+    usual = _of_old(trial, traffic.during if trial.old_serve else traffic.remembered)
+    others = [usual, *_excuses(trial, traffic)]
+
+    def is_worse(rate: Rate, recent: Rate) -> bool:
+        has_warmed_up = recent.requests >= ENOUGH and not recent.exceeds(usual)
+        is_clear = rate.errors >= MIN_ERRORS and all(map(rate.exceeds, others)) and not has_warmed_up
+        return trial.has_share and is_clear and chance(rate, usual) < SIGNIFICANCE
+
+    whole, recent = (Rate.of(window.revisions.get(trial.revision_id)) for window in (traffic.during, traffic.recent))
+    found, all_worse = {}, is_worse(whole, recent)
+    for task in trial.tasks:
+        own, recent = (Rate.of(window.tasks.get(task.id)) for window in (traffic.during, traffic.recent))
+        if (all_worse and own.exceeds(usual)) or is_worse(own, recent):
+            rate, when = whole if all_worse else own, "" if trial.old_serve else " before"
+            found[task.id] = f"5xx responses: {rate} from the new revision, {usual} from the old one{when}"
+    return found
+
+
+def _of_old(trial: Trial, window: ServiceTraffic) -> Rate:
+    return Rate.of(*(part for id_, part in window.revisions.items() if id_ != trial.revision_id))
+
+
+def _excuses(trial: Trial, traffic: Windows[ServiceTraffic]) -> Iterator[Rate]:
+    """Other rates that the new tasks must exceed, because the old revision's average hides them."""
+    yield _of_old(trial, traffic.recent)  # an outage that has just begun
+    yield _of_old(trial, traffic.lately)
+    judged = {task.id for task in trial.tasks}
+    for id_, during in ((id_, Rate.of(traffic.during.tasks.get(id_))) for id_ in traffic.lately.tasks):
+        before = Rate.of(traffic.lately.tasks[id_]).without(during)
+        if trial.is_sticky and id_ not in judged and before.errors >= MIN_ERRORS:
+            yield before  # a client may have moved from this task, and taken its errors along
+        before = Rate.of(traffic.remembered.tasks.get(id_)).without(during)
+        if not trial.old_serve and id_ not in judged and before.requests - before.errors >= ENOUGH:
+            yield Rate.of(traffic.recent.tasks.get(id_))  # an outage also hits the new tasks that have worked so far
+
+
+def verdicts(snapshot: Snapshot, trial: Trial, traffic: Windows[ServiceTraffic]) -> list[Change]:
+    """Writes the verdicts to the tasks. `snapshot` may be newer than the trial."""
+    failed, changes = failures(trial, traffic), list[Change]()
+    for task_id in sorted({*failed, *trial.finished}):
+        if (task := snapshot.tasks.get(task_id)) is not None:
+            judged = copy_of(task)
+            judged.verdict.failure = failed.get(task_id, "")
+            changes.append(Update(judged))
+    return changes

@@ -1,0 +1,70 @@
+"""The leader's look at the responses of new tasks, while a routed service has an update or a canary.
+
+`controllers.judging` decides. The verdicts go to the tasks in the store, where the controllers find them. The agents keep the
+figures, so a new leader judges the same. A proxy that does not answer adds no requests, and too few requests pass a task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import astuple, dataclass, field
+from functools import partial
+
+from swarm.clock import Clock
+from swarm.errors import SwarmError
+
+from orchestrator.api.nodes.agents import AgentChannel
+from orchestrator.api.traffic import read_traffic
+from orchestrator.controllers.judging import INTERVAL, Trial, Windows, is_judged, trial_of, verdicts
+from orchestrator.store import Store, Transactions, kinds
+
+log = logging.getLogger(__name__)
+
+TICK = 0.25  # seconds between two checks for tasks that are due
+TICK_PER_TASK = 1e-4  # seconds more, so that a large service costs no more CPU time
+
+
+@dataclass(eq=False)
+class Judge:
+    store: Store
+    transactions: Transactions
+    agent_channel: AgentChannel
+    clock: Clock
+    _looked_at: dict[str, float] = field(default_factory=dict)  # monotonic time, by service id
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        while True:
+            await self._until_needed()
+            snapshot, now = self.store.snapshot(), self.clock.wall()
+            services = list(filter(is_judged, snapshot.services.routed()))
+            self._looked_at = {each.id: self._looked_at.get(each.id, float("-inf")) for each in services}
+            trials = filter(None, (trial_of(snapshot, service, now) for service in services))
+            await asyncio.gather(*(self._look(trial) for trial in trials if self._is_due(trial)))
+            await asyncio.sleep(
+                TICK + TICK_PER_TASK * sum(snapshot.tasks.count_of_service(each.id) for each in services)
+            )
+
+    async def _until_needed(self) -> None:
+        snapshot, watch = self.store.watch()
+        with watch:
+            is_needed = any(map(is_judged, snapshot.services.routed()))
+            while not is_needed:
+                events = await watch.next()
+                if events.changes is None or any(change.kind is kinds.SERVICE for change in events.changes):
+                    is_needed = any(map(is_judged, events.snapshot.services.routed()))
+
+    def _is_due(self, trial: Trial) -> bool:
+        return bool(trial.finished) or self.clock.monotonic() - self._looked_at[trial.service_id] >= INTERVAL
+
+    async def _look(self, trial: Trial) -> None:
+        self._looked_at[trial.service_id] = self.clock.monotonic()
+        read = partial(read_traffic, self.store.snapshot(), self.agent_channel, service_ids=[trial.service_id])
+        reads = map(read, astuple(trial.windows))
+        traffic = Windows(*(each.services[trial.service_id] for each in await asyncio.gather(*reads)))
+        if changes := verdicts(self.store.snapshot(), trial, traffic):
+            try:
+                await self.transactions.commit(changes)
+            except SwarmError as error:  # for example, a task has changed meanwhile; the next look repeats it
+                log.info("a verdict on new tasks was not stored: %s", error)
