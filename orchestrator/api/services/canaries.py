@@ -33,7 +33,13 @@ def as_canary(
     revision = after.revisions[updated.revision_id]
     _check_service(service, request)
     _check_change(service, updated)
-    check_writers(snapshot, with_canary_tasks(updated.spec, request.canary_tasks))
+    try:
+        check_writers(snapshot, with_canary_tasks(updated.spec, request.canary_tasks))
+    except FailedPrecondition:
+        raise FailedPrecondition(
+            f'service "{service.spec.name}": a canary would be a second writer of a volume that allows a single one; '
+            "update it without --canary"
+        ) from None
     changed = copy_of(service)
     changed.spec.CopyFrom(_with_tasks_of(updated.spec, service.spec))
     changed.ClearField("update_status")
