@@ -149,6 +149,11 @@ def processes(host: LabHost) -> HostProcesses:
     return HostProcesses(daemon, manager, frozenset(found))
 
 
+def process_with_argument(file: Path) -> int | None:
+    """The process that was started with this file as an argument. None if there is none."""
+    return next((pid for pid in _pids() if str(file) in _read(f"/proc/{pid}/cmdline").split("\0")), None)
+
+
 async def power_off(host: LabHost) -> None:
     """Simulates a power loss. It kills every process and removes everything that a real host keeps in memory:
     namespaces, mounts and the run directory. The disk stays."""

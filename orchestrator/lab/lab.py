@@ -19,7 +19,7 @@ from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, In
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.client import labs
-from orchestrator.lab import hosts, registry, wiring
+from orchestrator.lab import forwarder, hosts, registry, wiring
 from orchestrator.lab.formation import CALL_TIMEOUT, Say, ask_managers, errors_ungrouped, form_swarm, reasons
 from orchestrator.lab.layout import RUN_ROOT, STATE_ROOT, LabHost, LabLayout, known_labs, load, plan
 
@@ -134,6 +134,7 @@ async def _remove(name: str, say: Say) -> bool:
     for host_name in sorted(names):
         await hosts.power_off(LabHost(name, host_name, "", ""))
     registry.stop(STATE_ROOT / name)
+    forwarder.stop(RUN_ROOT / name)
     await wiring.unmount_below(RUN_ROOT / name, STATE_ROOT / name)
     await wiring.unwire(name, layout, last=set(known_labs()) <= {name})
     wiring.remove_cgroups(f"/swarm-lab/{name}")

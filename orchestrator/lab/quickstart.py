@@ -1,8 +1,8 @@
 """`./dev quickstart`: builds a lab with a load-balanced service, and explains each step.
 
 It builds the default lab, or completes an existing one. It then builds the example image on one host, deploys it to the
-whole swarm and calls it through the published port of several hosts. At the end it suggests further commands. All steps
-use `swarmctl`, as a user would.
+whole swarm and calls it through the published port of several hosts, and by HTTPS. At the end it suggests further
+commands. All steps use `swarmctl`, as a user would.
 
 It replaces an existing lab only if the lab has no swarm left. It does not change what a user has made: a lab whose
 swarm does not start, another service of the same name, or a higher number of replicas.
@@ -11,10 +11,14 @@ swarm does not start, another service of the same name, or a higher number of re
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import http.client
 import json
 import os
 import re
 import shutil
+import socket
+import ssl
 import sys
 import tempfile
 import time
@@ -27,16 +31,18 @@ from typing import Any
 import typer
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, Unavailable
 from swarm.host import process
+from swarm.identity.peers import write_atomically
 
 from orchestrator.client.labs import DEFAULT_LAB
 from orchestrator.client.reminders import Reminders
-from orchestrator.lab import lab
+from orchestrator.lab import forwarder, lab
 from orchestrator.lab.layout import LabLayout, load
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "compose-examples" / "web"
 BUSYBOX = Path("/bin/busybox")
 SWARMCTL = Path(sys.executable).parent / "swarmctl"
 PUBLISHED_PORT = 8080
+DOMAIN = "web.localhost"
 REPLICAS = 3
 RESPONSE_TIMEOUT = 300.0  # seconds; long for the same reason as in `formation`
 # Always use the default lab, whatever this shell's variables say.
@@ -106,15 +112,19 @@ async def deploy() -> None:
     """Creates the service. An existing one keeps its changes, but gets at least REPLICAS replicas on as many nodes."""
     found = await swarmctl("service", "inspect", "web", check=False)
     if found.exit_code == NotFound.exit_code:
-        say(f"Deploying {REPLICAS} replicas of `web`, published on port {PUBLISHED_PORT} of every host")
+        say(f"Deploying {REPLICAS} replicas of `web`, as {DOMAIN} and on port {PUBLISHED_PORT} of every host")
         await swarmctl(
             "service", "create", "--name", "web", "--replicas", str(REPLICAS),
-            "--publish", f"{PUBLISHED_PORT}:80", "web",
+            "--domain", DOMAIN, "--publish", f"{PUBLISHED_PORT}:80", "web",
         )  # fmt: skip
         return
     if found.exit_code != 0:
         raise SwarmError(found.complaint.removeprefix("Error: "))
-    replicas = replicas_of(json.loads(found.text)[0]["service"])
+    service = json.loads(found.text)[0]["service"]
+    replicas = replicas_of(service)
+    if DOMAIN not in (route["domain"] for route in service["spec"].get("routes", ())):
+        say(f"Giving the service `web` the domain {DOMAIN}")
+        await swarmctl("service", "update", "--domain-add", DOMAIN, "web")
     if replicas >= REPLICAS:
         say(f"The service `web` exists and keeps its {replicas} replicas")
         await swarmctl("service", "update", "--image", "web", "web")  # does nothing if the image has not changed
@@ -224,6 +234,35 @@ async def call(
         ) from None
 
 
+def _ask_by_https(port: int, authority: Path) -> str:
+    trust = ssl.create_default_context(cafile=authority)
+    plain = socket.create_connection(("127.0.0.1", port), timeout=10)  # the C library may not resolve the domain
+    with contextlib.closing(http.client.HTTPConnection(DOMAIN, port)) as connection:
+        connection.sock = trust.wrap_socket(plain, server_hostname=DOMAIN)
+        connection.request("GET", "/cgi-bin/whoami")
+        response = connection.getresponse()
+        if response.status != http.HTTPStatus.OK:
+            raise http.client.HTTPException(f"{response.status} {response.reason}")
+        return response.read().decode().strip()
+
+
+async def call_by_https(port: int, authority: Path, *, timeout: float = RESPONSE_TIMEOUT) -> str:
+    """The first response of `web` at the forwarder's port. Raises DeadlineExceeded."""
+    trouble = "no response"
+    try:
+        async with asyncio.timeout(timeout):
+            while True:
+                try:
+                    return await asyncio.to_thread(_ask_by_https, port, authority)
+                except (OSError, http.client.HTTPException) as error:
+                    trouble = str(error)
+                await asyncio.sleep(0.2)
+    except TimeoutError:
+        raise DeadlineExceeded(
+            f"https://{DOMAIN}:{port} did not work within {timeout:g} s ({trouble}); `swarmctl status` says why"
+        ) from None
+
+
 async def main() -> None:
     layout = await build_lab()
     say("Building the image `web` on one host; the others fetch it when they need it")
@@ -231,8 +270,12 @@ async def main() -> None:
     await deploy()
     say("Calling it through the hosts' published port")
     responses = await call({host.name: host.address for host in layout.hosts})
+    say("Calling it by HTTPS, through the proxies on the managers")
+    port, authority = await forwarder.start(layout), layout.run_directory / "https-ca.pem"
+    write_atomically(authority, (await swarmctl("route", "ca")).text.encode(), mode=0o644)
+    await call_by_https(port, authority)
     show("")
-    for arguments in (("node", "ls"), ("service", "ls"), ("service", "ps", "web")):
+    for arguments in (("node", "ls"), ("service", "ls"), ("service", "ps", "web"), ("route", "ls")):
         show(f"$ swarmctl {' '.join(arguments)}")
         show((await swarmctl(*arguments)).text)
         show("")
@@ -246,6 +289,9 @@ async def main() -> None:
     show(f"  curl http://{layout.hosts[0].address}:{PUBLISHED_PORT}/cgi-bin/whoami")
     show("  ./dev examples              # prepare more applications to deploy")
     show(f"  {name} lab down             # remove it all")
+    show("\nThe lab's own CA signed the certificate of `web`. A browser warns about that once; curl can check it:")
+    show(f"  curl --cacert {authority} https://{DOMAIN}:{port}/cgi-bin/whoami")
+    show(f"\nOpen https://{DOMAIN}:{port}/")
 
 
 def offer_link(program: Path, target: Path = Path("/usr/local/bin/swarmctl")) -> None:

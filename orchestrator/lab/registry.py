@@ -73,12 +73,7 @@ async def issue_certificate(layout: LabLayout, manager: LabHost, ca_pem: bytes) 
 
 def running(state_directory: Path) -> int | None:
     """The process id of the registry of the lab with this state directory. None if it does not run."""
-    configuration = str(state_directory / "registry" / "registry.yml")
-    for entry in Path("/proc").iterdir():
-        with contextlib.suppress(OSError):
-            if entry.name.isdigit() and configuration in (entry / "cmdline").read_text(errors="replace").split("\0"):
-                return int(entry.name)
-    return None
+    return hosts.process_with_argument(state_directory / "registry" / "registry.yml")
 
 
 async def start(layout: LabLayout) -> None:

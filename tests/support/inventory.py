@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 
 from orchestrator.lab import wiring
-from orchestrator.lab.hosts import processes
+from orchestrator.lab.hosts import process_with_argument, processes
 from orchestrator.lab.layout import CGROUP_ROOT, RUN_ROOT, STATE_ROOT, LabHost
 
 
@@ -63,6 +63,7 @@ def take(lab: str) -> Inventory:
         found = processes(LabHost(lab, host, "", ""))
         running += [f"{host} {name}" for name in map(_program, found.all) if name != EXITS_WHEN_IDLE]
         volumes += [f"{host} {path.name}" for path in (STATE_ROOT / lab / host / "volumes").glob("[!.]*")]
+    running += ["forwarder"] if process_with_argument(RUN_ROOT / lab / "forwarder.cfg") else []
     rules = [rule for rule in rules if not rule.endswith(LOCAL_TABLE)]
     links = [link for link in links if LOCAL_BRIDGE not in link]
     cgroups = [path for path in cgroups if not path.endswith(LOCAL_CGROUP)]

@@ -84,13 +84,14 @@ def test_only_tasks_that_run_and_shall_are_places() -> None:
 # ------------------------------------------------------------------------------------------------------- the second time
 
 
-def web(replicas: int, image: str = "web", port: int = 8080) -> dict[str, object]:
+def web(replicas: int, image: str = "web", port: int = 8080, domain: str = "web.localhost") -> dict[str, object]:
     return {
         "spec": {
             "name": "web",
             "task": {"container": {"image": image}},
             "mode": {"replicated": {"replicas": replicas}},
             "ports": [{"published_port": port, "target_port": 80}],
+            "routes": [{"domain": domain}],
         }
     }
 
@@ -145,9 +146,14 @@ async def test_replicas_that_crowd_on_few_nodes_are_rescheduled(
     assert ran[1:] == ["service scale web=0", "service scale web=6"]
 
 
+async def test_a_service_without_the_domain_gets_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    ran = await deployed(monkeypatch, Commands(web(3, domain="shop.localhost")))
+    assert ran[0] == "service update --domain-add web.localhost web"
+
+
 async def test_a_first_time_creates_it(monkeypatch: pytest.MonkeyPatch) -> None:
     assert await deployed(monkeypatch, Commands(None)) == [
-        "service create --name web --replicas 3 --publish 8080:80 web"
+        "service create --name web --replicas 3 --domain web.localhost --publish 8080:80 web"
     ]
 
 
