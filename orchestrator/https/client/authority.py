@@ -8,12 +8,14 @@ import tempfile
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-import josepy
 from acme import challenges, crypto_util, errors, messages
 from acme.client import ClientNetwork, ClientV2
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from josepy.errors import Error as JoseError
+from josepy.jwa import ES256
+from josepy.jwk import JWKEC
 from swarm.specs.domains import WILDCARD
 from swarm.v1.acme_pb2 import AcmeJob, Issued
 from swarm.version import VERSION
@@ -85,8 +87,8 @@ def _log_in(client: ClientV2, email: str) -> None:
 @contextlib.contextmanager
 def _connected(job: AcmeJob) -> Iterator[ClientV2]:
     """Turns all errors of the block into a Problem."""
-    key = josepy.JWKEC(key=load_pem_private_key(job.account_key_pem, None))
-    network = ClientNetwork(key, alg=josepy.ES256, user_agent=f"swarmctl/{VERSION}", timeout=REQUEST_TIMEOUT)
+    key = JWKEC(key=load_pem_private_key(job.account_key_pem, None))
+    network = ClientNetwork(key, alg=ES256, user_agent=f"swarmctl/{VERSION}", timeout=REQUEST_TIMEOUT)
     responses: list[Any] = []  # the library's errors lack the status and the headers
     network.session.hooks["response"].append(lambda response, **_: responses.append(response))
     with tempfile.NamedTemporaryFile("w") as bundle, network.session:
@@ -95,7 +97,7 @@ def _connected(job: AcmeJob) -> Iterator[ClientV2]:
             network.verify_ssl = bundle.name  # type: ignore[assignment]
         try:
             yield ClientV2(ClientV2.get_directory(job.spec.directory, network), network)
-        except (errors.Error, josepy.Error, OSError, ValueError, LookupError, AttributeError, TypeError) as error:
+        except (errors.Error, JoseError, OSError, ValueError, LookupError, AttributeError, TypeError) as error:
             raise _problem(host_of(job.spec.directory), error, responses[-1] if responses else None) from error
 
 

@@ -6,7 +6,7 @@ import ssl
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition, NotFound
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.v1 import control_pb2 as control
 from swarm.v1.routes_pb2 import AcmeSpec, Route, RouteSecret
 from swarm.v1.types_pb2 import Service, ServiceSpec
@@ -58,6 +58,8 @@ async def test_renewal_on_request_shows_no_key() -> None:
 
     seen = [response.SerializeToString(), cluster.SerializeToString(), *api.store.history.after(0)]
     assert not any(b"PRIVATE KEY" in data for data in seen)
+    with pytest.raises(InvalidArgument, match="has no plain calls"):
+        await api.service.RemoveObject(control.RemoveRequest(kind="site_certificate", reference="web.test"), CONTEXT)
     with pytest.raises(NotFound, match="route ls"):
         await api.service.RenewSiteCertificate(control.RenewSiteCertificateRequest(domain="other.test"), CONTEXT)
 
