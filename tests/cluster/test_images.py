@@ -476,6 +476,8 @@ async def test_a_list_of_platforms_is_pinned_as_a_list(base: Path, authority: Au
         shell([*buildah, *words])
     digest = (await images.resolve("multi:1")).digest
     assert digest != pushed
+    for name in ("web:1", "multi:1"):
+        assert (await images.resolve(name, with_config=True)).config["Entrypoint"] == ["/bin/busybox"]
     node = store(base, "b", authority, registry)
     image = await node.ensure("multi:1", digest)
     assert image.digest == digest and image.config.entrypoint == ("/bin/busybox",)

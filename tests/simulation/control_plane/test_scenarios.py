@@ -192,6 +192,26 @@ def test_a_failing_update_rolls_back() -> None:
     assert world.snapshot.services[web].spec.task.container.image == "good", "scaling it later does not bring it back"
 
 
+@pytest.mark.parametrize(("is_taken", "domain"), [(False, "old.test"), (True, "new.test")])
+def test_a_failing_update_gets_its_route_back_if_that_is_still_free(is_taken: bool, domain: str) -> None:
+    def change(spec: ServiceSpec) -> None:
+        spec.task.container.image, spec.routes[0].domain = "bad", "new.test"
+
+    world = World(7)
+    spec = service_spec(2)
+    spec.update.failure_action = FAILURE_ACTION_ROLLBACK
+    spec.routes.add(domain="old.test", port=80)
+    web = world.create_service("web", spec)
+    world.run(10)
+    world.update_service(web, change)
+    if is_taken:
+        world.create_service("other", spec)
+    world.run(60)
+    assert status(world, web).state == UPDATE_STATE_ROLLBACK_COMPLETED
+    assert ("it keeps its routes" in status(world, web).message) == is_taken
+    assert world.snapshot.services[web].spec.routes[0].domain == domain
+
+
 def test_a_tolerated_failure_does_not_hold_the_others_up() -> None:
     world = World(8)
     spec = service_spec(4)

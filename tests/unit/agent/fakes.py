@@ -226,7 +226,7 @@ class FakeImages:
             raise NotFound(f"container {container_id} has no files on this node")
         return await self.inspect("web")
 
-    async def resolve(self, reference: str, auth: str = "") -> ResolvedImage:
+    async def resolve(self, reference: str, auth: str = "", *, with_config: bool = False) -> ResolvedImage:
         return ResolvedImage(reference, self.image.digest, [types.Platform(architecture="amd64", os="linux")])
 
     async def solve(

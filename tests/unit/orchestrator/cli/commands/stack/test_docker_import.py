@@ -30,7 +30,7 @@ POLICY = {
 }  # fmt: skip
 EVERYTHING = {
     "Name": "shop_all",
-    "Labels": {"com.docker.stack.namespace": "shop", "com.docker.stack.image": "web:1", "tier": "front"},
+    "Labels": {"com.docker.stack.namespace": "shop", "com.docker.stack.image": "web:1", "swarm.domain": "a.test,port=80"},
     "TaskTemplate": {
         "ContainerSpec": {
             "Image": "web:1", "Command": ["/bin/httpd"], "Args": ["-f"], "Env": ["A=1"],
