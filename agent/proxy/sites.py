@@ -128,7 +128,8 @@ def _data(snapshot: ProxySnapshot, secret: RouteSecret) -> bytes:
 def _targets(service: RoutedService, route: Route, endpoints: Sequence[Endpoint]) -> list[Target]:
     found = []
     for endpoint in endpoints:
-        port = route.port or service.default_ports.get(endpoint.revision_id, 0)
+        earlier = service.earlier_ports.get(f"{endpoint.revision_id} {route_name(route)}")
+        port = earlier or route.port or service.default_ports.get(endpoint.revision_id, 0)
         if endpoint.serving and 0 < port < 1 << 16 and not route.redirect:
             canary = service.HasField("canary") and endpoint.revision_id == service.canary.revision_id
             found.append((_word(endpoint.task_id), f"{_address(endpoint.address)}:{port}", canary))

@@ -12,7 +12,7 @@ from typing import Any
 from swarm.feature_levels import level_of_node
 from swarm.specs.modes import canary_percent
 from swarm.specs.proxies import is_proxy_node
-from swarm.specs.routes import default_port, route_secrets
+from swarm.specs.routes import default_port, route_name, route_secrets
 from swarm.v1 import types_pb2 as types
 from swarm.v1.proxy_pb2 import CanaryTraffic, ProxySettings, RoutedService
 from swarm.v1.routes_pb2 import ProxySpec
@@ -89,9 +89,10 @@ class Proxies:
         self._used.remove(service_id, list(self._used.of(service_id)))
         self._routed.discard(service_id)
         if service is not None and service.spec.routes and not service.removing:  # its domains are free already
-            routed = routed_service(service, snapshot.revisions.of_service(service_id))
+            revisions = snapshot.revisions.of_service(service_id)
+            routed = routed_service(service, revisions)
             self._routed.add(service_id)
-            self._service_of.update(dict.fromkeys(routed.default_ports, service_id))
+            self._service_of.update({revision.id: service_id for revision in revisions})
             self._used.add(service_id, {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)})
         self._put(RoutedService, service_id, routed)
 
@@ -114,12 +115,22 @@ def routed_service(service: types.Service, revisions: Iterable[types.ServiceRevi
     routed = RoutedService(id=service.id, name=service.spec.name, routes=service.spec.routes)
     if service.HasField("canary"):
         routed.canary.CopyFrom(CanaryTraffic(revision_id=service.canary.revision_id, percent=canary_percent(service)))
-    if any(not route.port for route in routed.routes):
-        for revision in revisions:
-            # Tasks may be older than the route. Their revision need not know the ports of its image.
-            if port := default_port(revision.spec) or default_port(service.spec):
-                routed.default_ports[revision.id] = port
+    ports = {route_name(route): route.port for route in routed.routes if not route.redirect}
+    for revision in revisions:
+        # Tasks may be older than the route. Their revision need not know the ports of its image.
+        if 0 in ports.values() and (port := default_port(revision.spec) or default_port(service.spec)):
+            routed.default_ports[revision.id] = port
+        for route in revision.spec.routes if _program(revision.spec) != _program(service.spec) else ():
+            name, port = route_name(route), route.port or default_port(revision.spec)
+            if port and ports.get(name, route.port) != route.port:
+                routed.earlier_ports[f"{revision.id} {name}"] = port
     return routed
+
+
+def _program(spec: types.ServiceSpec) -> object:
+    """The settings that can change the port on which tasks listen."""
+    container = spec.task.container
+    return container.image, container.image_digest, container.command, container.args, container.env, container.configs
 
 
 def _runs_proxy(cluster: types.Cluster, node: types.Node) -> bool:

@@ -9,11 +9,15 @@ import pytest
 from swarm.packing import unpacked
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
+from swarm.v1.proxy_pb2 import ProxySettings
 from swarm.v1.routes_pb2 import Route, RouteSecret
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 
+from agent.proxy.sites import sites_of
+from agent.proxy.snapshot import ProxySnapshot
 from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.dispatcher.assignments.proxies import routed_service
 from orchestrator.dispatcher.assignments.tracker import Mirrors
 from orchestrator.store import Change, Create, Remove, Snapshot, Update, copy_of, features, kinds
 from tests.unit.orchestrator.dispatcher.assignments.test_tracker import complete
@@ -120,6 +124,22 @@ async def test_each_revision_has_the_port_of_its_image() -> None:
     assert swarm.agents["n1"].objects[wire.endpoint_key(INGRESS, "t1")].endpoint.revision_id == "r1"
     await swarm.commit(Remove(kinds.REVISION, "r2"))
     assert swarm.held("n1")["web"].default_ports == {"r1": 80}
+
+
+def test_old_tasks_keep_their_port_if_an_update_changes_it_with_their_program() -> None:
+    web = routed("web", Route(domain="a.test", port=3000))
+    old, same = (types.ServiceRevision(id=id_, spec=web.spec) for id_ in ("old", "same"))
+    old.spec.task.container.image = "web:old"
+    old.spec.routes[0].port = same.spec.routes[0].port = 80
+    tasks = [
+        dispatcher.Endpoint(service_id=web.id, task_id=id_, revision_id=id_, address="10.0.0.2", serving=True)
+        for id_ in ("old", "same")
+    ]
+    held = ProxySnapshot(ProxySettings(), (routed_service(web, [old, same]),), tuple(tasks))
+    assert [target.address for target in sites_of(held, str).routes["a.test"].targets] == [
+        "10.0.0.2:80",
+        "10.0.0.2:3000",
+    ]
 
 
 async def test_a_change_of_one_route_sends_only_its_service() -> None:
