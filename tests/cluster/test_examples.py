@@ -9,6 +9,7 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import replace
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -16,6 +17,7 @@ import pytest
 import yaml
 
 from tests.cluster.programs import program
+from tests.support.https.site import Site
 from tests.support.lab import SWARMCTL, TestLab, eventually
 
 SOURCE = Path(__file__).parents[2] / "compose-examples"
@@ -23,6 +25,7 @@ ELSEWHERE = {
     "base",
     "web",
     "first-site",
+    "guestbook",
     "hello",
     "monitoring",
     "traefik",
@@ -46,13 +49,10 @@ def voting(lab: TestLab, _: Path) -> None:
     eventually(lambda: lab.get("m1", 8084, "/") == "cats: 2\ndogs: 1")
 
 
-def tls_proxy(lab: TestLab, directory: Path) -> None:
-    trust = ssl.create_default_context(cafile=str(directory / "certificate.pem"))
-    trust.check_hostname = False  # the certificate is for localhost
-    for path in ("shop", "blog"):
-        url = f"https://{lab.host('w1').address}:8443/{path}/"
-        with urllib.request.urlopen(url, context=trust, timeout=30) as answer:
-            assert f"The {path}" in answer.read().decode()
+def domains(lab: TestLab, _: Path) -> None:
+    site = Site("shop.localhost", lab.host("m1").address, lab.swarmctl("route", "ca"))
+    eventually(lambda: b"The shop" in site.request("/").body and b"The blog" in site.request("/blog/").body)
+    assert replace(site, domain="www.shop.localhost").request("/a").headers["Location"] == "https://shop.localhost/a"
 
 
 def database(lab: TestLab, _: Path) -> None:
@@ -101,7 +101,7 @@ EXAMPLES: dict[str, Callable[[TestLab, Path], None]] = {
     "logs": logs,
     "website": website,
     "counter": counter,
-    "tls-proxy": tls_proxy,
+    "domains": domains,
     "blue-green": blue_green,
     "networks": networks,
     "scheduled-job": scheduled_job,
@@ -115,11 +115,6 @@ def deploy(lab: TestLab, examples: Path, name: str, *flags: str) -> None:
 
 def test_every_example_works(lab: TestLab, examples: Path) -> None:
     assert {path.name for path in SOURCE.iterdir()} - ELSEWHERE == set(EXAMPLES)
-    certificate = ("-keyout", "key.pem", "-out", "certificate.pem")
-    subprocess.run(
-        ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost", *certificate],
-        cwd=examples / "tls-proxy", check=True, capture_output=True,
-    )  # fmt: skip
     try:
         for name in EXAMPLES:
             deploy(lab, examples, name, "--detach")

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Iterator
+
 import pytest
 
+from orchestrator.lab import forwarder
 from tests.support.https.lab import HttpsLab
 from tests.support.lab import TestLab
 
@@ -11,3 +15,10 @@ from tests.support.lab import TestLab
 @pytest.fixture
 def https(lab: TestLab) -> HttpsLab:
     return HttpsLab(lab)
+
+
+@pytest.fixture
+def forwarded_port(lab: TestLab) -> Iterator[int]:
+    """The port of 127.0.0.1 that leads to the proxies, as after the quickstart."""
+    yield asyncio.run(forwarder.start(lab.layout))
+    forwarder.stop(lab.layout.run_directory)

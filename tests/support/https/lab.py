@@ -6,6 +6,7 @@ The image is the small `web`. Python comes from this machine, by bind mounts.
 from __future__ import annotations
 
 import sys
+from functools import cached_property
 from pathlib import Path
 
 from tests.support.https.site import Site
@@ -13,10 +14,11 @@ from tests.support.lab import TestLab, eventually
 
 APPLICATION = Path(__file__).with_name("application.py")
 _MOUNTED = {"/usr", "/lib", "/lib64", sys.base_prefix, sys.prefix, str(APPLICATION)}
+MOUNTS = [f"--mount=type=bind,source={path},target={path},readonly" for path in sorted(_MOUNTED) if Path(path).exists()]
 
 # The last arguments of `service create`. Without a health check, a task would get requests before it listens.
 ARGUMENTS = (
-    *(f"--mount=type=bind,source={path},target={path},readonly" for path in sorted(_MOUNTED) if Path(path).exists()),
+    *MOUNTS,
     "--stop-signal=SIGTERM",
     "--health-cmd=grep -q ':0050 00000000:0000 0A' /proc/net/tcp",
     "--health-start-period=5m",
@@ -32,17 +34,31 @@ class HttpsLab:
     def __init__(self, lab: TestLab) -> None:
         self.lab = lab
 
+    @cached_property
+    def authority(self) -> str:
+        return eventually(lambda: self.lab.swarmctl("route", "ca"))
+
     def deploy(self, name: str, *options: str) -> None:
         """Creates a service of the application, and waits for its tasks."""
         self.lab.swarmctl("service", "create", "--quiet", "--name", name, *options, *ARGUMENTS, timeout=180)
 
     def site(self, domain: str, host: str = "m1", path: str = "/") -> Site:
         """The domain at the proxy of a host, as soon as a task responds there with a certificate of the internal CA."""
-        authority = eventually(lambda: self.lab.swarmctl("route", "ca"))
-        site = Site(domain, self.lab.host(host).address, authority)
-        eventually(lambda: site.request(path).headers["X-Task"], timeout=60)
+        site = Site(domain, self.lab.host(host).address, self.authority)
+
+        def served() -> bool:
+            response = site.request(path)
+            assert "X-Task" in response.headers, (response.status, response.body)
+            return True
+
+        eventually(served, timeout=60)
         return site
 
     def sites(self, domain: str) -> list[Site]:
         """The domain at each manager."""
         return [self.site(domain, host.name) for host in self.lab.layout.managers]
+
+    def wait_for_proxies(self, domain: str) -> None:
+        """Waits until each manager has a certificate for the domain, whatever responds there."""
+        for host in self.lab.layout.managers:
+            eventually(Site(domain, host.address).certificate, timeout=60)
