@@ -21,12 +21,13 @@ if TYPE_CHECKING:
 
 MAX_USERS = 1000
 MAX_BCRYPT_COST = 12  # proxies compute a hash for each request
+MAX_ROUNDS = 100_000  # of SHA-crypt; HAProxy's watchdog ends the process if one hash takes seconds
 MAX_CHAIN = 10  # certificates
 MIN_RSA_BITS = 2048  # OpenSSL refuses shorter keys
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----((?:[^-]|-(?!-))*)-----END \1-----")
 _USER = re.compile(r"[A-Za-z0-9._@+-]{1,64}")
 _BCRYPT = re.compile(r"\$2[aby]\$(0[4-9]|[1-3][0-9])\$[./A-Za-z0-9]{53}")
-_SHA_CRYPT = re.compile(r"\$[56]\$(?:rounds=[1-9][0-9]{3,5}\$)?[./A-Za-z0-9]{1,16}\$[./A-Za-z0-9]{43,86}")
+_SHA_CRYPT = re.compile(r"\$[56]\$(?:rounds=([1-9][0-9]{3,8})\$)?[./A-Za-z0-9]{1,16}\$[./A-Za-z0-9]{43,86}")
 
 
 def _text(data: bytes) -> str:
@@ -41,13 +42,15 @@ def users_of(data: bytes) -> dict[str, str]:
         if not line or line.startswith("#"):
             continue
         name, colon, hashed = line.partition(":")
-        bcrypt = _BCRYPT.fullmatch(hashed)
+        bcrypt, sha = _BCRYPT.fullmatch(hashed), _SHA_CRYPT.fullmatch(hashed)
         if not colon or not _USER.fullmatch(name):
             raise InvalidArgument(f"line {number} is not NAME:HASH, with letters, digits and ._@+- in the name")
-        if not bcrypt and not _SHA_CRYPT.fullmatch(hashed):
+        if not bcrypt and not sha:
             raise InvalidArgument(f"line {number} has no bcrypt or SHA-crypt hash; make it with `htpasswd -nB NAME`")
         if bcrypt and int(bcrypt[1]) > MAX_BCRYPT_COST:
             raise InvalidArgument(f"the hash in line {number} is too slow; use a cost of at most {MAX_BCRYPT_COST}")
+        if sha and int(sha[1] or 0) > MAX_ROUNDS:
+            raise InvalidArgument(f"the hash in line {number} is too slow; use at most {MAX_ROUNDS} rounds")
         if name in users:
             raise InvalidArgument(f"line {number} repeats a user; remove one of the lines")
         users[name] = hashed

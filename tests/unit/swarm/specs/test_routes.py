@@ -220,6 +220,7 @@ def test_secrets_that_a_proxy_cannot_use_are_refused_without_their_content() -> 
         ("a.test,basic-auth=s", b"hunter2", "line 1 is not NAME:HASH"),
         ("a.test,basic-auth=s", USERS + b"bob:$apr1$hunter2$abc", "line 2 has no bcrypt"),
         ("a.test,basic-auth=s", USERS.replace(b"$04$", b"$13$"), "too slow"),
+        ("a.test,basic-auth=s", b"bob:$6$rounds=656000$salt$" + b"a" * 86, "at most 100000 rounds"),
         ("a.test,basic-auth=s", USERS * 2, "repeats a user"),
         ("a.test,basic-auth=s", b"\n", "0 users"),
     ]:
