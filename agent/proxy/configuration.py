@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from swarm.clock import seconds_of
 from swarm.specs.proxies import PROXY_PORTS
@@ -43,6 +43,7 @@ _GLOBAL = (
     "noreuseport",  # or a port that another program has would be shared with it
     "fd-hard-limit 131072",
     f'stats socket "fd@${{{SOCKET_VARIABLE}}}" level admin expose-fd listeners',
+    "ssl-load-extra-files none",  # or the certificate of `a.test.ocsp` would be read as a part of that of `a.test`
     "ssl-default-bind-options ssl-min-ver TLSv1.2",
     "ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
 )
@@ -117,6 +118,11 @@ class Configuration:
             **{certificate_file(domain): pem for domain, pem in self.certificates.items()},
             **{name: "".join(f"{key} {value}\n" for key, value in map_.items()) for name, map_ in self.maps.items()},
         }
+
+    def with_tasks_of(self, newer: Configuration) -> Configuration:
+        """The same routes and certificates. A route that `newer` lacks has no tasks."""
+        servers = {path: server for path, server in newer.servers.items() if path.partition("/")[0] in self.backends}
+        return replace(self, servers=servers, maps={**self.maps, "tasks.map": newer.maps["tasks.map"]})
 
 
 def certificate_file(domain: str) -> str:
@@ -195,6 +201,9 @@ def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: Host) -> Iterato
             f'http-request return status 200 content-type text/plain lf-string "%[path,field(-1,/)].{sites.thumbprint}"'
             f" if {{ path_reg '^{re.escape(_CHALLENGES)}[A-Za-z0-9_-]+$' }}"
         )
+    # In a tunnel to a task, a client could send requests that no rule sees.
+    yield f"{_answer(405, 'CONNECT is not allowed.')} if METH_CONNECT"
+    yield "http-request del-header upgrade if { req.hdr(upgrade) -i -m beg h2 }"
     yield from _client(scheme, trusting=bool(sites.trusted))
     yield from _routing(wildcards=any(name.startswith("*") for name in sites.routes))
     if not secure:
@@ -211,8 +220,11 @@ def _client(scheme: str, *, trusting: bool) -> Iterator[str]:
     if trusting:
         yield f"http-request set-var(txn.proto) req.hdr(x-forwarded-proto,-1),lower if {_TRUSTED}"
         yield f"http-request set-var(txn.outer_host) req.hdr(x-forwarded-host,-1) if {_TRUSTED}"
+        vouched = _TRUSTED
         for hop in range(1, _TRUSTED_HOPS + 1):
-            yield f"http-request set-src req.hdr_ip(x-forwarded-for,-{hop}) if {_TRUSTED}"
+            address = f"req.hdr_ip(x-forwarded-for,-{hop})"
+            yield f"http-request set-src {address} if {vouched}"
+            vouched += f" {{ {address} -m found }}"  # the client may have written what precedes an entry like `unknown`
     # Many frameworks read an underscore in a header's name as a hyphen.
     yield "http-request del-header '^(x[-_]forwarded[-_]|x[-_]real[-_]ip$|forwarded$)' -m reg"
     yield "http-request add-header x-forwarded-for %[src]"
@@ -225,8 +237,9 @@ def _client(scheme: str, *, trusting: bool) -> Iterator[str]:
 
 
 def _routing(*, wildcards: bool) -> Iterator[str]:
-    """Sets `txn.route`. The domain is looked up alone, because a Host header could contain a path."""
-    yield "http-request set-var(txn.host) req.hdr(host),field(1,:),lower,rtrim(.)"
+    """Sets `txn.route`. A Host like `a,b` or `a:1@b` gets no route, because a task could read another name in it."""
+    well_formed = "{ req.fhdr(host) -m reg '^[A-Za-z0-9._-]+(:[0-9]*)?$' }"
+    yield f"http-request set-var(txn.host) req.hdr(host),field(1,:),lower,rtrim(.) if {well_formed}"
     yield "http-request set-var(txn.domain) var(txn.host),map_str(domains.map)"
     if wildcards:
         wildcard = "var(txn.host),regsub('^[a-z0-9_-]+[.]','*.'),map_str(domains.map)"
@@ -283,10 +296,11 @@ def _unambiguous_path(site: Site, of_domain: Sequence[Site]) -> Iterator[str]:
     separators = r"regsub('[;#?][^/\x5c]*','',g),regsub('[/\x5c]+','/',g)".replace("\\", "\\\\")
     yield f'http-request set-var(txn.plain) "path,url_dec,lower,concat(/),{separators}"'
     yield f"{refuse} if !{{ var(txn.plain) -m found }} || {{ var(txn.plain) -m sub /../ /./ }} || {{ path_sub %00 }}"
-    for other in of_domain:
-        prefix = f"{other.route.path.lower()}/"
-        guarded = other.closed or other.users or other.route.allow
-        if guarded and other is not site and prefix.startswith(f"{site.route.path.lower()}/"):
+    guarded = [f"{other.route.path.lower()}/" for other in of_domain if other.is_guarded and other is not site]
+    if guarded:
+        yield f"{refuse} if {{ path_reg '^/[/\\x5c]' }}"  # URL parsers read `//x/admin` as a host and `/admin`
+    for prefix in guarded:
+        if prefix.startswith(f"{site.route.path.lower()}/"):
             yield f"{refuse} if {{ var(txn.plain) -m beg {prefix} }}"
 
 

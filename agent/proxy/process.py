@@ -26,6 +26,7 @@ from agent.proxy.configuration import MAIN, SOCKET_VARIABLE
 ACTIVE, RETIRED = ".sock", ".old"
 COMMAND_TIMEOUT = 10.0  # seconds
 START_TIMEOUT = 120.0  # seconds; reading thousands of certificates is slow
+_UNNAMED = "new.sock"  # the socket's name until the pid is known
 _POLL_INTERVAL = 0.005  # seconds
 
 
@@ -65,15 +66,7 @@ class Process:
 
     async def ask(self, command: str, timeout: float = COMMAND_TIMEOUT) -> str:
         """The answer of the runtime API. Raises Unavailable."""
-        try:
-            async with asyncio.timeout(timeout):
-                with _short(self._socket) as path:
-                    reader, writer = await asyncio.open_unix_connection(path)
-                with contextlib.closing(writer):
-                    writer.write(f"{command}\n".encode())
-                    return (await reader.read()).decode(errors="replace")
-        except OSError as error:
-            raise Unavailable(f"HAProxy does not answer: {error.strerror or 'timed out'}") from error
+        return await _ask(self._socket, command, timeout)
 
     async def answers(self, timeout: float = COMMAND_TIMEOUT) -> bool:
         try:
@@ -92,6 +85,18 @@ class Process:
         except TimeoutError:
             self.send(signal.SIGKILL)
         self._socket = self._socket.replace(self._socket.with_suffix(RETIRED))
+
+
+async def _ask(socket_path: Path, command: str, timeout: float) -> str:
+    try:
+        async with asyncio.timeout(timeout):
+            with _short(socket_path) as path:
+                reader, writer = await asyncio.open_unix_connection(path)
+            with contextlib.closing(writer):
+                writer.write(f"{command}\n".encode())
+                return (await reader.read()).decode(errors="replace")
+    except OSError as error:
+        raise Unavailable(f"HAProxy does not answer: {error.strerror or 'timed out'}") from error
 
 
 @contextlib.contextmanager
@@ -135,8 +140,18 @@ async def start(directory: Path, predecessor: Process | None, timeout: float = S
     raise InternalError(f"HAProxy did not start: {alert[1].decode(errors='replace') if alert else ending}")
 
 
+async def finish_start(directory: Path) -> None:
+    """Lets `find` see a process whose agent was killed just after it started it. Raises OSError."""
+    new = directory / _UNNAMED
+    if new.exists():
+        with contextlib.suppress(Unavailable):
+            if pid := re.search(r"^Pid: (\d+)", await _ask(new, "show info", START_TIMEOUT), re.MULTILINE):
+                new.replace(directory / f"{pid[1]}{ACTIVE}")
+        new.unlink(missing_ok=True)
+
+
 def _spawn(program: str, directory: Path, predecessor: Process | None, output: int) -> Process:
-    new = directory / "new.sock"
+    new = directory / _UNNAMED
     new.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX) as api, _short(new) as path:
         api.bind(str(path))

@@ -2,7 +2,7 @@
 
 The files are written first. Then commands of the runtime API make the same change in the running process. A reload
 is the answer to everything else: a change that has no command, a command that fails, and an adopted process whose
-state is not known.
+state is not known. While reloads fail, the running process still gets the changes of tasks.
 """
 
 from __future__ import annotations
@@ -204,6 +204,7 @@ class Proxy:
             self._error = None
 
     async def _reconcile(self) -> None:
+        await process.finish_start(self._directory.path)
         active = process.find(self._directory.path, process.ACTIVE)
         if [one.pid for one in active] != [self.pid]:
             if self._process is not None and not active:
@@ -211,7 +212,7 @@ class Proxy:
             self._process, self._applied, self._retired = active[-1] if active else None, None, {}
         wanted, applied = self._wanted, self._applied
         if wanted is None:
-            if not active and self._directory.has_configuration():
+            if len(active) != 1 and self._directory.has_configuration():
                 await self._reload(active)
             return
         if wanted is applied or wanted == applied:
@@ -221,14 +222,23 @@ class Proxy:
         if applied is None and len(active) == 1 and self._directory.is_applied(self.pid, files):
             self._applied = wanted
             return
-        self._applied = None
+        await self._change(applied, wanted, files)
+
+    async def _change(self, applied: Configuration | None, wanted: Configuration, files: Mapping[str, str]) -> None:
+        self._applied, running = None, self._process
         await asyncio.to_thread(self._directory.write, files)
         commands = commands_between(applied, wanted, self._retired) if applied else None
         if applied and commands is not None and await self._execute(commands):
             present = {**self._retired, **applied.servers}
             self._retired = {path: server for path, server in present.items() if path not in wanted.servers}
         else:
-            await self._reload(process.find(self._directory.path, process.ACTIVE))
+            try:
+                await self._reload(process.find(self._directory.path, process.ACTIVE))
+            except (SwarmError, OSError):
+                untouched = commands is None and self._process is running
+                if applied and untouched and (partial := applied.with_tasks_of(wanted)) != wanted:
+                    await self._change(applied, partial, partial.files())  # also restores files that HAProxy can load
+                raise
         self._directory.mark_applied(self.pid, files)
         self._applied = wanted
 
@@ -310,6 +320,7 @@ class Proxy:
         self._left_out, self._pems, self._retired = (), {}, {}
         path = self._directory.path
         try:
+            await process.finish_start(path)
             running = process.find(path, process.ACTIVE) + process.find(path, process.RETIRED)
             for number in (signal.SIGUSR1, signal.SIGKILL):
                 await asyncio.gather(*(one.exited(self._grace_period) for one in running if one.send(number)))

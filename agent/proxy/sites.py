@@ -50,6 +50,11 @@ class Site:
     has_canary: bool = False
     closed: bool = False  # its options are unusable. It stays, so that its requests do not reach a shorter path
 
+    @property
+    def is_guarded(self) -> bool:
+        """Whether it refuses some requests."""
+        return bool(self.closed or self.users or self.route.allow or self.route.rate or self.route.max_body_bytes)
+
     @cached_property
     def backend(self) -> str:
         return backend_name(self.service_id, self.route)
@@ -102,7 +107,8 @@ def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sit
                 tasks = endpoints[service.id]
                 targets = _targets(service, route, tasks)
                 sites.routes[name] = Site(service.id, route, targets, users, bool(tasks), service.HasField("canary"))
-                if route.certificate.name:
+            if route.certificate.name and name in sites.routes:  # also of a closed route: the whole domain needs it
+                with sites.checking(f"the certificate of {route.domain!r}"):
                     sites.certificates[route.domain] = usable_pem(_data(snapshot, route.certificate))
     return sites
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from swarm.errors import SwarmError
 
-from agent.proxy import process
+from agent.proxy import configuration, process
 from agent.proxy import proxy as proxy_module
 from agent.proxy.proxy import this_host
 from agent.proxy.snapshot import ProxySnapshot, backend_name
@@ -186,6 +186,56 @@ def test_a_start_that_fails_is_reported_and_retried(node: Node, one: int, monkey
     eventually(lambda: node.site("other.test").request().status == 200 and not node.problems())
 
 
+def test_tasks_change_while_reloads_fail(node: Node, one: int, two: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    site, tasks = node.site("shop.test"), [task("a", "a1", one), task("b", "b1", one)]
+    node.apply(snapshot([service("a", "shop.test"), service("b", "gone.test")], tasks))
+    with monkeypatch.context() as patch:
+        patch.setattr(configuration, "_limits", lambda route: ["no-such-keyword"] if route.rate else [])
+        for name, port, version in (("a2", two, "two"), ("a3", one, "one")):
+            with pytest.raises(SwarmError, match="no-such-keyword"):
+                node.apply(shop(port, "new.test,rate=1", name=name))
+            assert site.request().json()["version"] == version
+        assert node.site("gone.test").request().status == 503
+        assert "cannot update its proxy" in node.problems()
+    node.apply(shop(two, "new.test,rate=1", name="a4"))
+    assert (node.site("new.test").request().json()["version"], node.problems()) == ("two", "")
+
+
+@pytest.mark.parametrize("named", [True, False])
+def test_a_new_agent_finishes_a_reload_without_a_manager(node: Node, one: int, named: bool) -> None:
+    node.apply(shop(one))
+    node.stop_agent()
+    (first,) = process.find(node.directory, process.ACTIVE)
+    second = node.call(process.start(node.directory, first))
+    if not named:
+        (node.directory / f"{second.pid}{process.ACTIVE}").rename(node.directory / "new.sock")
+    try:
+        node.start_agent()
+        eventually(lambda: not first.send(0) and not second.send(0))
+        assert node.site("shop.test").request().status == 200
+    finally:
+        second.send(signal.SIGKILL)
+
+
+def test_a_killed_process_is_replaced_while_an_older_one_has_connections(node: Node, one: int, two: int) -> None:
+    site = node.site("shop.test")
+    node.apply(shop(one))
+    with web_socket(site, Requests()) as echo, contextlib.closing(site.connection()) as idle:
+        idle.request("GET", "/")
+        idle.getresponse().read()
+        node.apply(shop(two, "other.test", name="a2"))
+        killed = node.proxy.pid
+        os.kill(killed, signal.SIGKILL)
+        eventually(lambda: node.proxy.pid not in (0, killed))
+        idle.request("GET", "/")
+        assert (idle.getresponse().headers["x-version"], echo(b"still open")) == ("two", True)
+
+
+def test_a_domain_may_look_like_a_file_of_another_certificate(node: Node, one: int) -> None:
+    node.apply(shop(one, "shop.test.ocsp", "shop.test.sctl"))
+    assert node.site("shop.test.ocsp").certificate() == der("shop.test.ocsp")
+
+
 def test_bad_secrets_affect_only_their_routes(node: Node, one: int) -> None:
     own, other = certificate("own.test", 7), certificate("other.test")
     secrets = {
@@ -194,9 +244,9 @@ def test_bad_secrets_affect_only_their_routes(node: Node, one: int) -> None:
         "broken": b"ann:$apr1$x$y",
     }
     routes = (
-        "own.test,certificate=own",
+        "own.test",
         "mixed.test,certificate=mixed",
-        "own.test/a,basic-auth=broken",
+        "own.test/a,basic-auth=broken,certificate=own",
         "own.test/b,basic-auth=lost",
     )
     node.apply(snapshot([service("a", *routes)], [task("a", "a1", one)], secrets=secrets, certificates=[]))

@@ -59,6 +59,25 @@ def versions(site: Site, count: int, headers: dict[str, str] | None = None) -> C
     return found
 
 
+def first_http2_data(site: Site, method: str, fields: dict[str, str], body: bytes = b"") -> bytes:
+    """The first DATA frame of the response to a request for /echo. Without a body, the request stays open."""
+
+    def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
+        return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+
+    data, headers, settings, end_stream, end_headers = 0, 1, 4, 1, 4
+    fields = {":method": method, ":scheme": "https", ":path": "/echo", ":authority": site.domain, **fields}
+    block = b"".join(b"\0%c%b%c%b" % (len(k), k.encode(), len(v), v.encode()) for k, v in fields.items())
+    request = frame(headers, end_headers, 1, block) + (frame(data, end_stream, 1, body) if body else b"")
+    with site.connect("h2") as connection, connection.makefile("rb") as incoming:
+        connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(settings, 0, 0) + request)
+        while True:
+            head = incoming.read(9)
+            payload = incoming.read(int.from_bytes(head[:3]))
+            if head[3] == data:
+                return payload
+
+
 def test_the_exact_domain_and_the_longest_path_win(node: Node, one: int, two: int) -> None:
     services = [
         service("a", "shop.app.test", "shop.app.test/api/v1/old", "only.app.test/here"),
@@ -114,7 +133,8 @@ def test_port_80_and_names_without_a_site(node: Node) -> None:
 
 
 def test_only_trusted_sources_name_the_client(node: Node, one: int) -> None:
-    services, tasks = [service("a", "shop.test", "inner.test,allow=192.0.2.7")], [task("a", "a1", one)]
+    services = [service("a", "shop.test", "inner.test,allow=192.0.2.7,allow=2001:db8:7::/48")]
+    tasks = [task("a", "a1", one)]
     shop, inner = {"Host": "shop.test", **FORGED}, {"Host": "inner.test", **FORGED}
     for trusted in ([], ["127.0.0.2", "10.0.0.0/8"]):
         node.apply(snapshot(services, tasks, trusted=trusted))
@@ -125,12 +145,18 @@ def test_only_trusted_sources_name_the_client(node: Node, one: int) -> None:
     assert forwarded(node.http("/", inner, source="127.0.0.2").json()["headers"]) == expected("192.0.2.7", "outer.test")
     two_hops = {**inner, "X-Forwarded-For": "192.0.2.66, 192.0.2.7, 10.1.1.1"}
     assert node.http("/", two_hops, source="127.0.0.2").status == 200
+    for last in ("unknown", "[2001:db8::1]:4000", "192.0.2.66:4000"):
+        assert node.http("/", {**inner, "X-Forwarded-For": f"192.0.2.7, {last}"}, source="127.0.0.2").status == 403
+    for client, status in {"2001:db8:7::1": 200, "2001:db8:8::1": 403}.items():
+        assert node.http("/", {**inner, "X-Forwarded-For": client}, source="127.0.0.2").status == status
     assert node.http("/", {**shop, "X-Forwarded-Proto": "http"}, source="127.0.0.2").status == 308
 
     node.apply(snapshot(services, tasks, trusted=["127.0.0.2"], proxy_protocol=True))
     header = b"PROXY TCP4 192.0.2.7 192.0.2.1 5000 443\r\n"
     assert node.http("/", shop, first=header).status == 400
     assert node.http("/", shop, source="127.0.0.2", first=header).status == 308
+    version_2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c" + bytes([192, 0, 2, 7, 192, 0, 2, 1, 1, 1, 0, 80])
+    assert node.http("/", inner, source="127.0.0.2", first=version_2).status == 308
     with socket.create_connection(("127.0.0.1", node.host.ports[1]), 30, ("127.0.0.2", 0)) as plain:
         plain.sendall(header)
         context = ssl.create_default_context(cadata=certificate("inner.test").chain_pem.decode())
@@ -145,20 +171,49 @@ def test_no_spelling_of_a_path_avoids_its_guard(node: Node, one: int) -> None:
         "shop.test/admin,basic-auth=users",
         "shop.test/admin/open",
         "shop.test/a/b,allow=192.0.2.0/24",
+        "shop.test/login,rate=1",
+        "shop.test/upload,max-body=1k",
     )
     node.apply(snapshot([service("a", *routes)], [task("a", "a1", one)]))
     shop = node.site("shop.test")
     for login, status in {b"ann:secret": 200, b"bob:secret": 200, b"ann:wrong": 401, b"eve:secret": 401}.items():
         header = {"Authorization": f"Basic {base64.b64encode(login).decode()}"}
         assert shop.request("/admin/x", headers=header).status == status
-    for path, status in {"/admin": 401, "/a/b/c": 403, "/admin/open": 200, "/admins": 200, "//x/.a/..b;c": 200}.items():
+    for path, status in {"/admin": 401, "/a/b/c": 403, "/admin/open": 200, "/admins": 200, "/x//.a/..b;c": 200}.items():
         assert shop.request(path).status == status, path
     for path in (
         "//admin", "/./admin", "/x/../admin", "/%61dmin", "/ADMIN", "/x/%2e%2e/admin", "/x/..%2fadmin", "/x/..;/admin",
         "/admin;x", "/;x/admin", "/\\admin", "/admin%2fx", "/admin%00", "/admin/open/..", "/admin/open/../x", "/a//b",
         "/a%2Fb", "/admin%3f", "/admin#", "/%zz/../admin", "admin", "https://shop.test//admin",
+        "//x/admin", "/\\x/admin", "/%6cogin", "/Upload",
     ):  # fmt: skip
         assert shop.request(path).status == 400, path
+
+
+def test_no_spelling_of_a_host_and_no_tunnel_avoids_a_guard(node: Node, one: int) -> None:
+    node.apply(snapshot([service("a", "*.app.test", "admin.app.test,basic-auth=users")], [task("a", "a1", one)]))
+    other = node.site("x.app.test")
+    for host, status in {
+        "admin.app.test": 401, "ADMIN.app.test.:1": 401, "y.app.test": 200, "admin.app.test,x.app.test": 404,
+        "x.app.test:1@admin.app.test": 404, "*.app.test": 404,
+    }.items():  # fmt: skip
+        assert other.request(headers={"Host": host}).status in (status, 400 if status == 404 else status), host
+    for protocols in ("h2c", "other, H2C"):
+        seen = other.request(headers={"Connection": "Upgrade", "Upgrade": protocols}).json()["headers"]
+        assert "h2c" not in seen.get("upgrade", "").lower()
+    with contextlib.closing(other.connection()) as connection:
+        connection.request("CONNECT", "x.app.test:443", headers={"Host": "x.app.test:443"})
+        assert connection.getresponse().status == 405
+
+
+def test_websockets_and_the_size_of_bodies_in_http2(node: Node, one: int) -> None:
+    node.apply(snapshot([service("a", "shop.test,max-body=1k")], [task("a", "a1", one)]))
+    shop = node.site("shop.test")
+    opening = {":protocol": "websocket", "sec-websocket-version": "13"}
+    assert socket.gethostname().encode() in first_http2_data(shop, "CONNECT", opening)
+    assert first_http2_data(shop, "POST", {"content-length": "2"}, b"hi") == b"hi"
+    assert b"larger than 1024" in first_http2_data(shop, "POST", {"content-length": "1025"}, b"x" * 1025)
+    assert b"needs a Content-Length" in first_http2_data(shop, "POST", {}, b"hi")
 
 
 def test_limits(node: Node, one: int) -> None:
