@@ -6,9 +6,9 @@ import asyncio
 import logging
 import math
 from collections import Counter, deque
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
 from swarm.clock import Clock
 from swarm.errors import SwarmError
@@ -20,9 +20,6 @@ from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic
 from agent.proxy.snapshot import ProxySnapshot, backend_name
 from agent.proxy.traffic import counters
 from agent.proxy.traffic.counters import Series
-
-if TYPE_CHECKING:
-    from agent.proxy.proxy import Proxy
 
 log = logging.getLogger(__name__)
 
@@ -44,6 +41,18 @@ class _Step:
     began: float
     ended: float
     counts: Counter[tuple[str, str, str, int, int]]
+
+
+class Proxy(Protocol):
+    """What the meter needs of `agent.proxy.proxy.Proxy`, whose configuration imports this directory."""
+
+    snapshot: ProxySnapshot | None
+    before_reload: list[Callable[[], Awaitable[None]]]
+
+    @property
+    def pid(self) -> int: ...
+
+    async def ask(self, command: str) -> str: ...
 
 
 class Meter:
