@@ -23,6 +23,12 @@ def query(statement: str, *values: str) -> list[tuple[str]]:
 
 
 class Guestbook(BaseHTTPRequestHandler):
+    def handle(self) -> None:
+        try:
+            super().handle()
+        except psycopg2.OperationalError:
+            self.send_error(503, "The database is not available")
+
     def do_GET(self) -> None:
         entries = query("SELECT text FROM entries ORDER BY id DESC LIMIT 100")
         self.send_response(200)

@@ -12,12 +12,14 @@ from tests import ROOT
 from tests.support.lab import SWARMCTL, TestLab
 
 TUTORIAL = (ROOT / "docs/tutorial.md").read_text().partition("## 2.")[2]
+QUICK = "services: {web: &quick {deploy: {update_config: {monitor: 500ms}}}, db: *quick}"
 
 
 def test_the_tutorial_can_be_followed(lab: TestLab, examples: Path, forwarded_port: int, tmp_path: Path) -> None:
     directory = shutil.copytree(examples / "guestbook", tmp_path / "compose-examples/guestbook")
     blocks = re.findall(r"^```(\w*)\n(.*?)^```", TUTORIAL, re.MULTILINE | re.DOTALL)
     (directory / "vault.txt").write_text(next(text for language, text in blocks if language))
+    (directory / "quick.yaml").write_text(QUICK)
     (tmp_path / "backups").mkdir()
     script = "".join(text for language, text in blocks if not language)
     for old, new in {
@@ -32,7 +34,8 @@ def test_the_tutorial_can_be_followed(lab: TestLab, examples: Path, forwarded_po
         assert old in script
         script = script.replace(old, new)
     path = f"{SWARMCTL.parent}:{os.environ['PATH']}"
-    environment = {**os.environ, "SWARM_LAB": lab.name, "PATH": path, "COMPOSE_FILE": "compose.yaml:lab.yaml"}
+    files = "compose.yaml:lab.yaml:quick.yaml"
+    environment = {**os.environ, "SWARM_LAB": lab.name, "PATH": path, "COMPOSE_FILE": files}
     try:
         done = subprocess.run(
             ["sh", "-exc", script],
