@@ -1,6 +1,6 @@
 """How HAProxy counts responses, and how its counters are read. Pure.
 
-HAProxy has no histograms, so a stick table serves as one. Its key names backend, server, status class and latency bucket,
+HAProxy has no histograms, so a stick table serves as one. Its key names server, backend, status class and latency bucket,
 and tracking a key counts it. Version 2.6 cannot track a key in a response that HAProxy makes itself. A second table counts
 those by backend, and the servers' own statistics say which task caused them.
 """
@@ -25,16 +25,16 @@ backend responses
 backend own_responses
   stick-table type string len 64 size 100k expire 11m store gpc(6)
 """
-# For the backend of each route, before any rule that responds.
+# For the backend of each route, before any rule that responds. `txn.route` is the name of the backend.
 RULES = (
     "http-request track-sc1 be_name table own_responses",
     "http-request set-var(txn.began) date(0,ms)",
     f"http-response set-var(txn.bucket) date(0,ms),sub(txn.began),map_int({BUCKETS_FILE})",
     "http-response set-var(txn.class) status,div(100)",
-    "http-response set-var(txn.server) srv_name",
-    "http-response track-sc2 be_name,concat(/,txn.server),concat(/,txn.class),concat(/,txn.bucket) table responses",
+    "http-response track-sc2 srv_name,concat(/,txn.route),concat(/,txn.class),concat(/,txn.bucket) table responses",
+    "http-after-response allow if { sc2_tracked }",
     *(
-        f"http-after-response set-var(txn.counted) sc_inc_gpc({digit},1) if !{{ sc2_tracked }} {{ status {digit}00:{digit}99 }}"
+        f"http-after-response set-var(txn.counted) sc_inc_gpc({digit},1) if {{ status {digit}00:{digit}99 }}"
         for digit in (3, 4, 5)
     ),
 )
@@ -64,7 +64,7 @@ class Series(NamedTuple):
 def parse_tables(text: str) -> dict[Series, int]:
     """The counters in the answer to SHOW_TABLES."""
     found: Counter[Series] = Counter()
-    for backend, task_id, digit, bucket, number in _RESPONSES.findall(text):
+    for task_id, backend, digit, bucket, number in _RESPONSES.findall(text):
         found[Series(backend, task_id, min(max(int(digit), 1), 5), int(bucket))] += int(number)
     for backend, *numbers in _OWN_RESPONSES.findall(text):
         for digit, number in enumerate(numbers, 3):
