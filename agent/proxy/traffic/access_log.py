@@ -33,6 +33,7 @@ log = logging.getLogger(__name__)
 LIMIT, FILES = 40 << 20, 4  # bytes on disk, and the files that share them
 SOCKET = "access.sock"  # in HAProxy's root directory
 CHECK_INTERVAL = 1.0  # seconds between two looks at the setting
+IDLE_INTERVAL = 5.0  # the same on a node without a proxy
 BLOCK = 1 << 16  # bytes
 BATCH_DELAY = 0.05  # seconds for which lines gather in the socket
 
@@ -77,7 +78,7 @@ class AccessLog:
                     await asyncio.to_thread(shutil.rmtree, self.path.parent)
             except* OSError as errors:
                 log.debug("cannot keep the access log now: %s", errors.exceptions[0])
-            await asyncio.sleep(CHECK_INTERVAL)
+            await asyncio.sleep(CHECK_INTERVAL if self._settings() else IDLE_INTERVAL)
 
     def _is_on(self) -> bool | None:
         snapshot = self._settings()

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+
 from playwright.sync_api import expect
 
 from tests.cluster.test_dashboard import TIMEOUT, opened
 from tests.support.https.lab import HttpsLab
-from tests.support.lab import eventually
+from tests.support.lab import SWARMCTL, eventually
 
 
 def test_a_service_that_answers_with_errors_is_seen_everywhere(https: HttpsLab) -> None:
@@ -35,6 +38,13 @@ def test_a_service_that_answers_with_errors_is_seen_everywhere(https: HttpsLab) 
             return {line.split()[1] for line in lines if " GET till.test /status/500 HTTP/1.1 500 " in line}
 
         eventually(lambda: logged_by() == {f"till@{host.name}" for host in lab.layout.managers})
+
+        command, environment = [SWARMCTL, "route", "logs", "-f", "-n1", "till"], {**os.environ, "SWARM_LAB": lab.name}
+        with subprocess.Popen(["timeout", "60", *command], env=environment, stdout=subprocess.PIPE) as following:
+            assert following.stdout is not None and following.stdout.readline()
+            sites[-1].request("/later")
+            assert any(b" /later " in line for line in following.stdout)
+            following.terminate()
 
         lab.swarmctl("service", "update", "--quiet", "--update-monitor=1s", "--env-add=VERSION=2", "till")
         eventually(lambda: "service till" not in lab.run("status").stdout)

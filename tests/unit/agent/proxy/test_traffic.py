@@ -20,6 +20,7 @@ from swarm.v1.node_pb2 import AccessFilter
 from swarm.v1.traffic_pb2 import ServiceTraffic
 
 from agent.logs.files import size_and_time
+from agent.proxy import process
 from agent.proxy.traffic.access_log import AccessLines, AccessLog
 from agent.proxy.traffic.counters import Series, increase
 from agent.proxy.traffic.meter import Meter
@@ -178,11 +179,17 @@ def test_the_access_log(node: Node, one: int, tmp_path: Path) -> None:
         eventually(lambda: len(logged(log)) == 3)
         shop, wildcard, unknown = sorted(logged(log), reverse=True)
         assert shop == "shop 127.0.0.1 GET shop.test / HTTP/1.1 200 a"
-        assert unknown == "- 127.0.0.1 GET a?b?[2j /a HTTP/1.1 404 <NOSRV>"
+        assert unknown == "- 127.0.0.1 GET a?b?[2j /a HTTP/1.1 404 <NOSRV>" or "<BADREQ> 400" in unknown  # since 3.0
+        assert unknown.isprintable()
         assert logged(log, 1, service_id="shop") == logged(log, domain="shop.test") == [shop]
         assert logged(log, domain="*.app.test") == logged(log, domain="x.app.test") == [wildcard]
 
+    with receiving(node, tmp_path / "access", limit=8000) as log:  # the next agent
+        # HAProxy 3.0 sends one more line to the previous agent, so a single request is not enough.
+        eventually(lambda: node.http("/next", {"Host": "other.test"}) and len(logged(log)) > 3)
+        assert len([line for line in logged(log) if " /next " not in line]) == 3
         node.apply(snapshot(services[:1], tasks, access_log=True))  # a reload
+        eventually(lambda: not process.find(node.directory, process.RETIRED))
         for number in range(200):
             node.http(f"/{number}", {"Host": "other.test"})
         eventually(lambda: any(" /199 " in line for line in logged(log)))
