@@ -17,7 +17,7 @@ from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, j
 from orchestrator.cli.dashboard.overview import counted, service_badge, service_problem, short_name, sign_of
 from orchestrator.cli.dashboard.paths import event_path, log_path, service_path
 from orchestrator.cli.dashboard.reading import NamedTask, ServiceDetails, without_past_runs
-from orchestrator.cli.dashboard.traffic import route_rows
+from orchestrator.cli.dashboard.traffic import route_rows, routes_line
 from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.rows import problem_of
 
@@ -37,7 +37,7 @@ def service_page(details: ServiceDetails, traffic: Traffic | None = None) -> Pag
     ended.sort(key=lambda each: each.task.status.at.ToNanoseconds(), reverse=True)
     return titled(
         service.spec.name,
-        Region("state", {"now": state(details)}),
+        Region("state", {"now": state(details, traffic)}),
         actions(service, may_change=details.may_change),
         tag("h2", "Tasks"),
         Region("tasks", _rows(current, details, "The service has no tasks."), "ul", {"class": "tasks"}),
@@ -52,7 +52,7 @@ def service_page(details: ServiceDetails, traffic: Traffic | None = None) -> Pag
     )
 
 
-def state(details: ServiceDetails) -> Markup:
+def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
     """The health, now and in the last hours."""
     summary = details.summary
     seen = service_badge(summary)
@@ -67,6 +67,7 @@ def state(details: ServiceDetails) -> Markup:
             tag("strong", seen.word.capitalize()),
             f" · {counted(summary)} tasks" if "/" in counted(summary) else f" · {counted(summary)}",
         ),
+        routes_line(summary.service, traffic),
         tag("p", f"Uses {used} of memory", class_="note") if used else None,
         tag("p", problem, class_="problem") if problem else None,
         tag("p", f"Last change: {update.message}", class_="note") if update.message not in ("", problem) else None,

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from orchestrator.client.caller import Caller
 
 PERIOD = 5.0  # seconds between two readings while a page is open
-NAMED = 2  # routes that the first page names for a service
+NAMED = 2  # routes that `routes_line` names
 MANY_ERRORS = 0.05  # share of the requests
 
 
@@ -33,7 +33,7 @@ def read_traffic(managers: Caller[OverviewStub]) -> Traffic | None:
 
 
 def routes_line(service: types.Service, traffic: Traffic | None) -> Markup | None:
-    """For the service's row on the first page."""
+    """The routes of a service in one line, with the figures of all together."""
     names = [route_name(route) for route in service.spec.routes]
     if not names:
         return None
