@@ -5,6 +5,7 @@
 `./dev bench --scale [--hosts N --tasks M]` measures large swarms with simulated hosts: see `tests.bench.scale`.
 `./dev bench --scale --join [--hosts N]` measures how long hosts take to join: see `tests.bench.scale.joins`.
 `./dev bench --images [--megabytes N]` measures how fast an image spreads: see `tests.bench.images`.
+`./dev bench --https` measures the proxy beside HAProxy and Traefik: see `tests.bench.https`.
 `./dev bench --dashboard SERVICES` measures whether the web page stays smooth: see `tests.bench.dashboard`."""
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
-from tests.bench import builds, dashboard, engine, failover, images, raft, stack, volumes
+from tests.bench import builds, dashboard, engine, failover, https, images, raft, stack, volumes
 from tests.bench.docker_swarm import DockerSwarm
 from tests.bench.ours import Ours, usable
 from tests.bench.scale import table as scale
@@ -61,8 +62,11 @@ def main() -> None:
     parser.add_argument("--files", type=int, default=300_000, help="with --volumes")
     parser.add_argument("--images", action="store_true", help="only a large image, from peers and from a registry")
     parser.add_argument("--megabytes", type=int, default=500, help="with --images")
+    parser.add_argument("--https", action="store_true", help="only the proxy, beside HAProxy and Traefik")
     options = parser.parse_args()
-    if options.images:
+    if options.https:
+        https.main(options.runs)
+    elif options.images:
         images.main(options.megabytes, options.runs)
     elif options.volumes:
         volumes.main(options.volumes, options.gigabytes, options.files)
