@@ -23,6 +23,7 @@ from swarm.rpc.retry import Backoff, retry
 from swarm.v1 import control_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer
 from swarm.v1.node_pb2 import ResolveImageResponse
+from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.health_history import HealthHistory
@@ -62,7 +63,8 @@ class Calls(ControlServicer):
     """Base class of the groups of calls.
 
     `resolve` asks a registry for an image's digest. It takes the image and credentials: base64 of user:password, or "".
-    `agent_channel` returns the connection to a node's agent."""
+    `agent_channel` returns the connection to a node's agent.
+    `until_served` waits briefly until the proxies have the routes of a service."""
 
     store: Store
     transactions: Transactions
@@ -71,6 +73,7 @@ class Calls(ControlServicer):
     _: KW_ONLY
     resolve: Callable[[str, str], Awaitable[ResolveImageResponse]]
     agent_channel: AgentChannel
+    until_served: Callable[[ServiceSpec], Awaitable[None]]
     clock: Clock
     ids: IdSource
     rng: random.Random

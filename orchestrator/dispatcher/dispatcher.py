@@ -81,6 +81,7 @@ class Dispatcher:
         self.dismissed = False  # whether the leader accepts bundles said that this node is no longer a manager
         self._period_from_leader: float | None = None
         self._watermark = 0
+        self._watermark_moved = Pulse()
         self._watch: Watch | None = None
         self._settings = SettingsSource(self.snapshot, self.period)
 
@@ -270,8 +271,13 @@ class Dispatcher:
         if index <= self._watermark:
             return
         self._watermark = index
+        self._watermark_moved.beat()
         for session in self._sessions_of(self.mirrors.stopping_nodes):
             session.outbox.watermark(index, urgent=not self._throttled)
+
+    async def until_applied(self, index: int) -> None:
+        """Returns when all live nodes have applied every change up to `index`. The caller sets the deadline."""
+        await self._watermark_moved.wait_until(lambda: self._watermark >= index)
 
     def end_session(self, session_id: str, end: dispatcher.SessionEnd) -> None:
         """Ends a session of this manager for the leader."""

@@ -18,6 +18,7 @@ from orchestrator.store import Snapshot
 from orchestrator.store.states import is_serving
 
 MIN_REQUESTS = 20  # in the window; fewer are no verdict
+MIN_UNANSWERED = 3  # the same if no task has answered at all; somebody who tries a new site sends no more
 RAISED_ABOVE, CLEARED_BELOW = 0.5, 0.25  # shares of 5xx; the gap keeps the finding from flapping
 HELD_FOR = 300.0  # seconds for which the finding outlasts its last request
 
@@ -45,7 +46,7 @@ def failing_services(
             known = None
         seen = Failing(now, now, revisions, failed, requests, is_silent=not responses.latency)
         if known is None:
-            if requests >= MIN_REQUESTS and failed > requests * RAISED_ABOVE:
+            if requests >= (MIN_UNANSWERED if seen.is_silent else MIN_REQUESTS) and failed > requests * RAISED_ABOVE:
                 found[service.id] = seen
         elif not requests:
             if now - known.seen_at < HELD_FOR:

@@ -181,7 +181,8 @@ def renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Change]:
     stored = serving(snapshot, domain)
     if stored is None:
         raise NotFound(
-            f"the swarm issues no certificate for {domain!r}; `swarmctl route ls` shows the domains and their issuers"
+            f"the swarm issues no certificate for {domain!r}; `swarmctl route ls` shows the issuers, "
+            "and `swarmctl secret update` replaces a certificate of your own"
         )
     if stored.failure.kind == RATE_LIMIT and seconds_of(stored.retry_at) > now:
         until = rfc3339(stored.retry_at.seconds, 0)

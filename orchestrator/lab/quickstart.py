@@ -283,6 +283,8 @@ async def main() -> None:
         show(f"asked {response.asked}: {response.text} ({response.place.task} on {response.place.node})")
     name = "swarmctl" if shutil.which("swarmctl") else str(SWARMCTL)
     show("\nThe lab keeps running. Try:")
+    if overriding := [key for key, value in TARGET.items() if os.environ.get(key, "") not in ("", value)]:
+        show(f"  unset {' '.join(overriding)}  # the quickstart's lab is `{DEFAULT_LAB}`")
     show(f"  {name} service scale web=6")
     show(f"  {name} service logs -f web")
     show(f"  {name} lab kill w1          # power a host off and watch `{name} service ps web`")

@@ -67,6 +67,7 @@ from orchestrator.manager.leadership import LeaderWork
 from orchestrator.manager.options import RunOptions
 from orchestrator.manager.roles import RoleKeeper
 from orchestrator.manager.scheduled_backups import ScheduledBackups
+from orchestrator.manager.serving import until_served
 from orchestrator.manager.upgrades import FeatureKeeper
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.raft import RaftConfig, RaftNode
@@ -220,6 +221,7 @@ class Manager:
             forwarder,
             resolve=self._images.resolve,
             agent_channel=channels.to_agent,
+            until_served=partial(until_served, self.store, self._dispatcher.hub.until_applied),
             clock=self._clock,
             ids=id_source(),
             rng=self._rng,

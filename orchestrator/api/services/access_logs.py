@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.errors import FailedPrecondition, NotFound
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.v1.node_pb2 import AccessFilter
 
 from orchestrator.api.lookup import find_service
@@ -34,7 +34,9 @@ def _filter(snapshot: Snapshot, reference: str) -> AccessFilter:
     """Raises NotFound, InvalidArgument."""
     if not reference:
         return AccessFilter()
-    domain = reference.lower()
+    domain = reference.lower().removeprefix("https://").removesuffix("/")
+    if "/" in domain:
+        raise InvalidArgument(f"access logs are chosen by domain or service, not by path; write {domain.split('/')[0]}")
     if any(map(snapshot.services.with_domain, (domain, f"*.{domain.partition('.')[2]}"))):
         return AccessFilter(domain=domain)
     try:

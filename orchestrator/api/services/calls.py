@@ -162,6 +162,8 @@ class ServiceCalls(Calls):
         written = await self._write(types_pb2.Service, request.request_id, decide)
         service = written or find_service(self.store.snapshot(), request.reference)
         warnings += canary_warnings(current, service, request)
+        if service.spec.routes != current.spec.routes:
+            await self.until_served(service.spec)
         return control_pb2.UpdateServiceResponse(service=service, warnings=warnings)
 
     async def SetServiceStopped(

@@ -41,7 +41,7 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: SwarmList
 
 def _row(summary: RouteSummary) -> list[str | Cell]:
     left = summary.expires_at.seconds - time.time()
-    expires = f"in {words.plural(int(left // 86400), 'day')}" if left > 0 else ""
+    expires = f"in {words.plural(round(left / 86400), 'day')}" if left > 0 else ""
     return [
         Cell(summary.name, "bold"),
         summary.service_name,

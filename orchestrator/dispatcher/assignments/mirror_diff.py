@@ -21,6 +21,7 @@ class MirrorDiff:
     network_nodes: dict[str, set[str]] = field(default_factory=dict)  # changed network → its nodes
     readers: dict[Reader, Fragments] = field(default_factory=dict)  # what each session gets of large services
     sampled: bool = False  # a large service changed
+    proxies: set[str] = field(default_factory=set)  # nodes whose routes or certificates change
     programs_all: bool = False  # the endpoint table of the ingress network changes
     replacing: set[str] = field(default_factory=set)  # nodes with an update of a task that replaces another
     joined: set[str] = field(default_factory=set)  # nodes that were added to a network
@@ -33,13 +34,13 @@ class MirrorDiff:
         return {*self.nodes, *self._network_parts, *(reader.node_id for reader in self.readers)}
 
     def programming(self) -> set[str] | None:
-        """The nodes whose endpoint table may change, and which must acknowledge `index`. None means all nodes.
+        """The nodes whose endpoint table or proxy may change, and which must acknowledge `index`. None means all nodes.
 
         Only a session's own manager knows its samples. It acknowledges for the nodes that a change does not reach.
         """
         if self.programs_all:
             return None
-        return self.joined.union(*self.network_nodes.values())
+        return self.joined.union(self.proxies, *self.network_nodes.values())
 
     def of(self, node_id: str, reader: Reader | None = None) -> Fragments:
         """The changes for `node_id`. Do not modify the result: sessions may share it."""

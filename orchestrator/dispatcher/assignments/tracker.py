@@ -169,6 +169,7 @@ class Mirrors:
         for node_id, fragments in self._proxies.apply(self.snapshot, touched).items():
             if diff is not None:
                 _send(fragments, [node_id], diff)
+                diff.proxies.update([node_id] if fragments else ())
 
     def _follow_peer(self, node_id: str, diff: MirrorDiff | None) -> None:
         node = self.snapshot.nodes.get(node_id)

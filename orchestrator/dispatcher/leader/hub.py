@@ -319,7 +319,7 @@ class LeaderSide:
             self._hub.announce_watermark(watermark)
             for relay in self._relays.values():
                 relay.watermark(watermark)
-            # Only stopping tasks wait for the watermark. Without this pause, each status of a starting service would
+            # Only stopping tasks and changed routes wait for it. Without this pause, each status of a starting service would
             # cause an announcement.
             await asyncio.sleep(WATERMARK_INTERVAL)
 

@@ -78,7 +78,7 @@ def _blocks(data: bytes) -> tuple[list[bytes], bytes]:
             keys.append(block)
     if not 1 <= len(chain) <= MAX_CHAIN or len(keys) != 1:
         raise InvalidArgument(
-            f"it has {len(chain)} certificates and {len(keys)} keys, and needs a chain and one key as PEM; "
+            f"it needs a chain of certificates and one key as PEM (certificates: {len(chain)}, keys: {len(keys)}); "
             "make it with `cat fullchain.pem privkey.pem`"
         )
     return chain, keys[0]

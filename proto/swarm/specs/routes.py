@@ -136,6 +136,10 @@ class _Size(Count):
 
 class _Secret(Text):
     def parse(self, text: str, where: str) -> RouteSecret:
+        if re.search("[/:]", text):
+            raise InvalidArgument(
+                f"{where} takes the name of a secret; make one with `swarmctl secret create NAME FILE`"
+            )
         check_name(where, text, dots=True, maximum=MAX_SECRET_NAME)
         return RouteSecret(name=text)
 

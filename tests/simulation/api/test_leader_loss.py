@@ -66,6 +66,7 @@ class Manager:
             self.log,
             forwarder,
             resolve=_resolve,
+            until_served=lambda spec: asyncio.sleep(0),
             agent_channel=no_agents,
             clock=SystemClock(),
             ids=id_source(),

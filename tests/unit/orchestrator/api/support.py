@@ -95,6 +95,7 @@ class Api:
             self.log,
             self.forwarder,
             resolve=self._resolve,
+            until_served=lambda spec: asyncio.sleep(0),
             agent_channel=agent_channel,
             clock=self.clock,
             ids=self.ids,

@@ -54,7 +54,7 @@ def test_it_clears_when_an_update_has_replaced_the_tasks() -> None:
 
 
 def test_the_proxys_own_errors_count_only_if_tasks_ran_all_the_time() -> None:
-    refused = Traffic(services={"db": ServiceTraffic(routes={"db.test": Responses(classes={5: 30})})})
+    refused = Traffic(services={"db": ServiceTraffic(routes={"db.test": Responses(classes={5: 3})})})
     assert not failing_services(running(since=5), refused, {}, NOW)
     (found,) = traffic_findings(running(), failing_services(running(), refused, {}, NOW))
     assert "listen on the route's port" in found.advice

@@ -213,7 +213,7 @@ def test_secrets_that_a_proxy_cannot_use_are_refused_without_their_content() -> 
         ("*.shop.test,certificate=s", other, "not for *.shop.test"),
         ("shop.test,certificate=s", certificate_pem(), "is for no domain"),
         ("shop.test,certificate=s", certificate_pem("shop.test", curve=ec.SECP192R1), "too weak"),
-        ("a.shop.test,certificate=s", chain, "1 certificates and 0 keys"),
+        ("a.shop.test,certificate=s", chain, "certificates: 1, keys: 0"),
         ("a.shop.test,certificate=s", chain + key, "does not belong"),
         ("a.shop.test,certificate=s", pem.replace(b"MII", b"AAA", 1), "damaged"),
         ("a.shop.test,certificate=s", pem.replace(b"EC PRIVATE", b"ENCRYPTED PRIVATE"), "has a password"),
