@@ -25,13 +25,14 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 def shared_site() -> Iterator[Site]:
     with servers(["bookworm", "trixie", "bookworm"], installed=True) as site:
         site.form_swarm()
+        site.hosts[0].swarmctl("swarm", "update", "--proxy-constraint-add", "node.platform.os==linux")
         yield site
 
 
 @pytest.fixture
 def swarm(shared_site: Site) -> Iterator[Site]:
-    """A manager and two workers behind ufw, with the image `web`. Tests share it, so each must undo its changes to the
-    servers. The fixture boots servers that are off, and removes services and containers."""
+    """A manager and two workers behind ufw, all proxy nodes, with the image `web`. Tests share it, so each must undo
+    its changes to the servers. The fixture boots servers that are off, and removes services and containers."""
     yield shared_site
     shared_site.each(lambda host: host.running or host.boot())
     shared_site.wait_ready()

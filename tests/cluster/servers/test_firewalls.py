@@ -17,6 +17,7 @@ TIMEOUT = 120.0  # seconds
 TUNNEL_PORT = 7789
 INGRESS, HOST_MODE, STANDALONE = 8080, 8081, 8082
 CLUSTER_PORTS = (2377, 2378, 7946)
+PROXY_PORTS = (80, 443)
 # Suite, firewall, and the command that reloads it. The first two are managers.
 SERVERS = (
     ("bookworm", "ufw", "ufw reload"),
@@ -68,7 +69,7 @@ def join(site: Site, host: Host, role: str = "worker", **options):
 
 
 def assert_swarm_works(site: Site) -> None:
-    """Every published port of every server responds, containers reach the outside, and members reach each other."""
+    """All published ports and proxies respond, containers reach the outside, and members reach each other."""
     listening = {f"{host.name}:{port}" for host in site.hosts[:2] for port in CLUSTER_PORTS}
     listening |= {f"{host.name}:7946" for host in site.hosts}
 
@@ -85,6 +86,7 @@ def assert_swarm_works(site: Site) -> None:
             )
         )
         soon(lambda: reached(host, site.hosts) == listening)
+        soon(lambda: len(reached(site.laptop, [host], PROXY_PORTS)) == len(PROXY_PORTS))
 
     site.each(works)
     soon(lambda: reached(site.laptop, site.hosts, (22, *CLUSTER_PORTS)) == {f"{host.name}:22" for host in site.hosts})
@@ -114,7 +116,8 @@ def test_a_swarm_works_behind_every_firewall_and_only_members_reach_its_ports(si
     last.run("ip address add 192.168.77.99/32 dev eth0; ip route replace 192.168.77.0/24 dev eth0 src 192.168.77.99")
 
     first.run(WEB)
-    ports = ("-p", f"{INGRESS}:80", "-p", f"mode=host,published={HOST_MODE},target=80")
+    first.swarmctl("swarm", "update", "--proxy-constraint-add", "node.platform.os==linux")
+    ports = ("--domain", "web.test,port=80", "-p", f"{INGRESS}:80", "-p", f"mode=host,published={HOST_MODE},target=80")
     first.swarmctl("service", "create", "--name", "web", "--mode", "global", *ports, "web")
     site.each(lambda host: host.run(f"swarmctl run -d --name alone --restart always -p {STANDALONE}:80 web"))
     assert_swarm_works(site)
@@ -155,6 +158,10 @@ def test_a_swarm_works_behind_every_firewall_and_only_members_reach_its_ports(si
     third.run("systemctl start swarmd")
     soon(lambda: "inactive" in third.swarmctl("info", check=False).stdout)
     soon(lambda: not our_rules(third))
+
+    first.swarmctl("service", "update", "--domain-rm", "web.test", "web")
+    for host in (first, second, beside_docker, last):
+        soon(lambda host=host: "dport 443" not in host.run("nft list ruleset").stdout)
 
     # The operator opens only the managers' port by hand, so nodes can report what else their firewalls block.
     first.run("ufw allow 2378/tcp")

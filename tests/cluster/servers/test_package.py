@@ -62,7 +62,8 @@ def start_containers(host: Host) -> None:
     flags = ("--stop-signal", "SIGINT")
     host.swarmctl("run", "-d", "--name", "alone", "-p", "81:80", "-v", "data:/data", *flags, "web", *POLITE, "alone")
     mount = "type=volume,source=data,target=/data"
-    host.swarmctl("service", "create", "--name", "web", "-p", "80:80", "--mount", mount, *flags, "web", *POLITE, "task")
+    flags += ("-p", "8080:80", "--mount", mount, *(["--domain", "web.test,port=80"] if is_new(host) else []))
+    host.swarmctl("service", "create", "--name", "web", *flags, "web", *POLITE, "task")
     eventually(lambda: host.run("cd /var/lib/swarm/volumes/data; ls alone.up task.up"), timeout=120)
 
 
@@ -89,7 +90,9 @@ def test_the_package_adopts_a_pip_installation_and_keeps_its_containers(site: Si
     host.swarmctl("swarm", "update", "--dispatcher-heartbeat", "30s")  # or a slow restart counts as a failed node
     containers = host.run("pgrep -fx 'sleep 1000'").stdout
 
+    host.run("systemctl enable --now haproxy")
     first = install(host)
+    host.run("systemctl is-enabled haproxy; systemctl is-active haproxy")  # it is the operator's
     assert links(host) == [first, "/opt/swarmctl"]
     assert daemon(host)[0] == f"{first}/bin/python"
     assert daemon(host)[-2:] == ["--labels", "zone=a"]
@@ -136,6 +139,7 @@ def test_a_pip_installation_is_removed_although_swarmd_is_dead_and_volumes_stay(
         assert host.swarmctl("system", "install", timeout=600).stdout == "swarmd runs from /opt/swarmctl\n"
     host.run("getent group swarm docker; test ! -e /etc/systemd/system/swarmd.service")
     start_containers(host)
+    eventually(lambda: host.run("pgrep -u haproxy"), timeout=120)
     host.run("mkdir /srv/own; touch /srv/own/file")
     bound = "type=volume,source=bound,target=/own,volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/srv/own"
     host.swarmctl("run", "-d", "--mount", bound, "web")

@@ -26,6 +26,16 @@ def notes(host: Host, volume: str) -> list[str]:
     return host.run(f"cat /var/lib/swarm/volumes/{volume}/log", check=False).stdout.split()
 
 
+def check_https(site: Site, host: Host, domain: str) -> None:
+    """The laptop knows the CA from `trust_routes`."""
+    curl = f"curl -fsS -m 20 --cacert routes.pem --resolve {domain}:443:{host.address} https://{domain}/"
+    eventually(lambda: site.laptop.run(curl).stdout, timeout=120, period=0.5)
+
+
+def trust_routes(site: Site) -> None:
+    site.laptop.put("routes.pem", site.hosts[0].swarmctl("route", "ca").stdout)
+
+
 def start_containers(host: Host, name: str) -> None:
     """Two standalone containers, each with a volume of the same name."""
     host.swarmctl(
@@ -74,7 +84,9 @@ def check_containers(host: Host, name: str) -> None:
 
 def test_a_reboot_replaces_tasks_and_stops_each_container_by_its_settings(swarm: Site) -> None:
     manager, *workers = swarm.hosts
-    manager.swarmctl("service", "create", "--name", "each", "--mode", "global", "web")
+    manager.swarmctl("service", "create", "--name", "each", "--mode", "global", "--domain", "each.test,port=80", "web")
+    trust_routes(swarm)
+    swarm.each(lambda host: check_https(swarm, host, "each.test"))
     manager.swarmctl("node", "update", "--availability", "pause", manager.name)
     health = "--health-cmd", "wget -qO- 127.0.0.1", "--health-interval", "1s"
     manager.swarmctl("service", "create", "--name", "only", "-p", "8080:80", *health, "--update-monitor", "1s", "web")
@@ -88,6 +100,7 @@ def test_a_reboot_replaces_tasks_and_stops_each_container_by_its_settings(swarm:
     for host in workers:
         check_containers(host, "up")
         check_task(host, f"up-{host.name}")
+        check_https(swarm, host, "each.test")
         assert "Failed" not in manager.swarmctl("service", "ps", f"up-{host.name}").stdout
     assert manager.swarmctl("node", "ls", "--format", "{{.Availability}}").stdout.split() == ["Active"] * 3
     eventually(lambda: "3/3" in manager.swarmctl("service", "ls", "--filter", "name=each").stdout, timeout=120)
@@ -96,6 +109,9 @@ def test_a_reboot_replaces_tasks_and_stops_each_container_by_its_settings(swarm:
 def test_a_stopped_swarmd_leaves_containers_running_until_their_lease_ends_or_the_host_shuts_down(swarm: Site) -> None:
     manager, *_ = hosts = swarm.hosts[:2]
     manager.swarmctl("service", "create", "--name", "each", "--mode", "global", "web")
+    elsewhere = "--constraint", f"node.hostname=={swarm.hosts[2].name}"
+    manager.swarmctl("service", "create", "--name", "site", *elsewhere, "--domain", "site.test,port=80", "web")
+    trust_routes(swarm)
 
     def stop_and_start(host: Host) -> None:
         leased = f"leased-{host.name}"
@@ -104,12 +120,15 @@ def test_a_stopped_swarmd_leaves_containers_running_until_their_lease_ends_or_th
         start_task(manager, host, leased)
         (task,) = eventually(lambda: json.loads(host.run("cat /run/swarm/leases").stdout), timeout=120)
 
+        check_https(swarm, host, "site.test")
+        proxy = host.run("pgrep -u haproxy").stdout
         host.run("chgrp root /run/docker.sock; systemctl stop swarmd")
         host.run("kill $(pgrep -f '[a]gent.volumes.guard')")
         assert "swarmd" in host.run(DOCKER_PS).stdout
         assert "swarmd does not run" in host.swarmctl("ps", check=False).stderr
         eventually(lambda: not host.run(f"cat /sys/fs/cgroup/swarm/{task}/cgroup.procs").stdout, timeout=120, period=1)
         assert notes(host, "down-stubborn") == ["start"]
+        check_https(swarm, host, "site.test")
 
         host.run("systemctl start swarmd")
         eventually(lambda: host.run(f"{DOCKER_PS} | grep '200 OK'").stdout, timeout=120)
@@ -117,6 +136,7 @@ def test_a_stopped_swarmd_leaves_containers_running_until_their_lease_ends_or_th
         eventually(
             lambda: "lease" in manager.swarmctl("service", "ps", "--format={{.Error}}", leased).stdout, timeout=120
         )
+        assert host.run("pgrep -u haproxy").stdout == proxy
 
     swarm.each(stop_and_start, hosts)
     for host in hosts:
