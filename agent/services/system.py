@@ -13,6 +13,7 @@ from swarm.errors import InvalidArgument
 from swarm.names import VXLAN_PORT
 from swarm.specs.fields import label_matches
 from swarm.specs.ports import conflict_messages, port_key
+from swarm.specs.proxies import PROXY_PORTS
 from swarm.specs.volumes import copy_holders
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
@@ -46,7 +47,10 @@ class SystemService(NodeSystemServicer):
     async def FindPortConflicts(
         self, request: system.PortConflictsRequest, context: Any
     ) -> system.PortConflictsResponse:
-        conflicts = await self._member().data_plane.port_conflicts({port_key(port) for port in request.ports})
+        member, ports = self._member(), {port_key(port) for port in request.ports}
+        if member.proxy.is_running():  # the managers know whether it keeps its ports, or is about to stop
+            ports -= {("tcp", number) for number in PROXY_PORTS}
+        conflicts = await member.data_plane.port_conflicts(ports)
         return system.PortConflictsResponse(conflicts=conflict_messages(conflicts))
 
     async def Diagnose(self, request: system.DiagnoseRequest, context: Any) -> system.NodeDiagnosis:

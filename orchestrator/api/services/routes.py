@@ -84,8 +84,7 @@ async def check_proxy_ports(snapshot: Snapshot, agent_channel: AgentChannel) -> 
     ready = map(snapshot.nodes.__getitem__, snapshot.nodes.ids_in(types.NODE_STATE_READY))
     nodes = [node for node in ready if is_proxy_node(snapshot.cluster.spec.proxy, node)]
     ports = [types.PortConfig(published_port=port) for port in PROXY_PORTS]
-    # The swarm's own HAProxy may still be stopping after the last route was removed.
-    found = [user for user in await port_users(nodes, ports, agent_channel) if not user.program.startswith("haproxy")]
+    found = await port_users(nodes, ports, agent_channel)
     if not found:
         return []
     problem = f"a domain needs port {found[0].key[1]}/tcp, which is used by {found[0]}"

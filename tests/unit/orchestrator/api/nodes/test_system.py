@@ -37,6 +37,7 @@ class Node:
     def __init__(self, state: Path) -> None:
         self.host = FakeHost(state)
         self.directories = Directories(state, state / "run")
+        self.runs_proxy = False
 
     async def start(self, socket: Path) -> None:
         self.engine = self.host.engine()
@@ -60,6 +61,7 @@ class Node:
             tasks=self._tasks,
             volumes=self.host.volumes,
             data_plane=self.host.data_plane,
+            proxy=SimpleNamespace(is_running=lambda: self.runs_proxy),
             clock=self.host.clock,
             record=SimpleNamespace(managers=(), address="", node_id="w1"),
             problem="",
@@ -150,6 +152,14 @@ def test_pruning_asks_first(run: Run, node: Node) -> None:
     code, _, err = run("system", "prune")
     assert code != 0 and "the logs of stopped tasks" in err
     assert node.logs() == {"t1", "t2"}
+
+
+def test_a_proxy_that_is_about_to_stop_is_no_conflict_but_the_operators_haproxy_is(run: Run, node: Node) -> None:
+    node.host.data_plane.programs = {("tcp", 443): "haproxy (pid 7)"}
+    create = "service", "create", "--detach", "--name", "shop", "--publish", "443:80", "web"
+    assert "port 443/tcp is used by haproxy (pid 7)" in run(*create)[2]
+    node.runs_proxy = True
+    assert run(*create)[0] == 0
 
 
 def test_a_port_that_a_program_of_a_host_uses_is_refused(run: Run, node: Node) -> None:

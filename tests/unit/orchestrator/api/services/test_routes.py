@@ -202,11 +202,11 @@ def test_ports_80_and_443_stay_with_their_users(swarm: Swarm) -> None:
     swarm.run("service update -d --publish-rm 443 -p published=80,target=80,mode=host traefik")
     assert "needs port 80/tcp" in swarm.run(create, fails=True)
     swarm.run("service update -d --constraint-add node.role==worker traefik")
-    swarm.program = "nginx (pid 7)"
-    assert 'used by nginx (pid 7) on node "host1"' in swarm.run(create, fails=True)
+    swarm.program = "haproxy (pid 7)"  # the operator's; agents do not report the swarm's own
+    assert 'used by haproxy (pid 7) on node "host1"' in swarm.run(create, fails=True)
     swarm.program = ""
     swarm.run(create)
-    swarm.program = "haproxy (pid 8)"
+    swarm.program = "nginx (pid 8)"
     swarm.run("service create -d --domain b.test next")
     assert "the proxy needs port 443/tcp" in swarm.run("service create -d -p 443:80 none", fails=True)
     assert "the proxy needs port 80/tcp" in swarm.run(
