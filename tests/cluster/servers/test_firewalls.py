@@ -158,6 +158,7 @@ def test_a_swarm_works_behind_every_firewall_and_only_members_reach_its_ports(si
     third.run("systemctl start swarmd")
     soon(lambda: "inactive" in third.swarmctl("info", check=False).stdout)
     soon(lambda: not our_rules(third))
+    third.run('test -z "$(pgrep -u haproxy)"; test ! -e /run/swarm/proxy')
 
     first.swarmctl("service", "update", "--domain-rm", "web.test", "web")
     for host in (first, second, beside_docker, last):
