@@ -25,12 +25,18 @@ def test_a_worker_that_leaves_under_load_leaves_nothing_behind(lab: TestLab) -> 
     lab.wait_ready()
     keeper = int((host.run_directory / "docker-socket.pid").read_text().split()[0])
     hosts.kill([keeper])  # swarmd starts another
-    lab.swarmctl("service", "create", "--name", "web", "--publish", "8097:80", "--replicas", "10", "web")
+    ports = "--publish=8097:80", "--domain=web.test,port=80"
+    lab.swarmctl("service", "create", "--name", "web", *ports, "--replicas", "10", "web")
     assert any(task.node == "w2" for task in lab.running("web"))
     assert wiring.cgroups_of(host.cgroup) and len(wiring.mounts_below(host.run_directory, host.state_directory)) > 1
     token = lab.swarmctl("swarm", "join-token", "-q", "worker").strip()
     gone = [node["id"] for node in lab.json("node", "ls") if node["description"]["hostname"] == "w2"]
-    lab.swarmctl("swarm", "leave", node="w2")
+    lab.swarmctl("swarm", "update", f"--proxy-constraint-add=node.id=={gone[0]}")
+    try:
+        eventually(lambda: list(host.run_directory.glob("proxy/[0-9]*.sock")), timeout=60)
+        lab.swarmctl("swarm", "leave", node="w2")
+    finally:
+        lab.swarmctl("swarm", "update", f"--proxy-constraint-rm=node.id=={gone[0]}")
     try:
         assert wiring.cgroups_of(host.cgroup) == []
         # The lab's own mount, and swarmd's mount for secrets, which is empty now.
