@@ -20,11 +20,16 @@ def finish(
     if dry_run:
         from orchestrator.cli.formatting.spec_diff import print_preview
 
+        if canary:
+            output.note("Only the canary would get these changes of the tasks:")
         print_preview(changed.before.spec, changed.response, network_names(managers))
         return
     output.line(name)
     if not options.quiet:
         note_routes(changed.response.service.spec, changed.before.spec)
+        if changed.before.canary.tasks and not changed.response.service.canary.tasks:
+            is_promoted = changed.response.service.revision_id == changed.before.canary.revision_id
+            output.note(f"The canary of {name} {'is promoted' if is_promoted else 'has ended'}")
     if not options.detach:
         from orchestrator.cli.progress import wait  # not for `--help`
 

@@ -218,7 +218,7 @@ def change_service(
 def preview_change(
     snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource
 ) -> control_pb2.UpdateServiceResponse:
-    """Shows the effects of `change_service` without committing anything."""
+    """Shows the effects of `change_service` without committing anything. A new canary is shown in the service's spec."""
     service_id = find(snapshot, kinds.SERVICE, request.reference).id
     after = snapshot.with_changes(change_service(snapshot, request, now, ids=ids))
     found = preview(after, service_id, now)
@@ -227,7 +227,10 @@ def preview_change(
         removed=fitting(found.removed, MAX_PREVIEWED),
         added=found.added,
     )
-    return control_pb2.UpdateServiceResponse(service=after.services[service_id], preview=shown)
+    service = after.services[service_id]
+    return control_pb2.UpdateServiceResponse(
+        service=as_promoted(after, service) if request.canary_tasks and service.canary.tasks else service, preview=shown
+    )
 
 
 def set_stopped(service: types_pb2.Service, stopped: bool) -> list[Change]:

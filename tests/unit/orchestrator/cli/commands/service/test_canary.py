@@ -26,13 +26,14 @@ def service(swarmctl: Run) -> dict:
 
 def test_a_canary_is_shown_resized_and_promoted(swarmctl: Run) -> None:
     swarmctl(*CREATE, "nginx:1")
+    assert "+ Image: nginx:2" in swarmctl(*CANARY, "--dry-run")
     swarmctl(*CANARY)
     swarmctl(*UPDATE, "--canary=2")
     assert "0/1 (+0/2 canary)" in swarmctl("service", "ls")
     assert "2 (nginx:2)" in swarmctl("service", "inspect", "--pretty", "web")
     assert "canary" in swarmctl("service", "history", "web").splitlines()[1]
     assert swarmctl("service", "diff", "web").splitlines() == ["- Image: nginx:1", "+ Image: nginx:2"]
-    assert "canary revision 2 x1 → revision 2 x2" in swarmctl("events")
+    assert "canary.new=revision 2 x2, canary.old=revision 2 x1" in swarmctl("events")
     assert "has no domain" in swarmctl("service", "compare", "web", code=10)
     assert "+ Image: nginx:2" in swarmctl("service", "promote", "--dry-run", "web")
     assert service(swarmctl)["spec"]["task"]["container"]["image"] == "nginx:1"
