@@ -57,6 +57,9 @@ def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clea
         laptop.run("swarmctl swarm init --ssh root@server1 --ssh ann@server2 --ssh root@server3", timeout=540)
         laptop.run("swarmctl stack deploy -c site/compose.yaml site", timeout=540)
         wait_served(site)
+        for host in site.hosts:  # the package brought HAProxy, and turned off Debian's service
+            state = host.run("systemctl is-enabled haproxy || :; systemctl is-active haproxy", check=False)
+            assert state.stdout.split() == ["disabled", "inactive"]
 
         for host in site.hosts:
             with load(site, [f"http://{other.address}/" for other in site.hosts if other is not host]) as requests:

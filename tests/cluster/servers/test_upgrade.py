@@ -121,6 +121,8 @@ def test_a_swarm_of_the_last_release_is_upgraded_taken_back_and_upgraded_under_l
         site.each(lambda host: check_code(host, PACKAGE))
         assert "swarm upgrade --finish" in laptop.swarmctl("status").stdout
         assert "swarm upgrade --finish" in laptop.swarmctl("swarm", "update", "--firewall", check=False).stderr
+        routed = laptop.swarmctl("service", "update", "--domain-add=web.test,port=80", "web", check=False)
+        assert "swarm upgrade --finish" in routed.stderr
         assert "1. " not in upgrade(site), "nothing is left to do"
 
         upgrade(site, "--rollback")
@@ -143,3 +145,9 @@ def test_a_swarm_of_the_last_release_is_upgraded_taken_back_and_upgraded_under_l
     assert cluster(site) == settings
     assert site.each(lambda host: host.run("ufw status").stdout) == firewalls
     assert "no unfinished upgrade to roll back" in upgrade(site, "--rollback", code=10)
+
+    laptop.swarmctl("service", "update", "--detach", "--domain-add=web.test,port=80", "web")
+    laptop.put("routes.pem", eventually(lambda: laptop.swarmctl("route", "ca").stdout, timeout=TIMEOUT))
+    curl = f"curl -fsS -m 20 --cacert routes.pem --resolve web.test:443:{first.address} https://web.test/"
+    first.run("ufw allow 443/tcp")
+    eventually(lambda: laptop.run(curl).stdout, timeout=TIMEOUT, period=0.5)
