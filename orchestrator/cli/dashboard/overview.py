@@ -18,7 +18,7 @@ from orchestrator.cli.dashboard.health import BAD, DONE, GOOD, WAIT, Badge, badg
 from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag, titled
 from orchestrator.cli.dashboard.paths import node_path, service_path
 from orchestrator.cli.dashboard.reading import Cluster, NamedTask
-from orchestrator.cli.dashboard.traffic import routes_line
+from orchestrator.cli.dashboard.traffic import mostly_fails, routes_line
 from orchestrator.cli.dashboard.usage import TaskUsage, meters
 from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.rows import name_of, problem_of
@@ -237,7 +237,7 @@ def service_problem(summary: control.ServiceSummary) -> str:
     return summary.problem or (service.update_status.message if paused else "")
 
 
-def service_badge(summary: control.ServiceSummary) -> Badge:
+def service_badge(summary: control.ServiceSummary, traffic: Traffic | None = None) -> Badge:
     service = summary.service
     if service.removing or service.stopped:
         return Badge(DONE, "■", "being removed" if service.removing else "stopped")
@@ -247,6 +247,8 @@ def service_badge(summary: control.ServiceSummary) -> Badge:
         return Badge(DONE, "■", "completed")
     if is_job(service.spec):
         return Badge(DONE, "■", "job")
+    if mostly_fails(service, traffic):
+        return Badge(BAD, "✕", "failing")
     is_whole = summary.healthy + summary.completed >= summary.desired
     return Badge(GOOD, "✓", "healthy") if is_whole else Badge(WAIT, "…", "starting")
 
@@ -263,7 +265,7 @@ def service_row(
     summary: control.ServiceSummary, curves: Curves, use: TaskUsage | None, traffic: Traffic | None
 ) -> Markup:
     service = summary.service
-    seen = service_badge(summary)
+    seen = service_badge(summary, traffic)
     stack = service.spec.labels.get(STACK_LABEL, "")
     problem = service_problem(summary)
     under_way = "" if problem else _UPDATES.get(service.update_status.state, "")

@@ -55,7 +55,7 @@ def service_page(details: ServiceDetails, traffic: Traffic | None = None) -> Pag
 def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
     """The health, now and in the last hours."""
     summary = details.summary
-    seen = service_badge(summary)
+    seen = service_badge(summary, traffic)
     used = details.usage.of(each.task.id for each in details.tasks)
     span = curve.span_of([details.health], details.now)
     update, problem = summary.service.update_status, service_problem(summary)

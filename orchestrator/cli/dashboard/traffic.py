@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 PERIOD = 5.0  # seconds between two readings while a page is open
 NAMED = 2  # routes that `routes_line` names
 MANY_ERRORS = 0.05  # share of the requests
+ENOUGH = 20  # requests that can show that a service fails
 
 
 def read_traffic(managers: Caller[OverviewStub]) -> Traffic | None:
@@ -53,6 +54,12 @@ def route_rows(service: types.Service, traffic: Traffic | None) -> Iterator[tupl
     if service.spec.routes and traffic is not None:
         text = "; ".join(("Requests of the last minute", *traffic.missing))
         yield "counted", tag("li", f"{text}.", class_="note", id="counted")
+
+
+def mostly_fails(service: types.Service, traffic: Traffic | None) -> bool:
+    """Whether most of its requests got a 5xx response."""
+    responses = total(_of(service, traffic).routes.values())
+    return count(responses) >= ENOUGH and 2 * errors(responses) > count(responses)
 
 
 def _of(service: types.Service, traffic: Traffic | None) -> ServiceTraffic:

@@ -235,3 +235,6 @@ def test_routes_are_shown_with_their_requests() -> None:
     assert "Route shop.test · 10/s, 10 % 5xx, p95 24 ms Route *.shop.test/&lt;b&gt; · no requests" in words_in(page)
     assert "&lt;i&gt;" in page and 'href="https://shop.test"' in page
     assert "no requests" not in service_page(ServiceDetails(NOW, shop), None).html(), "nothing is known"
+    assert "Healthy" in page
+    traffic.services["shop"].routes["shop.test"].classes[5] = 600
+    assert "Failing" in service_page(ServiceDetails(NOW, shop), traffic).html()
