@@ -18,7 +18,6 @@ import os
 import re
 import shutil
 import socket
-import ssl
 import sys
 import tempfile
 import time
@@ -31,6 +30,7 @@ from typing import Any
 import typer
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, Unavailable
 from swarm.host import process
+from swarm.host.tls import client_context
 from swarm.identity.peers import write_atomically
 
 from orchestrator.client.labs import DEFAULT_LAB
@@ -235,7 +235,7 @@ async def call(
 
 
 def _ask_by_https(port: int, authority: Path) -> str:
-    trust = ssl.create_default_context(cafile=authority)
+    trust = client_context(str(authority))
     plain = socket.create_connection(("127.0.0.1", port), timeout=10)  # the C library may not resolve the domain
     with contextlib.closing(http.client.HTTPConnection(DOMAIN, port)) as connection:
         connection.sock = trust.wrap_socket(plain, server_hostname=DOMAIN)

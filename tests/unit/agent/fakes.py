@@ -346,6 +346,9 @@ class FakeDataPlane:
     async def port_conflicts(self, ports: Collection[PortKey] | None = None) -> dict[PortKey, str]:
         return {port: program for port, program in self.programs.items() if ports is None or port in ports}
 
+    async def published_tcp_ports(self) -> dict[int, str]:
+        return {}
+
     def overlays(self) -> tuple[()]:
         return ()
 

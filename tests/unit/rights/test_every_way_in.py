@@ -70,10 +70,10 @@ def test_every_field_that_sounds_sensitive_was_considered() -> None:
     }
     hidden = {
         "CertificateAuthorityState.private_key_pem", "Cluster.unlock_key", "Notifications.url", "LocalContainerSpec.document",
-        "TaskProcess.command",
+        "TaskProcess.command", "SiteKeys.acme_key_pem", "SiteKeys.ca_key_pem",
     }  # fmt: skip
     public = {
-        "BackupPlan.secret", "BackupStatus.secret_id",  # which secret, not its data
+        "BackupPlan.secret", "BackupStatus.secret_id", "AcmeSpec.dns_secret",  # which secret, not its data
         "ContainerSpec.command", "ContainerSpec.args", "LocalContainer.command",  # settings
         "InspectImageResponse.document", "LocalNetworkSpec.document",
     }  # fmt: skip

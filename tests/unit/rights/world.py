@@ -155,6 +155,8 @@ async def _plant(api: Api) -> None:
     cluster.notifications.url = f"https://127.0.0.1/{FOR_NO_ROLE}"
     cluster.join_secrets.worker = cluster.join_secrets.manager = FOR_ADMINS
     cluster.unlock_key = FOR_NO_ROLE.encode().ljust(32)
+    cluster.site_keys.ca_key_pem = cluster.site_keys.acme_key_pem = FOR_NO_ROLE.encode()
+    cluster.site_keys.ca_pem = b"public"
     cluster.lists_all_certificates = False  # so any name can be revoked
     node.spec.name, node.status.state = NAME, types.NODE_STATE_READY
     hidden = types.FileSpec(name=NAME, data=FOR_NO_ROLE.encode())

@@ -204,8 +204,9 @@ async def test_a_daemon_that_is_killed_while_it_forgets_a_swarm_is_no_member_of_
 ) -> None:
     """The host lost power while it left: swarmd went on as a member without certificate, which could neither work nor leave."""
 
-    def killed(*_: object) -> None:
-        raise RuntimeError("killed")
+    def killed(path: Path, *_: object, **__: object) -> None:
+        if path.is_relative_to(node.options.state):
+            raise RuntimeError("killed")
 
     file = NodeFile(node.options.state)
     file.write(NodeRecord("n1", "c1", "127.0.0.1"))

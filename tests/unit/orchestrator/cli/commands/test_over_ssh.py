@@ -11,6 +11,7 @@ from orchestrator.cli import main
 from orchestrator.cli.commands.swarm import over_ssh
 from orchestrator.cli.commands.swarm.init_flags import InitFlags, SwarmFlags
 from orchestrator.cli.host_progress import HostProgress
+from tests.support.https.secrets import certificate_pem
 
 
 @pytest.fixture(autouse=True)
@@ -51,7 +52,8 @@ def test_every_setting_reaches_the_first_manager(monkeypatch: pytest.MonkeyPatch
         kinds = {
             field.name: next(kind for kind in samples if f"[{kind}" in field.type[:15]) for field in fields(SwarmFlags)
         }
-        flags = SwarmFlags(**{name: samples[kind] for name, kind in kinds.items()})
+        values = {name: samples[kind] for name, kind in kinds.items()}
+        flags = SwarmFlags(**values | {"acme_ca": certificate_pem("ca.test").decode()})
         assert main.run(["swarm", "init", "--ssh", "a", *flags.words()]) == 0
         assert asdict(flags).items() <= asdict(parsed[-1]).items()
 
