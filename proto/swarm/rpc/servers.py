@@ -86,7 +86,7 @@ _OPTIONS = {
     "grpc.http2.bdp_probe": 0,  # it would follow most heartbeats with a ping
     "grpc.http2.lookahead_bytes": MAX_MESSAGE_BYTES,  # that may be on their way in one call
     "grpc.enable_channelz": 0,
-    "grpc.tsi.max_frame_size": 2048,  # of TLS; saves 20 kB for each connection
+    # `grpc.tsi.max_frame_size` would save 20 kB for each connection, but gRPC then corrupts messages of certain sizes.
 }
 _ANONYMOUS_OPTIONS = {
     **_OPTIONS,

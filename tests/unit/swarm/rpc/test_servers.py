@@ -48,6 +48,9 @@ class _Control(ControlServicer):
             node_id=peer.name, leader_id=peer.role.value, version="forwarded" if is_forwarded() else ""
         )
 
+    async def GetService(self, request, context):  # type: ignore[no-untyped-def]
+        return control_pb2.GetServiceResponse(notices=["x" * int(request.reference)])
+
     async def CreateService(self, request, context):  # type: ignore[no-untyped-def]
         raise Conflict("service web: changed")
 
@@ -126,6 +129,15 @@ async def info(
 @pytest.fixture(scope="module")
 def authority() -> TestAuthority:
     return TestAuthority()
+
+
+async def test_messages_of_every_size_arrive(authority: TestAuthority) -> None:
+    """With a smaller TLS frame, gRPC corrupted the responses that just filled one."""
+    tls = authority.node("m1")
+    async with serving(lambda: tls) as (address, _), open_channel(address, tls, "swarm-manager") as channel:
+        for size in (*range(1700, 2100), *range(3700, 4100), *range(7600, 7900), *range(16_100, 16_400)):
+            request = control_pb2.GetRequest(reference=str(size))
+            assert (await ControlStub(channel).GetService(request, timeout=CALL_TIMEOUT)).notices == ["x" * size]
 
 
 async def test_a_caller_is_who_its_certificate_says(authority: TestAuthority) -> None:
