@@ -33,6 +33,7 @@ from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 
 from agent.host import mounting
 from agent.images.build import builder
+from agent.images.build.run.network import BuildNetworks
 from agent.images.build.snapshots import MAX_LAYERS
 from agent.images.interface import HOST_NETWORK
 from agent.images.storage import pruning
@@ -435,6 +436,20 @@ async def test_concurrent_builds_run_a_step_once(node: Node) -> None:
     )
     assert len({built.image_id for built in builds}) == 1
     assert sum(len(built.executed) for built in builds) == 3
+
+
+async def test_two_daemons_give_their_builds_different_networks(tmp_path: Path) -> None:
+    opened, together = list[str](), asyncio.Barrier(2)
+
+    async def build(name: str) -> None:
+        async with BuildNetworks(tmp_path / name / "builds").open(tmp_path / name) as namespace:
+            opened.append(namespace.name)
+            await together.wait()
+
+    async with asyncio.TaskGroup() as group:
+        for name in "ab":
+            group.create_task(build(name))
+    assert len(set(opened)) == 2
 
 
 async def test_another_platform_needs_no_emulator_unless_a_step_runs(node: Node) -> None:

@@ -104,19 +104,17 @@ class BuildNetworks:
     def __init__(self, directory: Path, resolv_conf: Path = HOST_RESOLV_CONF) -> None:
         self._directory = directory
         self._resolv_conf = resolv_conf
-        self._open: set[int] = set()
         self._running: dict[int, Callable[[], Awaitable[list[str]]]] = {}  # repairs each complete network
 
     @contextlib.asynccontextmanager
     async def open(self, scratch: Path) -> AsyncIterator[Path]:
         """Yields the namespace for one build and removes it afterwards. Raises InternalError and ResourceExhausted."""
         threads = namespaces.NamespaceThreads(1)
-        tools = Tools(threads, NftContexts(2))
+        tools, claim = Tools(threads, NftContexts(2)), socket.socket(socket.AF_UNIX)
         try:
-            number = self._free_number(await threads.run(_interfaces))
+            number = _claim_number(claim, await threads.run(_interfaces))
             self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             path = self._directory / str(number)
-            self._open.add(number)
             try:
                 forwarding = Forwarding(self._directory.parent, tools.contexts)
                 wired = await threads.run(_make, tools, forwarding, path, number)
@@ -126,10 +124,10 @@ class BuildNetworks:
             finally:
                 self._running.pop(number, None)
                 await threads.run(_remove, tools, path, number)  # after a repair, because there is one thread
-                self._open.discard(number)
         except OSError as error:
             raise InternalError(f"the network of a build cannot be made: {error.strerror or error}") from error
         finally:
+            claim.close()
             await asyncio.to_thread(_close, tools)
 
     async def repair(self) -> list[str]:
@@ -153,13 +151,6 @@ class BuildNetworks:
                 raise InternalError(f"the resolver of a build cannot listen: {failed[path.name]}")
             yield
 
-    def _free_number(self, interfaces: set[str]) -> int:
-        """Returns a number that no build on this host uses, including builds of other `swarmd` processes."""
-        for number in range(MAX_NUMBER):
-            if number not in self._open and bridge_name(number) not in interfaces:
-                return number
-        raise ResourceExhausted(f"{MAX_NUMBER} builds run on this host; wait until one has finished")
-
     async def clear(self) -> None:
         """Removes the networks that a killed daemon left behind."""
         left = [path for path in self._directory.glob("*") if path.name.isdigit()]
@@ -181,6 +172,18 @@ def _close(tools: Tools) -> None:
 
 def _interfaces() -> set[str]:
     return {name for _, name in socket.if_nameindex()}
+
+
+def _claim_number(claim: socket.socket, interfaces: set[str]) -> int:
+    """Returns a number that no build on this host uses, including builds of other `swarmd` processes.
+
+    It stays taken until `claim` is closed. Like interfaces, abstract socket names are unique in a network namespace."""
+    for number in range(MAX_NUMBER):
+        if bridge_name(number) not in interfaces:
+            with contextlib.suppress(OSError):
+                claim.bind(f"\0{bridge_name(number)}")
+                return number
+    raise ResourceExhausted(f"{MAX_NUMBER} builds run on this host; wait until one has finished")
 
 
 def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int) -> Wiring:

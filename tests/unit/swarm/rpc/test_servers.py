@@ -131,6 +131,7 @@ def authority() -> TestAuthority:
     return TestAuthority()
 
 
+@pytest.mark.slow
 async def test_messages_of_every_size_arrive(authority: TestAuthority) -> None:
     """With a smaller TLS frame, gRPC corrupted the responses that just filled one."""
     tls = authority.node("m1")
