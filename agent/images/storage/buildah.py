@@ -27,6 +27,7 @@ from swarm.errors import (
 from swarm.host.process import kill_group, missing_program
 from swarm.identity.peers import TlsFiles, write_atomically
 
+from agent.host import mounting
 from agent.host.disk import check_room, disk_error
 from agent.images.messages import explain, progress_of
 from agent.images.reference import Reference
@@ -40,6 +41,7 @@ WRITING = ("pull",)  # commands that add images; `load` pulls from an archive
 DISK_CHECK_INTERVAL = 0.1  # seconds between two checks of the disk; a hostile archive can unpack to a GiB in a second
 MAX_LINE = 64 * 1024
 _STDERR_LINES = 12
+_KERNEL_TRIALS = ("overlay/compat*", "overlay/*-check*")  # directories in the store; layers have hexadecimal names
 # If these lead to no file, buildah fails even without a registry. `Logins` reads the files and passes their logins on.
 _LOGIN_VARIABLES = ("DOCKER_CONFIG", "REGISTRY_AUTH_FILE")
 
@@ -55,6 +57,8 @@ class Buildah:
         self._tls = tls
         self._configuration = run_root.with_name(run_root.name + "-configuration")
         self._temporary = root.with_name(root.name + "-temporary")
+        self._running: set[Path] = set()  # the temporary directories of the commands
+        self._was_killed = False
         self.default_registry = ""
 
     @property
@@ -171,6 +175,7 @@ class Buildah:
         settings = {"TMPDIR": str(temporary), "LC_ALL": "C"}
         with _as_swarm_error(temporary):
             temporary.mkdir(mode=0o700)
+        self._running.add(temporary)
         try:
             process = await asyncio.create_subprocess_exec(
                 *arguments,
@@ -182,7 +187,7 @@ class Buildah:
                 start_new_session=True,
             )
         except BaseException as error:
-            shutil.rmtree(temporary, ignore_errors=True)
+            self._clean_up(temporary, was_killed=isinstance(error, asyncio.CancelledError))
             if isinstance(error, FileNotFoundError):
                 raise missing_program(arguments[0]) from error
             if isinstance(error, (OSError, RuntimeError)):  # as in `swarm.host.process`
@@ -229,9 +234,23 @@ class Buildah:
             for task in tasks:
                 task.cancel()
             await asyncio.shield(_kill(process))
-            shutil.rmtree(temporary, ignore_errors=True)
+            self._clean_up(temporary, was_killed=process.returncode == -signal.SIGKILL)
         if code != 0:
             raise await self._after_failure(driver, words[0], to_error(subject, "\n".join(stderr_lines)))
+
+    def _clean_up(self, temporary: Path, *, was_killed: bool) -> None:
+        """A killed buildah may leave the mounts with which it tests the kernel. They stay while another one may be using them."""
+        shutil.rmtree(temporary, ignore_errors=True)
+        self._running.discard(temporary)
+        self._was_killed |= was_killed
+        if self._running or not self._was_killed:
+            return
+        self._was_killed = False
+        for trial in [path for pattern in _KERNEL_TRIALS for path in self._root.glob(pattern)]:
+            with contextlib.suppress(OSError):
+                for point in mounting.mount_points(Path("/proc/self/mountinfo").read_text(), trial):
+                    mounting.unmount(point)
+                shutil.rmtree(trial)
 
     async def _watch_disk(self, process: asyncio.subprocess.Process, command: str, stderr_lines: list[str]) -> None:
         """Kills buildah before it fills the disk, and adds the error that it would have printed."""

@@ -15,6 +15,7 @@ import pytest
 from swarm.errors import InternalError, ResourceExhausted, SwarmError
 from swarm.identity.peers import TlsFiles
 
+from agent.host import mounting
 from agent.images.reference import Reference
 from agent.images.storage.buildah import Buildah
 from tests.unit.agent.fakes import ONE_PERCENT_FREE
@@ -66,6 +67,30 @@ async def test_what_buildah_left_in_the_background_ends_with_it(
     monkeypatch.setenv("PATH", f"{program.parent}:{os.environ['PATH']}")
     background = int(await buildah.run("vfs", ["build"], "building w"))
     assert _ends(background)
+
+
+@pytest.mark.root
+async def test_the_mounts_of_a_killed_buildah_go_when_no_other_one_runs(
+    tmp_path: Path, buildah: Buildah, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It was killed while it tested whether the kernel has mounts with mapped ids."""
+    overlay, program = tmp_path / "state/images/overlay", tmp_path / "bin" / "buildah"
+    trial, layer = overlay / "compat1/lower-mapped", overlay / ("c" * 64)
+    for directory in (trial, layer, program.parent):
+        directory.mkdir(parents=True)
+    program.write_text("#!/bin/sh\necho started\nexec sleep 600\n")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{program.parent}:{os.environ['PATH']}")
+    first, second = (buildah.lines("overlay", ["from"], "web", timeout=600) for _ in range(2))
+    mounting.mount_memory(trial)
+    try:
+        assert [await anext(first), await anext(second)] == ["started"] * 2
+        await first.aclose()
+        assert trial.is_mount()
+        await second.aclose()
+        assert list(overlay.iterdir()) == [layer]
+    finally:
+        mounting.unmount(trial)
 
 
 def _ends(pid: int) -> bool:
