@@ -172,7 +172,6 @@ class Buildah:
         arguments = ["buildah", *self._global_options(driver), *words]
         # Each run has its own temporary directory, so that we can clean up after a killed buildah.
         temporary = self.temporary / secrets.token_hex(16)
-        settings = {"TMPDIR": str(temporary), "LC_ALL": "C"}
         with _as_swarm_error(temporary):
             temporary.mkdir(mode=0o700)
         self._running.add(temporary)
@@ -182,7 +181,7 @@ class Buildah:
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
-                env=_environment(settings),
+                env=_environment({"TMPDIR": str(temporary), "LC_ALL": "C"}),
                 cwd=directory,
                 start_new_session=True,
             )
@@ -239,7 +238,7 @@ class Buildah:
             raise await self._after_failure(driver, words[0], to_error(subject, "\n".join(stderr_lines)))
 
     def _clean_up(self, temporary: Path, *, was_killed: bool) -> None:
-        """A killed buildah may leave the mounts with which it tests the kernel. They stay while another one may be using them."""
+        """A killed buildah may leave the mounts with which it tests the kernel. They stay while another one runs."""
         shutil.rmtree(temporary, ignore_errors=True)
         self._running.discard(temporary)
         self._was_killed |= was_killed
