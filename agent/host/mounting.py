@@ -81,6 +81,12 @@ def unmount(target: Path) -> None:
         raise OSError(number, os.strerror(number), str(target))
 
 
+def unmount_below(directory: Path) -> None:
+    """Unmounts what is mounted below a directory, the deepest first. Raises OSError."""
+    for point in sorted(mount_points(Path("/proc/self/mountinfo").read_text(), directory), reverse=True):
+        unmount(point)
+
+
 def mount_points(mountinfo: str, below: Path) -> set[Path]:
     """Returns the mount points below a directory. `mountinfo` is the text of /proc/self/mountinfo."""
     found = set()

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from swarm.clock import seconds_of
-from swarm.traffic import WINDOW, count, errors, total
+from swarm.traffic import MIN_REQUESTS, WINDOW, are_mostly_errors, count, errors, total
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
 
@@ -17,9 +17,8 @@ from orchestrator.findings.finding import CRITICAL, Failing, finding
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_serving
 
-MIN_REQUESTS = 20  # in the window; fewer are no verdict
-MIN_UNANSWERED = 3  # the same if no task has answered at all; somebody who tries a new site sends no more
-RAISED_ABOVE, CLEARED_BELOW = 0.5, 0.25  # shares of 5xx; the gap keeps the finding from flapping
+MIN_UNANSWERED = 3  # requests that suffice if no task has answered at all; somebody who tries a new site sends no more
+CLEARED_BELOW = 0.25  # share of 5xx; the gap to one half keeps the finding from flapping
 HELD_FOR = 300.0  # seconds for which the finding outlasts its last request
 
 
@@ -46,7 +45,7 @@ def failing_services(
             known = None
         seen = Failing(now, now, revisions, failed, requests, is_silent=not responses.latency)
         if known is None:
-            if requests >= (MIN_UNANSWERED if seen.is_silent else MIN_REQUESTS) and failed > requests * RAISED_ABOVE:
+            if are_mostly_errors(responses, MIN_UNANSWERED if seen.is_silent else MIN_REQUESTS):
                 found[service.id] = seen
         elif not requests:
             if now - known.seen_at < HELD_FOR:

@@ -10,6 +10,7 @@ WINDOW = 60.0  # seconds that rates, shares and percentiles usually cover
 MAX_WINDOW = 300.0  # seconds that agents remember
 BOUNDS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10000, 30000)  # of the latency buckets, in milliseconds
 UNBOUNDED = 2**32 - 1  # the bucket above them
+MIN_REQUESTS = 20  # in the window; fewer cannot show that a service fails
 
 
 def count(responses: Responses) -> int:
@@ -19,6 +20,11 @@ def count(responses: Responses) -> int:
 def errors(responses: Responses) -> int:
     """The responses with a status of 500 or more."""
     return responses.classes.get(5, 0)
+
+
+def are_mostly_errors(responses: Responses, at_least: int = MIN_REQUESTS) -> bool:
+    """Whether there are enough responses, and more than half of them are 5xx."""
+    return count(responses) >= at_least and 2 * errors(responses) > count(responses)
 
 
 def add(into: Responses, more: Responses) -> None:

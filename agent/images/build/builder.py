@@ -175,7 +175,5 @@ class Builder:
 
 
 async def _remove_workspace(directory: Path) -> None:
-    mountinfo = await asyncio.to_thread(Path("/proc/self/mountinfo").read_text)
-    for point in sorted(mounting.mount_points(mountinfo, directory), reverse=True):
-        await asyncio.to_thread(mounting.unmount, point)
+    await asyncio.to_thread(mounting.unmount_below, directory)
     await remove_tree(directory)

@@ -247,8 +247,7 @@ class Buildah:
         self._was_killed = False
         for trial in [path for pattern in _KERNEL_TRIALS for path in self._root.glob(pattern)]:
             with contextlib.suppress(OSError):
-                for point in mounting.mount_points(Path("/proc/self/mountinfo").read_text(), trial):
-                    mounting.unmount(point)
+                mounting.unmount_below(trial)
                 shutil.rmtree(trial)
 
     async def _watch_disk(self, process: asyncio.subprocess.Process, command: str, stderr_lines: list[str]) -> None:

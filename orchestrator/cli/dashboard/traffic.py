@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from swarm.errors import FailedPrecondition, Unavailable
 from swarm.names import and_more
 from swarm.specs.routes import route_name
-from swarm.traffic import count, errors, summary, total
+from swarm.traffic import are_mostly_errors, count, errors, summary, total
 from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequest
 
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 PERIOD = 5.0  # seconds between two readings while a page is open
 NAMED = 2  # routes that `routes_line` names
 MANY_ERRORS = 0.05  # share of the requests
-ENOUGH = 20  # requests that can show that a service fails
 
 
 def read_traffic(managers: Caller[OverviewStub]) -> Traffic | None:
@@ -58,8 +57,7 @@ def route_rows(service: types.Service, traffic: Traffic | None) -> Iterator[tupl
 
 def mostly_fails(service: types.Service, traffic: Traffic | None) -> bool:
     """Whether most of its requests got a 5xx response."""
-    responses = total(_of(service, traffic).routes.values())
-    return count(responses) >= ENOUGH and 2 * errors(responses) > count(responses)
+    return are_mostly_errors(total(_of(service, traffic).routes.values()))
 
 
 def _of(service: types.Service, traffic: Traffic | None) -> ServiceTraffic:
