@@ -24,6 +24,7 @@ from typing import NamedTuple
 from agent.proxy import process
 from tests.bench.ours import usable
 from tests.cluster.programs import program
+from tests.support.https.lab import host_programs
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, eventually, temporary_lab
 
@@ -37,11 +38,7 @@ LOADS = {
     "HTTP/1.1, 1 connection": ("--h1", "--clients=1", "--requests=2000"),
 }
 # The task's HAProxy is that of this machine.
-MOUNTS = [
-    f"--mount=type=bind,source={path},target={path},readonly"
-    for path in ("/usr", "/lib", "/lib64")
-    if Path(path).exists()
-]
+MOUNTS = host_programs()
 _DEFAULTS = """global
   maxconn 1000
 defaults

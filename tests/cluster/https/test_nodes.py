@@ -5,14 +5,8 @@ from __future__ import annotations
 import tarfile
 from pathlib import Path
 
-from tests.support import inventory
 from tests.support.https.lab import HttpsLab
-from tests.support.lab import TestLab, eventually
-
-
-def proxies(lab: TestLab) -> set[str]:
-    """The hosts on which HAProxy runs."""
-    return {line.split()[0] for line in inventory.take(lab.name).processes if line.endswith(" haproxy")}
+from tests.support.lab import eventually
 
 
 def test_the_proxy_and_its_keys_move_to_the_selected_nodes(https: HttpsLab, tmp_path: Path) -> None:
@@ -23,7 +17,7 @@ def test_the_proxy_and_its_keys_move_to_the_selected_nodes(https: HttpsLab, tmp_
     lab.swarmctl("swarm", "update", f"--proxy-constraint-add={selection}")
     try:
         https.site("shop.test", "w1")
-        eventually(lambda: proxies(lab) == {"w1"}, timeout=60)
+        eventually(lambda: https.proxies() == {"w1"}, timeout=60)
         assert b"PRIVATE KEY" not in (lab.host("w1").state_directory / "assignments").read_bytes()
         lab.run("doctor", "--report", str(tmp_path / "report"))
         with tarfile.open(tmp_path / "report") as report:
@@ -46,6 +40,6 @@ def test_a_demoted_manager_keeps_no_proxy_and_no_keys(https: HttpsLab) -> None:
         https.site("shop.test", "w1")
     finally:
         eventually(lambda: lab.swarmctl("node", "demote", "w1"), timeout=60)
-    eventually(lambda: "w1" not in proxies(lab), timeout=60)
+    eventually(lambda: "w1" not in https.proxies(), timeout=60)
     eventually(lambda: not (host.run_directory / "proxy").exists(), timeout=60)
     eventually(lambda: not (host.state_directory / "manager").exists(), timeout=60)

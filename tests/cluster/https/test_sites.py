@@ -15,7 +15,6 @@ import pytest
 from playwright.sync_api import sync_playwright
 
 from orchestrator.lab import forwarder, quickstart
-from tests.support import inventory
 from tests.support.https.lab import APPLICATION, HttpsLab
 from tests.support.https.site import Site
 from tests.support.lab import CommandFailed, TestLab, eventually
@@ -88,9 +87,6 @@ def test_tasks_see_their_clients_but_not_each_other(https: HttpsLab) -> None:
 def test_a_taken_port_stays_with_its_owner_and_the_proxy_goes_with_the_last_route(https: HttpsLab) -> None:
     lab, host = https.lab, https.lab.host("m2")
 
-    def proxies() -> set[str]:
-        return {line.split()[0] for line in inventory.take(lab.name).processes if line.endswith(" haproxy")}
-
     server = ["nsenter", f"--net={host.namespace_path}", sys.executable, str(APPLICATION)]
     with subprocess.Popen(server, stdout=subprocess.PIPE, env={"VERSION": "the owner"}) as owner:
         try:
@@ -103,7 +99,7 @@ def test_a_taken_port_stays_with_its_owner_and_the_proxy_goes_with_the_last_rout
             owner.kill()
     https.sites("shop.test")
     eventually(lambda: "port 80" not in lab.run("status").stdout, timeout=60)
-    assert proxies() == {"m1", "m2", "m3"}
+    assert https.proxies() == {"m1", "m2", "m3"}
 
     lab.swarmctl("service", "update", "--detach", "--domain-rm=shop.test", "shop")
-    eventually(lambda: not proxies(), timeout=60)
+    eventually(lambda: not https.proxies(), timeout=60)

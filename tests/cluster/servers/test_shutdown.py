@@ -26,12 +26,6 @@ def notes(host: Host, volume: str) -> list[str]:
     return host.run(f"cat /var/lib/swarm/volumes/{volume}/log", check=False).stdout.split()
 
 
-def check_https(site: Site, host: Host, domain: str) -> None:
-    """The laptop knows the CA from `trust_routes`."""
-    curl = f"curl -fsS -m 20 --cacert routes.pem --resolve {domain}:443:{host.address} https://{domain}/"
-    eventually(lambda: site.laptop.run(curl).stdout, timeout=120, period=0.5)
-
-
 def trust_routes(site: Site) -> None:
     site.laptop.put("routes.pem", site.hosts[0].swarmctl("route", "ca").stdout)
 
@@ -86,7 +80,7 @@ def test_a_reboot_replaces_tasks_and_stops_each_container_by_its_settings(swarm:
     manager, *workers = swarm.hosts
     manager.swarmctl("service", "create", "--name", "each", "--mode", "global", "--domain", "each.test,port=80", "web")
     trust_routes(swarm)
-    swarm.each(lambda host: check_https(swarm, host, "each.test"))
+    swarm.each(lambda host: swarm.check_https(host, "each.test"))
     manager.swarmctl("node", "update", "--availability", "pause", manager.name)
     health = "--health-cmd", "wget -qO- 127.0.0.1", "--health-interval", "1s"
     manager.swarmctl("service", "create", "--name", "only", "-p", "8080:80", *health, "--update-monitor", "1s", "web")
@@ -100,7 +94,7 @@ def test_a_reboot_replaces_tasks_and_stops_each_container_by_its_settings(swarm:
     for host in workers:
         check_containers(host, "up")
         check_task(host, f"up-{host.name}")
-        check_https(swarm, host, "each.test")
+        swarm.check_https(host, "each.test")
         assert "Failed" not in manager.swarmctl("service", "ps", f"up-{host.name}").stdout
     assert manager.swarmctl("node", "ls", "--format", "{{.Availability}}").stdout.split() == ["Active"] * 3
     eventually(lambda: "3/3" in manager.swarmctl("service", "ls", "--filter", "name=each").stdout, timeout=120)
@@ -120,7 +114,7 @@ def test_a_stopped_swarmd_leaves_containers_running_until_their_lease_ends_or_th
         start_task(manager, host, leased)
         (task,) = eventually(lambda: json.loads(host.run("cat /run/swarm/leases").stdout), timeout=120)
 
-        check_https(swarm, host, "site.test")
+        swarm.check_https(host, "site.test")
         proxy = host.run("pgrep -u haproxy").stdout
         host.run("chgrp root /run/docker.sock; systemctl stop swarmd")
         host.run("kill $(pgrep -f '[a]gent.volumes.guard')")
@@ -128,7 +122,7 @@ def test_a_stopped_swarmd_leaves_containers_running_until_their_lease_ends_or_th
         assert "swarmd does not run" in host.swarmctl("ps", check=False).stderr
         eventually(lambda: not host.run(f"cat /sys/fs/cgroup/swarm/{task}/cgroup.procs").stdout, timeout=120, period=1)
         assert notes(host, "down-stubborn") == ["start"]
-        check_https(swarm, host, "site.test")
+        swarm.check_https(host, "site.test")
 
         host.run("systemctl start swarmd")
         eventually(lambda: host.run(f"{DOCKER_PS} | grep '200 OK'").stdout, timeout=120)

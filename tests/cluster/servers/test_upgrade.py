@@ -148,6 +148,5 @@ def test_a_swarm_of_the_last_release_is_upgraded_taken_back_and_upgraded_under_l
 
     laptop.swarmctl("service", "update", "--detach", "--domain-add=web.test,port=80", "web")
     laptop.put("routes.pem", eventually(lambda: laptop.swarmctl("route", "ca").stdout, timeout=TIMEOUT))
-    curl = f"curl -fsS -m 20 --cacert routes.pem --resolve web.test:443:{first.address} https://web.test/"
     first.run("ufw allow 443/tcp")
-    eventually(lambda: laptop.run(curl).stdout, timeout=TIMEOUT, period=0.5)
+    site.check_https(first, "web.test", TIMEOUT)

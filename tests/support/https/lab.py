@@ -9,16 +9,22 @@ import sys
 from functools import cached_property
 from pathlib import Path
 
+from tests.support import inventory
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, eventually
 
 APPLICATION = Path(__file__).with_name("application.py")
-_MOUNTED = {"/usr", "/lib", "/lib64", sys.base_prefix, sys.prefix, str(APPLICATION)}
-MOUNTS = [f"--mount=type=bind,source={path},target={path},readonly" for path in sorted(_MOUNTED) if Path(path).exists()]
+
+
+def host_programs(*more: str) -> list[str]:
+    """The flags that give a task the programs of this machine, and these further paths."""
+    paths = sorted({"/usr", "/lib", "/lib64", *more})
+    return [f"--mount=type=bind,source={path},target={path},readonly" for path in paths if Path(path).exists()]
+
 
 # The last arguments of `service create`. Without a health check, a task would get requests before it listens.
 ARGUMENTS = (
-    *MOUNTS,
+    *host_programs(sys.base_prefix, sys.prefix, str(APPLICATION)),
     "--stop-signal=SIGTERM",
     "--health-cmd=grep -q ':0050 00000000:0000 0A' /proc/net/tcp",
     "--health-start-period=5m",
@@ -57,6 +63,10 @@ class HttpsLab:
     def sites(self, domain: str) -> list[Site]:
         """The domain at each manager."""
         return [self.site(domain, host.name) for host in self.lab.layout.managers]
+
+    def proxies(self) -> set[str]:
+        """The hosts on which HAProxy runs."""
+        return {line.split()[0] for line in inventory.take(self.lab.name).processes if line.endswith(" haproxy")}
 
     def wait_for_proxies(self, domain: str) -> None:
         """Waits until each manager has a certificate for the domain, whatever responds there."""

@@ -96,6 +96,11 @@ class Site:
 
         eventually(ready, timeout=BOOT_TIMEOUT, period=0.5)
 
+    def check_https(self, host: Host, domain: str, timeout: float = 120) -> None:
+        """Waits until the server's proxy serves the domain to the laptop, which has the internal CA in `routes.pem`."""
+        curl = f"curl -fsS -m 20 --cacert routes.pem --resolve {domain}:443:{host.address} https://{domain}/"
+        eventually(lambda: self.laptop.run(curl).stdout, timeout=timeout, period=0.5)
+
 
 @contextlib.contextmanager
 def servers(
