@@ -380,7 +380,7 @@ class Dispatcher:
     async def _send_implicit_acks(self) -> None:
         """Acknowledges for the sessions that changes of large services did not reach. The leader waits for them, too.
 
-        Only stopping tasks wait for the watermark, so this is idle while there are none.
+        This is idle while no task stops. An update of routes may then wait for the watermark until its deadline.
         """
         while True:
             await self._implicit_acks_due.wait()

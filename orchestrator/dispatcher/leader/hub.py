@@ -319,8 +319,8 @@ class LeaderSide:
             self._hub.announce_watermark(watermark)
             for relay in self._relays.values():
                 relay.watermark(watermark)
-            # Only stopping tasks and changed routes wait for it. Without this pause, each status of a starting service would
-            # cause an announcement.
+            # Only stopping tasks and updates of routes wait for the watermark. Without this pause, each status of a starting
+            # service would cause an announcement.
             await asyncio.sleep(WATERMARK_INTERVAL)
 
     async def _write_statuses(self) -> None:
