@@ -31,11 +31,14 @@ class NetworkView:
     index: int  # index of the assignments behind this view
     node_id: str
     node_number: int
-    address: str  # this node's address, the local end of its tunnels
+    address: str  # this node's own address, also if it is behind NAT
     peers: tuple[dispatcher.NodePeer, ...]
     overlays: tuple[OverlayView, ...]
     # Ports that tasks on this node publish in host mode.
     host_ports: tuple[HostPort, ...] = ()
+    mesh: types.Mesh | None = None  # set while some network of the swarm is encrypted
+    data_path_address: str = ""  # the local end of the tunnels, if that is not `address`
+    behind_nat: bool = False
 
 
 @dataclass(frozen=True)

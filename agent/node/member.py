@@ -98,7 +98,7 @@ class Member:
             self._options.state / "assignments",
             self.data_plane,
             parts.new_rng(),
-            lambda: Self(self.record.node_id, self.record.number, self.record.address),
+            self._self,
             apply_tasks=self._apply_tasks,
             apply_proxy=self._apply_proxy,
             acknowledge=self.session.networks_applied,
@@ -370,6 +370,10 @@ class Member:
         self.primaries.assigned()
         self.kept_images.changed()
         self.firewall.changed()
+
+    def _self(self) -> Self:
+        record = self.record
+        return Self(record.node_id, record.number, record.address, record.data_path_address, record.behind_nat)
 
     async def _apply_proxy(self, snapshot: ProxySnapshot | None) -> None:
         await self.proxy.apply(snapshot)

@@ -38,6 +38,8 @@ class NodeRecord:
     default_registry: str = ""
     boot_counter: int = 0
     availability: int = types.AVAILABILITY_ACTIVE
+    data_path_address: str = ""  # empty: `address`
+    behind_nat: bool = False  # `address` is then known only in the host's own network
 
     def with_boot(self) -> NodeRecord:
         return replace(self, boot_counter=self.boot_counter + 1)

@@ -19,6 +19,7 @@ from google.protobuf.message import Message
 from swarm.assignment_digests import MAX_SECTIONS, MAX_WANTED, digest, peer_section
 from swarm.errors import SwarmError
 from swarm.limited_ports import joined, separated
+from swarm.mesh import MESH_KEY
 from swarm.packing import unpacked
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -33,10 +34,11 @@ _KINDS: dict[str, dispatcher.AssignedKind.ValueType] = {
     "service": dispatcher.ASSIGNED_KIND_SERVICE,
     "peer": dispatcher.ASSIGNED_KIND_PEER,
     "large_service": dispatcher.ASSIGNED_KIND_LARGE_SERVICE,
+    "mesh": dispatcher.ASSIGNED_KIND_MESH,
     "other": dispatcher.ASSIGNED_KIND_OTHER,
 }
 MessageT = TypeVar("MessageT", bound=Message)
-_PROGRAMMED = frozenset({"network", "endpoint", "service", "peer", "large_service"})
+_PROGRAMMED = frozenset({"network", "endpoint", "service", "peer", "large_service", "mesh"})
 _FEW = 16  # endpoints; managers do not count a service of this size as large
 
 
@@ -51,6 +53,8 @@ class Self:
     node_id: str
     number: int
     address: str
+    data_path_address: str = ""
+    behind_nat: bool = False
 
 
 class Mirror:
@@ -67,6 +71,7 @@ class Mirror:
         self.services: dict[str, dispatcher.ServiceEndpoint] = {}
         self.peers: dict[str, dispatcher.NodePeer] = {}
         self.large: dict[str, dispatcher.LargeService] = {}
+        self.meshes: dict[str, types.Mesh] = {}  # at most one
         self.others: dict[str, dispatcher.AssignedObject] = {}  # `find` returns the objects in it
         self._parts: list[dispatcher.Assignments] = []
 
@@ -149,6 +154,7 @@ class Mirror:
             "endpoint": self.endpoints,
             "service": self.services,
             "peer": self.peers,
+            "mesh": self.meshes,
             "large_service": self.large,
             "other": self.others,
         }
@@ -231,6 +237,9 @@ class Mirror:
                 for key in sorted(self.networks)
             ),
             host_ports=tuple(_host_ports(self.tasks)),
+            mesh=self.meshes.get(MESH_KEY),
+            data_path_address=me.data_path_address,
+            behind_nat=me.behind_nat,
         )
 
 
@@ -248,6 +257,8 @@ def key_of(kind: str, message: object) -> str | None:
         return f"{message.network_id}/{message.task_id}"
     if isinstance(message, dispatcher.ServiceEndpoint | dispatcher.LargeService):
         return f"{message.network_id}/{message.service_id}"
+    if isinstance(message, types.Mesh):
+        return MESH_KEY
     if isinstance(message, dispatcher.NodePeer):
         return message.node_id
     if isinstance(message, types.Task | types.ServiceRevision | types.Network):
