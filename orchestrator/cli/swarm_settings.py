@@ -16,6 +16,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.acme_flags import AcmeFlags
+from orchestrator.cli.encryption_flags import EncryptionFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, retry_conflicts
 from orchestrator.cli.proxy_flags import ProxyFlags
@@ -38,7 +39,7 @@ Listen = Annotated[str, typer.Option("--listen-addr", metavar="IP", help="Addres
 
 
 @dataclass
-class ClusterFlags(AcmeFlags, ProxyFlags):
+class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
     """The settings of the swarm itself, of `swarm init` and `swarm update`."""
 
     cert_expiry: Annotated[
@@ -112,6 +113,7 @@ class ClusterFlags(AcmeFlags, ProxyFlags):
         removed = {parse_source(each, "--allow-from-rm") for each in self.allow_from_rm or ()}
         added = {parse_source(each, "--allow-from") for each in self.allow_from or ()}
         spec.allow_from[:] = sorted((set(spec.allow_from) - removed) | added)
+        self.apply_encryption(spec)
         self.apply_proxy(spec)
         self.apply_acme(spec)
         for key in self.label_rm or ():

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 
 from swarm.names import PREDEFINED_NETWORKS
 from swarm.specs.checks import check_labels, check_name, check_range, refuse
-from swarm.specs.networks import check_options
 from swarm.v1 import types_pb2
 
 DRIVERS = ("overlay",)
@@ -31,7 +30,6 @@ def check_network_spec(spec: types_pb2.NetworkSpec) -> None:
         )
     check_labels("labels", spec.labels)
     check_labels("options", spec.options)
-    check_options(spec.options)
     if spec.driver and spec.driver not in DRIVERS:
         raise refuse("driver", f"{spec.driver!r} is not known; networks of a swarm have the driver {DRIVERS[0]}")
     if spec.mtu:

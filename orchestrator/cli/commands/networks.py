@@ -67,7 +67,9 @@ class NetworkFlags:
     attachable: Annotated[bool, typer.Option("--attachable", help="Let standalone containers attach")] = False
     ingress: Annotated[bool, typer.Option("--ingress", help="Create the ingress network for published ports")] = False
     label: Annotated[list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Label")] = None
-    opt: Annotated[list[str] | None, typer.Option("--opt", "-o", metavar="KEY=VALUE", help="Driver option")] = None
+    opt: Annotated[
+        list[str] | None, typer.Option("--opt", "-o", metavar="KEY[=VALUE]", help="Driver option: encrypted, mtu=BYTES")
+    ] = None
     scope: Annotated[str, typer.Option("--scope", metavar="swarm", help="Accepted for compatibility")] = "swarm"
 
 

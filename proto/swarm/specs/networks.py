@@ -35,18 +35,8 @@ def partner_of(task: TaskSpec) -> str:
     return next((each.container for each in task.networks if each.container), "")
 
 
-def check_options(options: Mapping[str, str]) -> None:
-    """Raises InvalidArgument for an option that networks do not support."""
-    if "encrypted" in options:
-        raise InvalidArgument(
-            "option encrypted: networks do not encrypt the traffic between nodes; leave it out if the nodes' own network "
-            "can be trusted, or let the services use TLS"
-        )
-
-
 def set_options(spec: NetworkSpec, options: Mapping[str, str]) -> None:
     """Raises InvalidArgument."""
-    check_options(options)
     for key, value in options.items():
         if key in MTU_OPTIONS:
             spec.mtu = quantities.count(value, f"option {key}", MAX_MTU)

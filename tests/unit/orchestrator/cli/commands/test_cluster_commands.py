@@ -249,9 +249,7 @@ def test_a_missing_network_is_no_error_with_force(script: Script, swarmctl: Run)
     assert swarmctl("network", "rm", "--force", "gone").code == 0
 
 
-@pytest.mark.parametrize(
-    "words", [["--subnet", "a", "--subnet", "b"], ["--scope", "local"], ["-o", "mtu=x"], ["-o", "encrypted"]]
-)
+@pytest.mark.parametrize("words", [["--subnet", "a", "--subnet", "b"], ["--scope", "local"], ["-o", "mtu=x"]])
 def test_bad_network_flags(script: Script, swarmctl: Run, words: list[str]) -> None:
     assert swarmctl("network", "create", *words, "n").code == 2
     assert not script.requests

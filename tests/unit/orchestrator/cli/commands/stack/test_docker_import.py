@@ -10,6 +10,7 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
+from swarm.mesh import asks_for_encryption
 from swarm.specs.modes import replicas_of
 from swarm.v1 import types_pb2 as types
 
@@ -111,9 +112,6 @@ def imported(docker: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) ->
 
 def deployed(directory: Path, name: str) -> Stack:
     """What `stack deploy` makes of the files that were written."""
-    (directory / "compose.yaml").write_text(
-        (directory / "compose.yaml").read_text().replace("encrypted: ''", "mtu: '1400'")
-    )
     problems = Problems()
     place = Workspace(directory, {}, lambda path: Path(path).read_text() if Path(path).exists() else None)
     return converted(
@@ -127,7 +125,6 @@ def test_a_docker_swarm_becomes_stacks_that_deploy_here(imported: Callable[[], R
     for note in (
         "secret shop_key: Docker does not show its content; write it into secrets/key",
         "volume shop_data: its content stays with Docker",
-        "networks.front: option encrypted: networks do not encrypt",
         "services get names like shared_hosty",
     ):
         assert note in done.out
@@ -138,6 +135,7 @@ def test_a_docker_swarm_becomes_stacks_that_deploy_here(imported: Callable[[], R
         (out / path).write_text("sesame")
 
     shop = deployed(out / "shop", "shop")
+    assert [spec.name for spec in shop.networks if asks_for_encryption(spec)] == ["shop_front"]
     services = {spec.name: spec for spec in shop.services}
     web, db = services["shop_web"], services["shop_db"]
     box = web.task.container
