@@ -18,8 +18,8 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 from swarm.assignment_digests import MAX_SECTIONS, MAX_WANTED, digest, peer_section
 from swarm.errors import SwarmError
-from swarm.limited_ports import joined, separated
 from swarm.mesh import MESH_KEY
+from swarm.older_agents import joined, separated
 from swarm.packing import unpacked
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types

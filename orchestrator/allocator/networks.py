@@ -11,12 +11,13 @@ import ipaddress
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 
+from swarm.mesh import asks_for_encryption
 from swarm.names import endpoint_mac
-from swarm.v1.types_pb2 import Network, NetworkAttachment
+from swarm.v1.types_pb2 import Cluster, Network, NetworkAttachment, NetworkSpec
 
 from orchestrator.allocator.hosts import addresses_of, ipv4, sites_of
 from orchestrator.allocator.rotation import Rotation
-from orchestrator.store import Snapshot, copy_of
+from orchestrator.store import Snapshot, copy_of, features
 from orchestrator.store.tables import bare_address
 
 DEFAULT_POOLS = ("10.0.0.0/8",)
@@ -24,8 +25,16 @@ DEFAULT_PREFIX_LENGTH = 20
 FIRST_VNI, LAST_VNI = 4096, (1 << 24) - 1  # lower numbers are left for the users' own tunnels
 
 
-def needs_allocation(network: Network) -> bool:
-    return not (network.vni and network.subnet and network.gateway)
+def is_encrypted(cluster: Cluster | None, spec: NetworkSpec) -> bool:
+    """Whether a network must be encrypted, by its own option or by the swarm's setting."""
+    if cluster is None or features.level_of(cluster) < features.ENCRYPTION:
+        return False
+    return cluster.spec.encryption.enabled or asks_for_encryption(spec)
+
+
+def needs_allocation(snapshot: Snapshot, network: Network) -> bool:
+    is_complete = network.vni and network.subnet and network.gateway
+    return not is_complete or network.encrypted != is_encrypted(snapshot.cluster, network.spec)
 
 
 def allocate_network(
@@ -39,6 +48,7 @@ def allocate_network(
     made = copy_of(network)
     made.vni = network.vni or rotation.next("vni", FIRST_VNI, LAST_VNI, vnis.__contains__) or 0
     made.tunnel_port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
+    made.encrypted = is_encrypted(snapshot.cluster, network.spec)
     if not network.subnet:
         subnet = (
             ipaddress.IPv4Network(network.spec.subnet, strict=False)

@@ -1,6 +1,6 @@
 """Allocates everything that must be unique in the cluster, and moves tasks from NEW to PENDING.
 
-* Networks get a VNI and a subnet.
+* Networks get a VNI and a subnet, and follow the swarm's setting for encryption.
 * Services get their published ports and a virtual IP on each of their networks.
 * Standalone containers get an address on the networks that they request.
 * Tasks get an address on each of their networks, and on the ingress network if their service has routes or
@@ -104,7 +104,9 @@ def waits(snapshot: Snapshot, service_id: str) -> bool:
 
 
 def _networks(snapshot: Snapshot, rotation: Rotation) -> list[Change]:
-    waiting = sorted((network for network in snapshot.networks if needs_allocation(network)), key=lambda n: n.id)
+    waiting = sorted(
+        (network for network in snapshot.networks if needs_allocation(snapshot, network)), key=lambda n: n.id
+    )
     known = {network.id: network for network in snapshot.networks} if waiting else {}
     changes: list[Change] = []
     # Handle networks with a requested subnet first, so that chosen subnets do not overlap with these.

@@ -8,6 +8,7 @@ from swarm.names import DEFAULT_NETWORK
 from swarm.v1 import types_pb2
 
 from orchestrator.allocator.hosts import node_within
+from orchestrator.allocator.networks import is_encrypted
 from orchestrator.allocator.ports import needs_ingress
 from orchestrator.api.in_use import check_unused
 from orchestrator.store import Change, Create, Remove, Snapshot, kinds
@@ -38,7 +39,7 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
                 f'network "{spec.name}": subnet {spec.subnet} overlaps with {other.subnet or other.spec.subnet} of network '
                 f'"{other.spec.name}"; choose another, or none to have one chosen'
             )
-    return [Create(types_pb2.Network(id=ids(), spec=spec))]
+    return [Create(types_pb2.Network(id=ids(), spec=spec, encrypted=is_encrypted(snapshot.cluster, spec)))]
 
 
 def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: bool = False) -> list[Change]:

@@ -31,6 +31,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator import allocator, scheduler
 from orchestrator.controllers.agenda import Agenda
 from orchestrator.controllers.losses import ReplacementBudget
+from orchestrator.controllers.mesh import keep_mesh, mesh_traits
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.moves import SETTLE_DELAY, rebalance, rebalances_automatically
 from orchestrator.controllers.nodes import orphan_tasks
@@ -75,6 +76,7 @@ class ControlCore:
     _attachments: bool = True  # standalone containers may lack an address
     _versions: bool = True  # there may be unused old versions of secrets and configs
     _volumes_at: float | None = 0.0  # when to look at the primary nodes of volumes
+    _mesh_at: float | None = 0.0  # when to look at the mesh
     _waiting: set[str] = field(default_factory=set)  # services that lack a port or a virtual IP
     _dependent: set[str] = field(default_factory=set)  # services that wait for other services
     _rebalance_at: float | None = None  # when to check whether tasks should move
@@ -94,7 +96,7 @@ class ControlCore:
         self._nodes.update(snapshot.nodes.ids())
         self._nodes.update(snapshot.tasks.node_ids())
         self._networks = self._versions = self._attachments = True
-        self._volumes_at = 0.0
+        self._volumes_at = self._mesh_at = 0.0
         self.image_holders.touch_all()
 
     def touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:
@@ -106,6 +108,8 @@ class ControlCore:
                 self._touch_task(snapshot, change, obj)
                 continue
             self.image_holders.touch(snapshot, change)
+            if _concerns_mesh(change):
+                self._mesh_at = 0.0
             if isinstance(obj, ServiceRevision):
                 self._services.add(obj.service_id)
             self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
@@ -197,7 +201,7 @@ class ControlCore:
                 snapshot, effects = apply_changes(snapshot, moved, None)
                 self.touch(snapshot, effects)
                 services |= self._services
-        changes = self._control(snapshot, services, nodes, now)
+        changes = self._keep_mesh(snapshot, now) + self._control(snapshot, services, nodes, now)
         if versions:
             changes += reap_versions(snapshot)
         provisional = snapshot.with_changes(changes) if changes else snapshot
@@ -238,13 +242,20 @@ class ControlCore:
         self._networks |= networks
         self._versions |= versions
         self._attachments = True
-        self._volumes_at = 0.0
+        self._volumes_at = self._mesh_at = 0.0
         self.image_holders.touch_all()
 
     def wake_at(self) -> float | None:
         """The wall-clock time at which the next round is due even if nothing changes."""
-        others = self._rebalance_at, self._volumes_at, self.image_holders.wake_at()
+        others = self._rebalance_at, self._volumes_at, self._mesh_at, self.image_holders.wake_at()
         return earliest([*self._service_wakes.values(), *self._node_wakes.values(), *others])
+
+    def _keep_mesh(self, snapshot: Snapshot, now: float) -> list[Change]:
+        if self._mesh_at is None or self._mesh_at > now:
+            return []
+        decision = keep_mesh(snapshot, now)
+        self._mesh_at = decision.wake_at
+        return list(decision.changes)
 
     def _control(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> list[Change]:
         self.budget.observe(snapshot, now)
@@ -316,6 +327,10 @@ def _remember(wakes: dict[str, float], key: str, at: float | None) -> None:
 def _matters(change: ObjectChange) -> bool:
     """Whether a change of a node can affect decisions: its state, availability, role, labels or platform differ."""
     return _traits(change.old) != _traits(change.new)
+
+
+def _concerns_mesh(change: ObjectChange) -> bool:
+    return change.kind in (kinds.CLUSTER, kinds.NETWORK) or mesh_traits(change.old) != mesh_traits(change.new)
 
 
 def _attachments(obj: object) -> Sequence[AttachmentRequest]:

@@ -206,8 +206,8 @@ def bootstrap_objects(
     changes: list[Change] = [
         Create(cluster),
         Create(node),
-        Create(types_pb2.Network(id=ids(), spec=ingress)),
-        Create(types_pb2.Network(id=ids(), spec=default)),
+        Create(types_pb2.Network(id=ids(), spec=ingress, encrypted=spec.encryption.enabled)),
+        Create(types_pb2.Network(id=ids(), spec=default, encrypted=spec.encryption.enabled)),
     ]
     _check_room(changes, node.description.address)
     return changes

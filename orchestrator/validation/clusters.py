@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarm.mesh import SMALLEST_PATH_MTU
 from swarm.specs.checks import (
     check_count,
     check_duration,
@@ -16,12 +17,13 @@ from swarm.specs.sources import MAX_SOURCES, parse_source
 from swarm.v1 import types_pb2
 
 from orchestrator.validation.acme import check_acme_spec
-from orchestrator.validation.networks import LONGEST_PREFIX, parse_subnet
+from orchestrator.validation.networks import LARGEST_MTU, LONGEST_PREFIX, parse_subnet
 
 MAX_POOLS = 64
 SMALLEST_HEARTBEAT, LARGEST_HEARTBEAT = 0.1, 60.0  # seconds
 SHORTEST_VALIDITY = 3600.0  # seconds; certificates are renewed after half of their validity
 MAX_HISTORY = 1000
+SHORTEST_KEY_ROTATION = 60.0  # seconds
 
 
 def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
@@ -37,6 +39,9 @@ def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
         parse_source(source, "allow_from")
     check_proxy_spec(spec.proxy)
     check_acme_spec(spec.acme)
+    if spec.encryption.path_mtu:
+        check_range("encryption.path_mtu", spec.encryption.path_mtu, SMALLEST_PATH_MTU, LARGEST_MTU)
+    check_duration("encryption.key_rotation", spec.encryption.key_rotation, minimum=SHORTEST_KEY_ROTATION)
     if spec.data_path_port:
         check_range("data_path_port", spec.data_path_port, 1024, 49151)  # the registered ports
         if 30000 <= spec.data_path_port <= 32767:

@@ -155,4 +155,7 @@ def peer_of(node: types.Node) -> dispatcher.NodePeer | None:
         address=node.description.address,
         number=node.number,
         agent_port=node.description.agent_port,
+        data_path_address=node.description.data_path_address,
+        behind_nat=node.behind_nat,
+        mesh=node.description.mesh.peer if node.description.mesh.peer.ByteSize() else None,
     )

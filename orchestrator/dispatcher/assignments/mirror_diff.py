@@ -16,13 +16,13 @@ class MirrorDiff:
 
     index: int
     networks: dict[str, Fragments] = field(default_factory=dict)  # network → its changes
-    all_nodes: Fragments = field(default_factory=dict)  # changes of the ingress network and of peers
+    all_nodes: Fragments = field(default_factory=dict)  # changes of the ingress network, peers and the mesh
     nodes: dict[str, Fragments] = field(default_factory=dict)  # node → changes for this node only
     network_nodes: dict[str, set[str]] = field(default_factory=dict)  # changed network → its nodes
     readers: dict[Reader, Fragments] = field(default_factory=dict)  # what each session gets of large services
     sampled: bool = False  # a large service changed
     proxies: set[str] = field(default_factory=set)  # nodes whose routes or certificates change
-    programs_all: bool = False  # the endpoint table of the ingress network changes
+    programs_all: bool = False  # the mesh or the endpoint table of the ingress network changes
     replacing: set[str] = field(default_factory=set)  # nodes with an update of a task that replaces another
     joined: set[str] = field(default_factory=set)  # nodes that were added to a network
     begin_serving: dict[wire.Key, str] = field(default_factory=dict)  # known endpoints that now serve → service

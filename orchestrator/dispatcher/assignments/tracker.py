@@ -10,7 +10,8 @@ A node's *mirror* contains:
 * on proxy nodes, the routes with their certificates and secrets (`proxies`);
 * the ingress network;
 * all endpoints and services on these networks, but only `samples` of large services;
-* every other node, as a peer.
+* every other node, as a peer;
+* the mesh, if the swarm has one.
 
 `Mirrors` keeps the mirrors of the whole cluster. It serializes each endpoint, service and peer once, and all sessions
 share the bytes. `Mirrors.apply` turns a batch of store events into one `MirrorDiff`, and each session picks its parts.
@@ -73,6 +74,7 @@ class Mirrors:
         self._proxies = Proxies(self._needs)
         self._service_networks: dict[str, tuple[str, ...]] = {}
         self._peers: dict[str, Section] = {}  # by name
+        self._mesh = wire.changed_mesh(snapshot.cluster)
         # node → its standalone containers, with their networks
         self._attachments: dict[str, frozenset[tuple[str, str]]] = {}
         self._volume_places = VolumeLocations()
@@ -110,6 +112,8 @@ class Mirrors:
                 for id_ in ids:
                     self._send_object((kind, id_), diff)
         self._follow(touched, diff)
+        if kinds.CLUSTER in touched:
+            self._follow_mesh(diff)
         diff.networks, large = self._contents.take(partial(self._threshold.large_size, snapshot))
         self._send_networks(touched.get(kinds.NETWORK, ()), diff)
         moves = self._send_needs(diff)
@@ -131,6 +135,8 @@ class Mirrors:
         own = peer_section(node_id)
         for name, peers in self._peers.items():
             fragments += peers.complete_without(wire.peer_key(node_id), held) if name == own else peers.complete(held)
+        if self._mesh is not None:
+            fragments.append(self._mesh)
         for key in self._needs.of(node_id):
             if key[0] is not kinds.NETWORK:
                 fragments += self._content(key).values()
@@ -179,6 +185,12 @@ class Mirrors:
         change = self._peers.setdefault(name, Section(name)).put(key, fragment)
         if change is not None and diff is not None:
             diff.all_nodes[key] = change
+
+    def _follow_mesh(self, diff: MirrorDiff) -> None:
+        before, self._mesh = self._mesh, wire.changed_mesh(self.snapshot.cluster)
+        if self._mesh != before:
+            diff.all_nodes[wire.MESH] = self._mesh or wire.removed(wire.MESH)
+            diff.programs_all = True  # so it does not wait behind a large deployment
 
     def _follow_attachments(self, node_id: str) -> None:
         """Updates the standalone containers of this node. The node needs their networks."""

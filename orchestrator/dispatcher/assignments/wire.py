@@ -16,7 +16,8 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from google.protobuf.message import Message
-from swarm.limited_ports import separated
+from swarm.mesh import MESH_KEY
+from swarm.older_agents import separated
 from swarm.packing import packed as packed_any
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -40,6 +41,8 @@ class Key(NamedTuple):
 
 
 Fragments = dict[Key, bytes]
+
+MESH = Key(dispatcher.ASSIGNED_KIND_MESH, MESH_KEY)
 
 
 def task_key(task_id: str) -> Key:
@@ -85,6 +88,22 @@ def changed_task(task: types.Task) -> bytes:
     if task.host_ports:
         return changed(dispatcher.AssignedObject(task=task))
     return _field(_CHANGE_TAG, _field(_TASK_TAG, task.SerializeToString()))
+
+
+def changed_network(network: types.Network) -> bytes:
+    """Like `changed`. An older agent skips an encrypted network, so it must also remove the plain one that it may hold.
+
+    Agents apply the removals of a message before its changes."""
+    removal = removed(network_key(network.id)) if network.encrypted else b""
+    return removal + changed(dispatcher.AssignedObject(network=network))
+
+
+def changed_mesh(cluster: types.Cluster | None) -> bytes | None:
+    """The part of the mesh that agents need. None if the swarm has no mesh."""
+    if cluster is None or not cluster.HasField("mesh"):
+        return None
+    mesh = types.Mesh(step=cluster.mesh.step, path_mtu=cluster.mesh.path_mtu, relay_id=cluster.mesh.relay_id)
+    return changed(dispatcher.AssignedObject(mesh=mesh))
 
 
 def changed_endpoint(endpoint: dispatcher.Endpoint) -> bytes:

@@ -1,7 +1,8 @@
-"""How ports that are bound to specific host addresses are sent to an agent, and stored on its disk.
+"""Hides from older agents what they would expose, in the assignments that are sent and in those on a node's disk.
 
 An older agent does not know `PortConfig.host_ip` and would open such a port on all addresses. It does not know
-`AssignedObject.limited_ports` either. So the ports are sent there, and an older agent does not open them at all.
+`Network.encrypted` and would send plain packets. So these ports and networks are in fields of `AssignedObject` that it
+does not know either, and it does not set them up at all.
 """
 
 from __future__ import annotations
@@ -13,12 +14,16 @@ from swarm.v1.dispatcher_pb2 import AssignedObject
 
 def separated(whole: AssignedObject) -> AssignedObject:
     """The object as it is sent and stored."""
+    if whole.network.encrypted:
+        return AssignedObject(encrypted_network=whole.network)
     limited = [port for port in _ports(whole) if port.host_ip]
     return _with_ports(whole, [port for port in _ports(whole) if not port.host_ip], limited) if limited else whole
 
 
 def joined(received: AssignedObject) -> AssignedObject:
-    """The object with all its ports."""
+    """The reverse of `separated`."""
+    if received.HasField("encrypted_network"):
+        return AssignedObject(network=received.encrypted_network)
     limited = received.limited_ports
     return _with_ports(received, [*_ports(received), *limited], []) if limited else received
 

@@ -1,0 +1,114 @@
+"""Keeps `Cluster.mesh`: creates and removes it, rotates the keys, and chooses the path MTU and the relay. Pure.
+
+A rotation raises `Mesh.step` through the phases of `swarm.mesh.Phase`. The step rises only when all live nodes have applied
+it. So two live nodes are at most one step apart, and each holds the key with which the other sends. All of this state is in
+the store, so a new leader continues a rotation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.clock import seconds_of, timestamp
+from swarm.mesh import KEY_ROTATION, SMALLEST_PATH_MTU, Phase, phase_of
+from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, NODE_STATE_READY, EncryptionSpec, Mesh, Node
+
+from orchestrator.allocator.networks import is_encrypted
+from orchestrator.store import Decision, Snapshot, Update, copy_of
+
+
+def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
+    """`now` is the wall-clock time."""
+    cluster = snapshot.cluster
+    if cluster is None:
+        return Decision()
+    spec, wake_at = cluster.spec.encryption, None
+    if spec.enabled or any(is_encrypted(cluster, network.spec) for network in snapshot.networks):
+        changed = copy_of(cluster)
+        if not cluster.HasField("mesh"):
+            changed.mesh.CopyFrom(_new_mesh(spec, snapshot.nodes, now))
+        else:
+            _rotate(changed.mesh, spec, snapshot.nodes, now)
+        changed.mesh.path_mtu = _path_mtu(spec, snapshot.nodes) or changed.mesh.path_mtu
+        changed.mesh.relay_id = _relay(changed.mesh.relay_id, snapshot.nodes)
+        if phase_of(changed.mesh.step) is Phase.STEADY and (due_at := _due_at(changed.mesh, spec)) > now:
+            wake_at = due_at
+    elif cluster.HasField("mesh"):
+        changed = copy_of(cluster)
+        changed.ClearField("mesh")
+    else:
+        return Decision()
+    return Decision(() if changed == cluster else (Update(changed),), wake_at)
+
+
+def awaited_nodes(mesh: Mesh, nodes: Iterable[Node]) -> list[Node]:
+    """The live nodes that have not applied the current step. A rotation waits for them, however long that takes."""
+    return [node for node in nodes if _takes_part(node) and node.description.mesh.step != mesh.step]
+
+
+def mesh_traits(node: object) -> tuple[object, ...] | None:
+    """All that `keep_mesh` reads of a node."""
+    if not isinstance(node, Node):
+        return None
+    return _takes_part(node), _can_relay(node), node.description.mesh.step, node.description.mesh.path_mtu
+
+
+def _takes_part(node: Node) -> bool:
+    description = node.description
+    return node.status.state != NODE_STATE_DOWN and description.HasField("mesh") and not description.mesh.error
+
+
+def _new_mesh(spec: EncryptionSpec, nodes: Iterable[Node], now: float) -> Mesh:
+    """Begins after every step of an earlier mesh, so that old reports and keys do not count for this one."""
+    reported = max((node.description.mesh.step for node in nodes), default=0)
+    generation = reported // len(Phase) + (3 if reported else 1)  # a node may be a step ahead of its report
+    at = timestamp(now)
+    return Mesh(step=generation * len(Phase), rotated_at=at, stepped_at=at, rotations=spec.rotations)
+
+
+def _rotate(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], now: float) -> None:
+    """Takes the next step in `mesh`, if it is due."""
+    if awaited := awaited_nodes(mesh, nodes):
+        # After the restore of a snapshot, nodes are ahead of the store. Continue where they are.
+        step = max(mesh.step, *(node.description.mesh.step for node in awaited))
+    elif phase_of(mesh.step) is not Phase.STEADY:
+        step = mesh.step + 1
+    elif spec.rotations != mesh.rotations or _due_at(mesh, spec) <= now:
+        step, mesh.rotations = mesh.step + 1, spec.rotations
+    else:
+        return
+    if step != mesh.step:
+        mesh.step = step
+        mesh.stepped_at.CopyFrom(timestamp(now))
+        if phase_of(step) is Phase.STEADY:
+            mesh.rotated_at.CopyFrom(mesh.stepped_at)
+
+
+def _due_at(mesh: Mesh, spec: EncryptionSpec) -> float:
+    return seconds_of(mesh.rotated_at) + (seconds_of(spec.key_rotation) or KEY_ROTATION)
+
+
+def _path_mtu(spec: EncryptionSpec, nodes: Iterable[Node]) -> int:
+    """0 if it is not known. Nodes that are down count too, so that a reboot does not change the MTU of all containers."""
+    reported = filter(None, (node.description.mesh.path_mtu for node in nodes))
+    smallest = spec.path_mtu or min(reported, default=0)
+    return smallest and max(smallest, SMALLEST_PATH_MTU)
+
+
+def _relay(current: str, nodes: Iterable[Node]) -> str:
+    """A change interrupts relayed traffic, so the relay stays until it fails and another node can replace it."""
+    by_id = {node.id: node for node in nodes}
+    if not any(node.behind_nat for node in by_id.values()):
+        return ""
+    best = min(
+        filter(_can_relay, by_id.values()),
+        key=lambda node: (node.id != current, node.role != NODE_ROLE_MANAGER, node.number),
+        default=by_id.get(current),
+    )
+    return best.id if best is not None else ""
+
+
+def _can_relay(node: Node) -> bool:
+    description = node.description
+    is_up = node.status.state == NODE_STATE_READY and not description.shutting_down
+    return is_up and not node.behind_nat and bool(description.mesh.peer.keys)
