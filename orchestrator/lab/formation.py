@@ -83,6 +83,8 @@ async def form_swarm(layout: LabLayout, say: Say, *, with_registry: bool = True)
     if initializer is not None:
         say(f"Creating the swarm on {initializer.name}")
         spec = types_pb2.ClusterSpec(name=layout.name, default_registry=layout.registry if with_registry else "")
+        if layout.options.encrypted:
+            spec.encryption.enabled = True
         request = node_pb2.InitRequest(
             advertise_address=initializer.address, listen_address=initializer.address, spec=spec
         )

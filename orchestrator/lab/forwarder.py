@@ -49,8 +49,8 @@ async def start(layout: LabLayout) -> int:
     port = configuration.with_suffix(".port")
     if hosts.process_with_argument(configuration) is None:
         with _listen() as listener:
-            text = _TEMPLATE.format(descriptor=listener.fileno(), retries=len(layout.hosts))
-            configuration.write_text(text + "".join(f"  server {h.name} {h.address}:443\n" for h in layout.hosts))
+            text = _TEMPLATE.format(descriptor=listener.fileno(), retries=len(layout.reachable))
+            configuration.write_text(text + "".join(f"  server {h.name} {h.address}:443\n" for h in layout.reachable))
             port.write_text(str(listener.getsockname()[1]))
             await process.run(["haproxy", "-D", "-f", configuration], pass_fds=[listener.fileno()])
     return int(port.read_text())

@@ -33,6 +33,7 @@ from orchestrator.lab.layout import LabHost
 
 SOCKET_TIMEOUT = 300.0  # seconds in which a started daemon must respond; it is slow if many hosts share few cores
 KILL_ROUNDS = 50
+WIREGUARD_SOCKETS = Path("/run/wireguard")  # of wireguard-go; all hosts share the directory
 
 
 @dataclass(frozen=True)
@@ -114,7 +115,9 @@ async def initialize(host: LabHost, request: node_pb2.InitRequest, timeout: floa
 
 async def join(host: LabHost, token: str, addresses: list[str], timeout: float) -> None:
     """Runs `swarm join` on the host. Raises the daemon's SwarmError."""
-    request = node_pb2.LocalJoinRequest(token=token, addresses=addresses, advertise_address=host.address)
+    request = node_pb2.LocalJoinRequest(
+        token=token, addresses=addresses, advertise_address=host.address, behind_nat=host.behind_nat
+    )
     async with open_local(host.node_socket) as channel:
         try:
             await node_pb2_grpc.LocalNodeStub(channel).Join(request, timeout=timeout)
@@ -157,19 +160,31 @@ def process_with_argument(file: Path) -> int | None:
 async def power_off(host: LabHost) -> None:
     """Simulates a power loss. It kills every process and removes everything that a real host keeps in memory:
     namespaces, mounts and the run directory. The disk stays."""
+    sockets: set[Path] = set()
     for _ in range(KILL_ROUNDS):
         alive = processes(host).all
         if not alive:
             break
+        sockets |= _wireguard_sockets(alive)
         kill(alive)
         wiring.thaw_cgroups(host.cgroup)
         await asyncio.sleep(0.05)
     else:
         raise SwarmError(f"processes of {host.name} survive SIGKILL: {sorted(processes(host).all)}")
+    for socket in sockets:
+        socket.unlink(missing_ok=True)
     await wiring.unmount_below(host.run_directory, host.state_directory)
     await wiring.unwire_host(host)
     wiring.remove_cgroups(host.cgroup)
     shutil.rmtree(host.run_directory, ignore_errors=True)
+
+
+def _wireguard_sockets(pids: Iterable[int]) -> set[Path]:
+    """The control sockets of the wireguard-go among these processes. Its last argument is the name of its device."""
+    commands = (_read(f"/proc/{pid}/cmdline").rstrip("\0").split("\0") for pid in pids)
+    return {
+        WIREGUARD_SOCKETS / f"{words[-1]}.sock" for words in commands if Path(words[0]).name.startswith("wireguard")
+    }
 
 
 def kill(pids: Iterable[int], signal_number: int = signal.SIGKILL) -> None:

@@ -21,7 +21,7 @@ from swarm.v1 import control_pb2, types_pb2
 from orchestrator.client import labs
 from orchestrator.lab import forwarder, hosts, registry, wiring
 from orchestrator.lab.formation import CALL_TIMEOUT, Say, ask_managers, errors_ungrouped, form_swarm, reasons
-from orchestrator.lab.layout import RUN_ROOT, STATE_ROOT, LabHost, LabLayout, known_labs, load, plan
+from orchestrator.lab.layout import RUN_ROOT, STATE_ROOT, LabHost, LabLayout, LabOptions, known_labs, load, plan
 
 READY_TIMEOUT = 300.0  # seconds; long for the same reason as in `formation`
 LOCK_TIMEOUT = 300.0
@@ -41,11 +41,19 @@ class HostStatus:
 
 
 async def up(
-    name: str, managers: int, workers: int, say: Say, *, log_level: str = "info", with_registry: bool = True
+    name: str,
+    managers: int,
+    workers: int,
+    say: Say,
+    *,
+    log_level: str = "info",
+    with_registry: bool = True,
+    options: LabOptions | None = None,
 ) -> LabLayout:
     """Builds a lab, or restarts the stopped parts of an existing one.
 
-    Raises AlreadyExists if the lab has another size, FailedPrecondition if its hosts are no longer in one swarm.
+    Raises AlreadyExists if the lab has another size or other options, FailedPrecondition if its hosts are no longer in
+    one swarm.
     """
     require_root()
     if log_level not in LOG_LEVELS:
@@ -54,12 +62,17 @@ async def up(
         layout = load(name)
         if layout is None:
             await _remove(name, say)  # without its description, a lab cannot be used
-            layout = plan(name, managers, workers, [*await wiring.taken_subnets(), *_subnets_of_labs()])
+            layout = plan(name, managers, workers, [*await wiring.taken_subnets(), *_subnets_of_labs()], options)
             say(f"Lab {name!r}: {layout.size} in {layout.subnet}")
         elif (len(layout.managers), len(layout.hosts)) != (managers, managers + workers):
             raise AlreadyExists(
                 f"lab {name!r} exists with {layout.size}; remove it with `swarmctl lab down --name {name}`"
                 " or choose another --name"
+            )
+        elif options is not None and options != layout.options:
+            raise AlreadyExists(
+                f"lab {name!r} was built with {layout.options.flags() or 'other options'}; remove it with"
+                f" `swarmctl lab down --name {name}` or choose another --name"
             )
         layout.save()  # also for an existing lab: after a reboot, only the copy on disk is left
         await wiring.wire_switch(layout)

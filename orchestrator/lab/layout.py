@@ -5,6 +5,7 @@ A lab NAME consists of:
 
 * a namespace `lab-NAME-switch` with a bridge and the registry;
 * a namespace `lab-NAME-HOST` for each host;
+* a namespace `lab-NAME-HOST-router` for each host behind NAT, between that host and the switch;
 * one link into the machine's own namespace. Users reach published ports through it, and containers reach the outside.
 
 Several labs can exist at the same time. Each uses a /24 of 198.18.0.0/15, the block reserved for tests of network
@@ -18,7 +19,7 @@ import ipaddress
 import json
 import re
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from swarm.errors import InvalidArgument, ResourceExhausted
@@ -37,7 +38,24 @@ GATEWAY_HOST_NUMBER = 254  # the machine itself
 REGISTRY_HOST_NUMBER = 253  # in the switch namespace
 MAX_HOSTS = 200
 REGISTRY_PORT = 5000
+# All hosts behind NAT have the same address, as in real homes. The subnet is a rare one, because it hides the machine's own.
+HOME = ipaddress.IPv4Network("192.168.213.0/24")
+HOME_ROUTER, HOME_HOST = str(HOME[1]), str(HOME[2])
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,20}")
+
+
+@dataclass(frozen=True)
+class LabOptions:
+    """How the hosts of a lab are connected. A lab keeps its options."""
+
+    encrypted: bool = False  # its swarm is created with encryption
+    nat: int = 0  # the last workers, which are behind NAT
+    random_ports: bool = False  # their routers choose a random outer port for each connection
+
+    def flags(self) -> str:
+        """The options as `lab up` takes them."""
+        flags = {"--encrypted": self.encrypted, f"--nat {self.nat}": self.nat, "--nat-random-ports": self.random_ports}
+        return " ".join(flag for flag, given in flags.items() if given)
 
 
 @dataclass(frozen=True)
@@ -48,10 +66,19 @@ class LabHost:
     name: str
     role: str  # manager, worker
     address: str
+    outer_address: str = ""  # of its router on the switch, if the host is behind NAT
+
+    @property
+    def behind_nat(self) -> bool:
+        return bool(self.outer_address)
 
     @property
     def namespace(self) -> str:
         return f"lab-{self.lab}-{self.name}"
+
+    @property
+    def router_namespace(self) -> str:
+        return f"{self.namespace}-router"
 
     @property
     def namespace_path(self) -> Path:
@@ -99,6 +126,7 @@ class LabLayout:
     name: str
     number: int
     hosts: tuple[LabHost, ...]
+    options: LabOptions = LabOptions()
 
     @property
     def subnet(self) -> ipaddress.IPv4Network:
@@ -142,6 +170,11 @@ class LabLayout:
         return tuple(host for host in self.hosts if host.role == "manager")
 
     @property
+    def reachable(self) -> tuple[LabHost, ...]:
+        """The hosts that are not behind NAT."""
+        return tuple(host for host in self.hosts if not host.behind_nat)
+
+    @property
     def size(self) -> str:
         """For example `3 managers and 1 worker`."""
         managers = len(self.managers)
@@ -160,6 +193,7 @@ class LabLayout:
             "name": self.name,
             "number": self.number,
             "registry": self.registry,
+            "options": asdict(self.options),
             "nodes": [{**asdict(host), "run_dir": str(host.run_directory)} for host in self.hosts],
         }
         # `swarmctl` uses the copy in /run. The other one survives a reboot.
@@ -177,16 +211,23 @@ def subnet_of(number: int) -> ipaddress.IPv4Network:
     return ipaddress.IPv4Network((int(POOL.network_address) + (number << 8), 24))
 
 
-def plan(name: str, managers: int, workers: int, taken: Iterable[ipaddress.IPv4Network]) -> LabLayout:
+def plan(
+    name: str, managers: int, workers: int, taken: Iterable[ipaddress.IPv4Network], options: LabOptions | None = None
+) -> LabLayout:
     """A layout in the first /24 of the pool that does not overlap with any of `taken`.
 
-    Raises InvalidArgument if the name or size is invalid, ResourceExhausted if the pool is used up.
+    Raises InvalidArgument if the name, size or options are invalid, ResourceExhausted if the pool is used up.
     """
     check_name(name)
     if managers < 1:
         raise InvalidArgument(f"--managers {managers}: a lab needs at least one manager")
     if workers < 0 or managers + workers > MAX_HOSTS:
         raise InvalidArgument(f"--managers {managers} --workers {workers}: a lab has 1 to {MAX_HOSTS} hosts")
+    options = options or LabOptions()
+    if not 0 <= options.nat <= workers:
+        raise InvalidArgument(f"--nat {options.nat}: only workers can be behind NAT, and the lab has {workers}")
+    if options.random_ports and not options.nat:
+        raise InvalidArgument("--nat-random-ports needs hosts behind NAT; add --nat N")
     used = list(taken)
     for number in range(1 << (24 - POOL.prefixlen)):
         subnet = subnet_of(number)
@@ -195,8 +236,10 @@ def plan(name: str, managers: int, workers: int, taken: Iterable[ipaddress.IPv4N
     else:
         raise ResourceExhausted(f"every /24 of {POOL} is in use on this machine; take a lab down first")
     names = [("manager", f"m{i + 1}") for i in range(managers)] + [("worker", f"w{i + 1}") for i in range(workers)]
-    hosts = tuple(LabHost(name, host, role, str(subnet[i + 1])) for i, (role, host) in enumerate(names))
-    return LabLayout(name, number, hosts)
+    hosts = [LabHost(name, host, role, str(subnet[i + 1])) for i, (role, host) in enumerate(names)]
+    public = len(hosts) - options.nat
+    hosts[public:] = [replace(host, address=HOME_HOST, outer_address=host.address) for host in hosts[public:]]
+    return LabLayout(name, number, tuple(hosts), options)
 
 
 def check_name(name: str) -> None:
@@ -210,8 +253,11 @@ def load(name: str) -> LabLayout | None:
     for root in (RUN_ROOT, STATE_ROOT):
         with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
             document = json.loads((root / name / DESCRIPTION).read_text())
-            hosts = tuple(LabHost(name, node["name"], node["role"], node["address"]) for node in document["nodes"])
-            return LabLayout(name, int(document["number"]), hosts)
+            hosts = tuple(
+                LabHost(name, node["name"], node["role"], node["address"], node.get("outer_address", ""))
+                for node in document["nodes"]
+            )
+            return LabLayout(name, int(document["number"]), hosts, LabOptions(**document.get("options", {})))
     return None
 
 

@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING, Any
 
 from swarm.errors import InternalError, SwarmError
 from swarm.host import process
+from swarm.mesh import HOSTS
 
-from orchestrator.lab.layout import CGROUP_ROOT, LabHost, LabLayout
+from orchestrator.lab.layout import CGROUP_ROOT, HOME, HOME_ROUTER, LabHost, LabLayout
 
 if TYPE_CHECKING:
     from pyroute2 import AsyncIPRoute
@@ -30,6 +31,21 @@ FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 FORWARDING_BEFORE = "forwarding-before"
 RUN_BYTES = 256 << 20  # maximum size of a host's run directory
 _MISSING = (errno.ENOENT, errno.ENODEV)
+# A router drops packets that nobody asked for. Otherwise the kernel would track them, and their port would be taken when
+# the host sends to that peer: two hosts behind NAT could never connect directly.
+_ROUTER_RULES = """table ip router
+delete table ip router
+table ip router {{
+ chain outside {{
+  type nat hook postrouting priority srcnat;
+  oifname "eth0" masquerade {ports}
+ }}
+ chain unasked {{
+  type filter hook prerouting priority filter;
+  iifname "eth0" ct state != {{ established, related }} drop
+ }}
+}}
+"""
 
 
 @contextlib.asynccontextmanager
@@ -122,7 +138,7 @@ def namespace_exists(namespace: str) -> bool:
 
 def namespaces_of(lab: str) -> list[str]:
     """The namespaces of a lab, including leftover files. Those of lab `a-b` do not belong to lab `a`."""
-    mine = re.compile(rf"lab-{re.escape(lab)}-(switch|[mw][0-9]+)")
+    mine = re.compile(rf"lab-{re.escape(lab)}-(switch|[mw][0-9]+(-router)?)")
     if not NAMESPACES.is_dir():
         return []
     return sorted(entry.name for entry in NAMESPACES.iterdir() if mine.fullmatch(entry.name))
@@ -169,19 +185,50 @@ def _outside_rules(layout: LabLayout) -> str:
     return (
         f"{table}\ndelete {table}\n{table} {{\n"
         " chain outside {\n  type nat hook postrouting priority srcnat;\n"
-        f'  ip saddr {layout.subnet} oifname != "{layout.uplink}" oifname != "lo" masquerade\n }}\n}}\n'
+        f'  ip saddr {layout.subnet} oifname != "{layout.uplink}" oifname != "lo" masquerade\n }}\n'
+        # These addresses mean something only inside the lab.
+        " chain leaving {\n  type filter hook forward priority filter;\n"
+        f'  iifname "{layout.uplink}" ip daddr {{ {HOME}, {HOSTS} }} drop\n }}\n}}\n'
     )
 
 
 async def wire_host(layout: LabLayout, host: LabHost) -> None:
-    """Creates a host's namespace and its link to the switch."""
+    """Creates a host's namespace and its link to the switch. A host behind NAT gets a router in between."""
+    if not host.behind_nat:
+        await _plug_in(layout, host.name, host.namespace, host.address)
+        return
+    await _plug_in(layout, host.name, host.router_namespace, host.outer_address)
     await _add_namespace(host.namespace)
-    async with _netlink(layout.switch_namespace) as switch, _netlink(host.namespace) as inside:
-        mac = _mac(str(host.address))
-        await _add_veth(switch, host.name, far_name="eth0", far_namespace=host.namespace, far_mac=mac)
-        await _configure(switch, host.name, master="br0")
+    async with _netlink(host.router_namespace) as router, _netlink(host.namespace) as inside:
+        await _add_veth(router, "lan", far_name="eth0", far_namespace=host.namespace)
+        await _configure(router, "lan", address=f"{HOME_ROUTER}/{HOME.prefixlen}")
         await _configure(inside, "lo")
-        await _configure(inside, "eth0", address=f"{host.address}/24", route=layout.gateway)
+        await _configure(inside, "eth0", address=f"{host.address}/{HOME.prefixlen}", route=HOME_ROUTER)
+    rules = _ROUTER_RULES.format(ports="fully-random" if layout.options.random_ports else "")
+    await _in_router(host, "nft", "-f", "-", stdin=rules.encode())
+    await _in_router(host, "sysctl", "-w", "net.ipv4.ip_forward=1")
+
+
+async def _plug_in(layout: LabLayout, port: str, namespace: str, address: str) -> None:
+    """Creates a namespace whose `eth0` leads to the switch."""
+    await _add_namespace(namespace)
+    async with _netlink(layout.switch_namespace) as switch, _netlink(namespace) as inside:
+        await _add_veth(switch, port, far_name="eth0", far_namespace=namespace, far_mac=_mac(address))
+        await _configure(switch, port, master="br0")
+        await _configure(inside, "lo")
+        await _configure(inside, "eth0", address=f"{address}/24", route=layout.gateway)
+
+
+async def _in_router(host: LabHost, *command: str, stdin: bytes | None = None) -> None:
+    await process.run(["nsenter", f"--net={NAMESPACES / host.router_namespace}", *command], stdin=stdin)
+
+
+async def set_outer_address(layout: LabLayout, host: LabHost, address: str) -> None:
+    """Gives the host's router another address of the lab's subnet, until the host is powered off. The kernel then
+    forgets the connections that used the old one."""
+    async with _netlink(host.router_namespace) as router:
+        await router.flush_addr(index=await _index(router, "eth0"), family=socket.AF_INET)
+        await _configure(router, "eth0", address=f"{address}/24", route=layout.gateway)
 
 
 async def set_link(layout: LabLayout, host: LabHost, *, up: bool) -> None:
@@ -204,7 +251,7 @@ async def link_is_up(layout: LabLayout, host: LabHost) -> bool:
 
 
 async def unwire_host(host: LabHost) -> None:
-    """Removes the host's link, then its namespace.
+    """Removes the host's link, then its namespace and its router.
 
     The kernel removes a namespace in the background. Until then, the link's end in the switch would look like a
     working one.
@@ -217,6 +264,7 @@ async def unwire_host(host: LabHost) -> None:
                 with _tolerating(f"remove the link of {host.name}", *_MISSING):
                     await inside.link("del", index=index)
     _delete_namespace(host.namespace)
+    _delete_namespace(host.router_namespace)
 
 
 async def unwire(lab: str, layout: LabLayout | None, *, last: bool) -> None:

@@ -24,9 +24,9 @@ from typing import Any, TypeVar
 
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.lab import hosts, lab
+from orchestrator.lab import hosts, lab, wiring
 from orchestrator.lab.formation import CALL_TIMEOUT, ask_managers
-from orchestrator.lab.layout import LabHost, LabLayout
+from orchestrator.lab.layout import LabHost, LabLayout, LabOptions
 from orchestrator.lab.quickstart import BUSYBOX, EXAMPLE
 from tests.support import commands, inventory
 
@@ -319,6 +319,10 @@ class TestLab:
     def start(self, host: str) -> None:
         asyncio.run(lab.start(self.layout, self.host(host)))
 
+    def change_outer_address(self, host: str, address: str) -> None:
+        """Gives the router of a host behind NAT another address of the lab's subnet."""
+        asyncio.run(wiring.set_outer_address(self.layout, self.host(host), address))
+
     def wait_ready(self, *names: str, timeout: float = 60) -> None:
         asyncio.run(lab.wait_ready(self.layout, set(names) or {host.name for host in self.layout.hosts}, timeout))
 
@@ -455,10 +459,19 @@ def lab_name() -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def temporary_lab(managers: int, workers: int, *, with_registry: bool = True) -> Iterator[TestLab]:
-    """A new lab for the block."""
+def temporary_lab(
+    managers: int,
+    workers: int,
+    *,
+    with_registry: bool = True,
+    encrypted: bool = False,
+    nat: int = 0,
+    random_ports: bool = False,
+) -> Iterator[TestLab]:
+    """A new lab for the block. The keywords are those of `lab up`."""
+    options = LabOptions(encrypted=encrypted or nat > 0, nat=nat, random_ports=random_ports)
     with lab_name() as name:
-        yield TestLab(asyncio.run(lab.up(name, managers, workers, print, with_registry=with_registry)))
+        yield TestLab(asyncio.run(lab.up(name, managers, workers, print, with_registry=with_registry, options=options)))
 
 
 def _comm(pid: int) -> str:

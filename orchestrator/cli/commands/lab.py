@@ -16,7 +16,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import for_each
 from orchestrator.client import contexts, labs
 from orchestrator.client.labs import DEFAULT_LAB
-from orchestrator.lab.layout import LabHost, LabLayout, load
+from orchestrator.lab.layout import LabHost, LabLayout, LabOptions, load
 
 DEFAULT_MANAGERS, DEFAULT_WORKERS = 3, 2
 
@@ -78,6 +78,10 @@ def _layout(name: str | None) -> LabLayout:
     return layout
 
 
+def _address(host: LabHost) -> str:
+    return f"{host.address} behind {host.outer_address}" if host.behind_nat else host.address
+
+
 def _to_each(
     name: str | None, references: list[str], action: Callable[[LabLayout, LabHost], Coroutine[Any, Any, None]]
 ) -> None:
@@ -87,6 +91,7 @@ def _to_each(
 
 @app.command(short_help="Build a lab, or start its stopped hosts")
 def up(
+    *,
     name: Named = DEFAULT_LAB,
     managers: Annotated[
         int | None,
@@ -101,10 +106,19 @@ def up(
     no_registry: Annotated[
         bool, typer.Option("--no-registry", help="A new swarm gets no default registry, and keeps its images itself")
     ] = False,
+    encrypted: Annotated[bool, typer.Option("--encrypted", help="Encrypt all traffic between the hosts")] = False,
+    nat: Annotated[
+        int,
+        typer.Option(metavar="N", help="Put the last N workers behind NAT, each with a router; implies --encrypted"),
+    ] = 0,
+    random_ports: Annotated[
+        bool,
+        typer.Option("--nat-random-ports", help="The routers choose random ports, so those workers need a relay"),
+    ] = False,
 ) -> None:
     """Build a lab and form a swarm of it. If the lab exists, start its stopped hosts and daemons.
 
-    An existing lab keeps its size. Hosts without a swarm join that of the others.
+    An existing lab keeps its size and options. Hosts without a swarm join that of the others.
     """
     from orchestrator.client.reminders import Reminders
     from orchestrator.lab import lab
@@ -114,11 +128,14 @@ def up(
         managers = len(there.managers) if there is not None else DEFAULT_MANAGERS
     if workers is None:
         workers = len(there.hosts) - len(there.managers) if there is not None else DEFAULT_WORKERS
+    options = LabOptions(encrypted=encrypted or nat > 0, nat=nat, random_ports=random_ports)
     with Reminders(output.line) as steps:
-        layout = asyncio.run(
-            lab.up(name, managers, workers, steps.begin, log_level=log_level, with_registry=not no_registry)
-        )
-    output.line(f"Lab {name!r} is up: {', '.join(f'{host.name} {host.address}' for host in layout.hosts)}")
+        building = lab.up(
+            name, managers, workers, steps.begin, log_level=log_level, with_registry=not no_registry,
+            options=options if options.flags() else None,
+        )  # fmt: skip
+        layout = asyncio.run(building)
+    output.line(f"Lab {name!r} is up: {', '.join(f'{host.name} {_address(host)}' for host in layout.hosts)}")
     if (current := contexts.current()) != contexts.DEFAULT:
         output.note(f'Commands still go to the context "{current}". For this lab: export SWARM_LAB={name}')
 
@@ -162,7 +179,7 @@ def ls(
             [
                 layout.name,
                 f"{len(running[layout.name])} of {len(layout.hosts)}",
-                f"{layout.hosts[0].address} to {layout.hosts[-1].address}",
+                f"{layout.hosts[0].address} to {layout.hosts[-1].outer_address or layout.hosts[-1].address}",
             ]
             for layout in found
         ],
@@ -179,7 +196,7 @@ def status(name: Found = None, output_format: Format = "table") -> None:
         {
             "name": entry.host.name,
             "role": entry.host.role,
-            "address": entry.host.address,
+            "address": entry.host.address if output_format == "json" else _address(entry.host),
             "power": "on" if entry.powered else "off",
             "link": "up" if entry.link_up else "down",
             "daemon": entry.daemon,
