@@ -1,17 +1,18 @@
 """Allocates addresses for standalone containers on attachable overlay networks.
 
 A node lists its requests in its description, and the results are in `Node.attachments`. An address stays with its container as
-long as the node repeats the request unchanged.
+long as the node repeats the request unchanged. A request for an encrypted network has no result until the node has its key.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from swarm.v1.types_pb2 import AttachmentRequest, ContainerAttachment
+from swarm.v1.types_pb2 import AttachmentRequest, ContainerAttachment, Network, Node
 
 from orchestrator.allocator.networks import AddressPool
 from orchestrator.store import Change, Snapshot, Update, copy_of, features
+from orchestrator.store.mesh_keys import is_too_old, key_for_network
 
 
 def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool | None]) -> Iterable[Change]:
@@ -31,13 +32,15 @@ def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool |
         del changed.attachments[:]
         for request in wanted:
             known = next((result for result in kept if result.request == request), None)
-            changed.attachments.append(known or _allocate(snapshot, request, pool_of))
-        yield Update(changed)
+            if (answer := known or _allocate(snapshot, node, request, pool_of)) is not None:
+                changed.attachments.append(answer)
+        if changed != node:
+            yield Update(changed)
 
 
 def _allocate(
-    snapshot: Snapshot, request: AttachmentRequest, pool_of: Callable[[str], AddressPool | None]
-) -> ContainerAttachment:
+    snapshot: Snapshot, node: Node, request: AttachmentRequest, pool_of: Callable[[str], AddressPool | None]
+) -> ContainerAttachment | None:
     result = ContainerAttachment(request=request)
     network = snapshot.networks.get(request.network) or snapshot.networks.by_name(request.network)
     pool = pool_of(network.id) if network is not None else None
@@ -45,6 +48,11 @@ def _allocate(
         result.error = f"network {request.network} not found"
     elif not network.spec.attachable:
         result.error = f"Could not attach to network {network.spec.name}: it is not manually attachable"
+    elif _lacks_key(snapshot, node, request, network):
+        why = "its version is too old" if is_too_old(node) else node.description.mesh.error
+        if not why:
+            return None
+        result.error = f'network "{network.spec.name}" is encrypted, and this node cannot encrypt: {why}'
     elif request.address and not pool.take_requested(request.address):
         result.error = f"Address already in use, or not in network {network.spec.name}: {request.address}"
     else:
@@ -54,3 +62,10 @@ def _allocate(
         else:
             result.attachment.CopyFrom(pool.attachment(address, request.names))
     return result
+
+
+def _lacks_key(snapshot: Snapshot, node: Node, request: AttachmentRequest, network: Network) -> bool:
+    """A container that is attached already needs none: a restarted agent may repeat its request before it reports its key."""
+    key = key_for_network(snapshot, network)
+    attached = {(result.request.container_id, result.attachment.network_id) for result in node.attachments}
+    return key is not None and not key.is_met_by(node) and (request.container_id, network.id) not in attached

@@ -14,15 +14,7 @@ from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, PUBLISH_MODE_INGRESS, PortConf
 
 from orchestrator.allocator.rotation import FIRST_PORT, LAST_PORT, Rotation
 from orchestrator.store import Snapshot
-
-
-def is_ingress(port: PortConfig) -> bool:
-    return port.mode != PUBLISH_MODE_HOST
-
-
-def needs_ingress(service: Service) -> bool:
-    """Whether the service's tasks need an address on the ingress network: for published ports, or for proxies."""
-    return bool(service.spec.routes) or any(is_ingress(port) for port in service.spec.ports)
+from orchestrator.store.task_networks import is_ingress
 
 
 def publish(

@@ -16,7 +16,6 @@ from collections.abc import Iterable, Sequence
 from functools import cached_property
 
 from swarm.clock import timestamp
-from swarm.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS
 from swarm.specs.ports import PortKey
 from swarm.v1.types_pb2 import (
     ENDPOINT_MODE_DNSRR,
@@ -29,30 +28,18 @@ from swarm.v1.types_pb2 import (
     PortConfig,
     Service,
     Task,
-    TaskSpec,
     VirtualIp,
 )
 
 from orchestrator.allocator.attachments import attach_containers
 from orchestrator.allocator.networks import AddressPool, allocate_network, needs_allocation
-from orchestrator.allocator.ports import host_mode_ports, needs_ingress, publish
+from orchestrator.allocator.ports import host_mode_ports, publish
 from orchestrator.allocator.rotation import Rotation
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
 from orchestrator.store.states import TAKES_OLD_ADDRESS, is_confirmed_stopped, needs_old_address
+from orchestrator.store.task_networks import needs_ingress, networks_of
 from orchestrator.store.task_table import slot_key
-
-
-def networks_of(snapshot: Snapshot, spec: TaskSpec) -> list[tuple[str, Sequence[str]]]:
-    """The id and the aliases for each network that a task of `spec` joins, without the ingress network."""
-    if spec.networks:
-        return [
-            (config.network, list(config.aliases))
-            for config in spec.networks
-            if config.network not in PREDEFINED_NETWORKS
-        ]
-    default = snapshot.networks.by_name(DEFAULT_NETWORK)
-    return [] if default is None else [(default.id, [])]
 
 
 def step(snapshot: Snapshot, services: Iterable[str] | None, now: float, rotation: Rotation) -> Decision:

@@ -12,6 +12,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api import views
 from orchestrator.api.calls import Calls, Context, require_written
+from orchestrator.api.encryption import check_encryption_change
 from orchestrator.api.hidden import shown
 from orchestrator.api.images import saving
 from orchestrator.api.site_calls import check_acme_change
@@ -58,7 +59,11 @@ class ClusterCalls(Calls):
             check_acme_change(snapshot, cluster.spec.acme, request.spec.acme)
             if request.spec.data_path_port != cluster.spec.data_path_port:
                 raise InvalidArgument("data_path_port: only `swarm init` chooses it; it cannot change")
+            before = require_cluster(snapshot).spec
             cluster.spec.CopyFrom(request.spec)
+            if before.HasField("encryption") and not request.spec.HasField("encryption"):
+                cluster.spec.encryption.CopyFrom(before.encryption)  # the client does not know it
+            check_encryption_change(snapshot, before, cluster.spec)
             cluster.meta.version = request.version
             return [Update(unlock_key.renewed(cluster))]
 

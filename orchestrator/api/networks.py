@@ -9,22 +9,24 @@ from swarm.v1 import types_pb2
 
 from orchestrator.allocator.hosts import node_within
 from orchestrator.allocator.networks import is_encrypted
-from orchestrator.allocator.ports import needs_ingress
+from orchestrator.api.encryption import check_encrypted_network
 from orchestrator.api.in_use import check_unused
 from orchestrator.store import Change, Create, Remove, Snapshot, kinds
 from orchestrator.store.tables import node_name
+from orchestrator.store.task_networks import needs_ingress
 from orchestrator.validation.networks import overlapping, parse_subnet
 
 
 def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSource) -> list[Change]:
     """Expects a valid `spec`. Later, the allocator chooses the missing settings.
 
-    Raises AlreadyExists, and InvalidArgument if the subnet contains the address of a host."""
+    Raises AlreadyExists, FailedPrecondition (encryption), and InvalidArgument if the subnet contains the address of a host."""
     if snapshot.networks.by_name(spec.name) is not None:
         raise AlreadyExists(f'network "{spec.name}" exists already; choose another name')
     ingress = snapshot.networks.ingress() if spec.ingress else None
     if ingress is not None:
         raise AlreadyExists(f'network "{ingress.spec.name}" is the ingress network already; there can be one only')
+    check_encrypted_network(snapshot, spec)
     if spec.subnet:
         subnet = parse_subnet("subnet", spec.subnet)
         node = node_within(subnet, snapshot.nodes)

@@ -110,6 +110,7 @@ class ControlCore:
             self.image_holders.touch(snapshot, change)
             if _concerns_mesh(change):
                 self._mesh_at = 0.0
+                self._attachments |= bool(_attachments(change.new))  # they may wait for the node's key
             if isinstance(obj, ServiceRevision):
                 self._services.add(obj.service_id)
             self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)

@@ -23,7 +23,7 @@ def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
     if cluster is None:
         return Decision()
     spec, wake_at = cluster.spec.encryption, None
-    if spec.enabled or any(is_encrypted(cluster, network.spec) for network in snapshot.networks):
+    if needs_mesh(snapshot):
         changed = copy_of(cluster)
         if not cluster.HasField("mesh"):
             changed.mesh.CopyFrom(_new_mesh(spec, snapshot.nodes, now))
@@ -41,16 +41,25 @@ def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
     return Decision(() if changed == cluster else (Update(changed),), wake_at)
 
 
+def needs_mesh(snapshot: Snapshot) -> bool:
+    """Whether the swarm or one of its networks is encrypted."""
+    cluster = snapshot.cluster
+    if cluster is not None and cluster.spec.encryption.enabled:
+        return True
+    return any(is_encrypted(cluster, network.spec) for network in snapshot.networks)
+
+
 def awaited_nodes(mesh: Mesh, nodes: Iterable[Node]) -> list[Node]:
     """The live nodes that have not applied the current step. A rotation waits for them, however long that takes."""
     return [node for node in nodes if _takes_part(node) and node.description.mesh.step != mesh.step]
 
 
 def mesh_traits(node: object) -> tuple[object, ...] | None:
-    """All that `keep_mesh` reads of a node."""
+    """What `keep_mesh` and the checks for keys read of a node."""
     if not isinstance(node, Node):
         return None
-    return _takes_part(node), _can_relay(node), node.description.mesh.step, node.description.mesh.path_mtu
+    status = node.description.mesh
+    return _takes_part(node), _can_relay(node), status.step, status.path_mtu, len(status.peer.keys)
 
 
 def _takes_part(node: Node) -> bool:

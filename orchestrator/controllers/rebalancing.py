@@ -39,6 +39,7 @@ from orchestrator.controllers.service_view import NodeCondition, ServiceState, S
 from orchestrator.scheduler.filters import Demand, Refusals, demand_of
 from orchestrator.scheduler.nodes import NodeTally, tally
 from orchestrator.store import Snapshot
+from orchestrator.store.mesh_keys import key_for_tasks
 from orchestrator.store.states import is_healthy, is_live
 
 FAILURE_WINDOW = 300.0  # seconds; no task moves to a node on which the service failed within this time
@@ -116,7 +117,7 @@ class _Movable:
         slots = [slot for slot in state.slots() if slot.current]
         if any(state.is_dirty(slot.newest) for slot in slots):
             return None
-        demand = demand_of(spec)
+        demand = demand_of(spec, key_for_tasks(snapshot, service.id, spec))
         failed = _failures(snapshot, service, now)
         by_node: dict[str, list[Task]] = {}
         for slot in slots:

@@ -34,13 +34,13 @@ from swarm.v1.types_pb2 import (
     TaskStatus,
 )
 
-from orchestrator.allocator.ports import is_ingress, needs_ingress
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.scheduler.volumes.contents import conflict_on
 from orchestrator.scheduler.volumes.placement import has_slot_volumes, volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.store.states import is_confirmed_stopped, is_ended, is_wanted
+from orchestrator.store.task_networks import is_ingress, needs_ingress
 from orchestrator.store.task_table import SlotKey
 
 

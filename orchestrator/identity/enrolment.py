@@ -39,7 +39,7 @@ from orchestrator.identity.membership import (
     with_role,
 )
 from orchestrator.identity.signing import sign
-from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of
+from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, features
 
 log = logging.getLogger(__name__)
 
@@ -79,6 +79,10 @@ class EnrolmentService(EnrolmentServicer):
         if cluster.spec.data_path_port not in (0, VXLAN_PORT) and not request.feature_level:
             raise FailedPrecondition(
                 f'host "{request.hostname}" runs a version that cannot use the swarm\'s data path port; update it first'
+            )
+        if cluster.spec.encryption.enabled and request.feature_level < features.ENCRYPTION:
+            raise FailedPrecondition(
+                f'host "{request.hostname}" runs a version without encryption, and the swarm is encrypted; update it first'
             )
         # Sign first, so that a request that cannot be signed creates no node.
         node_id = self.ids()

@@ -28,6 +28,8 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.scheduler.nodes import NodeTally
+from orchestrator.store.mesh_keys import KeyNeed, is_too_old
+from orchestrator.store.tables import node_name
 
 
 class Reason(enum.Enum):
@@ -41,6 +43,9 @@ class Reason(enum.Enum):
     CONSTRAINT = ("does not meet the constraint", "do not meet the constraints")
     PLATFORM = ("has another platform", "have another platform")
     VERSION = ("runs a version that is too old", "run a version that is too old")
+    NO_ENCRYPTION = ("runs a version without encryption", "run a version without encryption")
+    ENCRYPTION_ERROR = ("cannot encrypt", "cannot encrypt")
+    NO_KEY = ("has no encryption key yet", "have no encryption key yet")
     CPU = ("has too little CPU", "have too little CPU")
     MEMORY = ("has too little memory", "have too little memory")
     GENERIC = ("lacks free resources", "lack free resources")
@@ -60,6 +65,7 @@ class Refusals:
     most_cpus: int = 0
     constraints: dict[str, None] = field(default_factory=dict)
     platforms: set[str] = field(default_factory=set)  # of the nodes that the image does not fit
+    encryption_error: str = ""  # of the first node that has one, with its name
 
     def add(self, reason: Reason) -> None:
         self.counts[reason] = self.counts.get(reason, 0) + 1
@@ -74,6 +80,7 @@ class Demand:
     max_replicas_per_node: int
     version: Need  # an older agent would run the tasks without that field
     platforms: Sequence[Platform] = ()  # of the image; empty: unknown
+    key: KeyNeed | None = None  # if the tasks join an encrypted network
 
     def static_refusal(self, node: Node, refusals: Refusals, *, has_data: bool = False) -> Reason | None:
         """Checks the properties of a node that do not change while tasks are placed.
@@ -92,7 +99,17 @@ class Demand:
         if not runs_on(self.platforms, node.description):
             refusals.platforms.add(show_platform(node.description))
             return Reason.PLATFORM
-        return Reason.VERSION if self.version.level > level_of_node(node.description) else None
+        return (
+            Reason.VERSION if self.version.level > level_of_node(node.description) else self._lacks_key(node, refusals)
+        )
+
+    def _lacks_key(self, node: Node, refusals: Refusals) -> Reason | None:
+        if self.key is None or self.key.is_met_by(node):
+            return None
+        if error := node.description.mesh.error:
+            refusals.encryption_error = refusals.encryption_error or f"{node_name(node)}: {error}"
+            return Reason.ENCRYPTION_ERROR
+        return Reason.NO_ENCRYPTION if is_too_old(node) else Reason.NO_KEY
 
     def dynamic_refusal(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
         """Checks the resources that placed tasks use up. A node that fails once also fails for all later tasks of the group."""
@@ -111,13 +128,14 @@ class Demand:
         return None
 
 
-def demand_of(spec: TaskSpec) -> Demand:
+def demand_of(spec: TaskSpec, key: KeyNeed | None = None) -> Demand:
     return Demand(
         [parse_constraint(text) for text in spec.placement.constraints],
         spec.reservations,
         spec.placement.max_replicas_per_node,
         needed_level(spec),
         spec.placement.platforms,
+        key,
     )
 
 
@@ -159,6 +177,10 @@ def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> s
             detail = str(demand.max_replicas_per_node)
         case Reason.VERSION:
             detail = f"it does not know {demand.version.field}"
+        case Reason.ENCRYPTION_ERROR:
+            detail = refusals.encryption_error
+        case Reason.NO_ENCRYPTION | Reason.NO_KEY if demand.key is not None:
+            detail = f'network "{demand.key.network}" is encrypted'
     return f" ({detail})" if detail else ""
 
 

@@ -72,7 +72,7 @@ class NodeCache:
         revision = request.revision
         is_small = len(self._nodes_of.get(revision.service_id, ())) <= self.small * len(self.tallies)
         owner = revision.spec.task.placement.SerializeToString() if is_small else revision.id
-        key = owner, request.companions, demand.version.level
+        key = owner, request.companions, demand.version.level, demand.key and demand.key.generation
         known = self._trees.pop(key, None)
         tree, outdated = self._trees[key] = known or (SpreadTree(request), set(self.tallies))
         if len(self._trees) > MAX_TREES:

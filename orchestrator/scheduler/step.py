@@ -57,6 +57,7 @@ from orchestrator.scheduler.volumes.remedies import waits_for_primary, why_not_o
 from orchestrator.scheduler.volumes.writers import OldWriters
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
+from orchestrator.store.mesh_keys import key_for_tasks
 from orchestrator.store.states import is_live
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import slot_key
@@ -107,7 +108,8 @@ class _Group:
     def __post_init__(self) -> None:
         self.tallies = self.cache.tallies
         self.at = timestamp(self.now)
-        self.demand = demand_of(self.revision.spec.task)
+        spec = self.revision.spec.task
+        self.demand = demand_of(spec, key_for_tasks(self.snapshot, self.revision.service_id, spec))
 
     def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
         spec, others, demand = self.revision.spec.task, [], self.demand
@@ -265,7 +267,7 @@ class _Group:
             if leaving is not None:
                 yield self._take_over(task, self.tallies[leaving.node_id], leaving)
             else:
-                key = self.revision.id, ports, demand.version
+                key = self.revision.id, ports, demand.version, demand.key
                 if key not in why_not:
                     why_not[key] = self._explain(task)
                 yield from waiting_because(self.now, task, why_not[key])

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
+from swarm.mesh import Phase, phase_of
 from swarm.names import task_name
 from swarm.specs.modes import mode_name
 from swarm.v1 import types_pb2 as types
@@ -46,6 +47,13 @@ def _of_object(old: Any, new: Any, snapshot: Snapshot) -> Described:
 
 def _nothing(old: Any, new: Any, snapshot: Snapshot) -> Described:
     return iter(())
+
+
+def _of_cluster(old: types.Cluster | None, new: types.Cluster | None, snapshot: Snapshot) -> Described:
+    if old is None or new is None or not (old.HasField("mesh") and new.HasField("mesh")):
+        return
+    if new.mesh.step != old.mesh.step and phase_of(new.mesh.step) is Phase.STEADY:
+        yield "rotate-keys", {"name": new.spec.name}
 
 
 def _of_image(old: types.Image | None, new: types.Image | None, snapshot: Snapshot) -> Described:
@@ -175,7 +183,7 @@ def _word(enum: Any, value: int) -> str:
 
 
 _DESCRIBED: Mapping[Kind[Any], Callable[[Any, Any, Snapshot], Described]] = {
-    kinds.CLUSTER: _nothing,
+    kinds.CLUSTER: _of_cluster,
     kinds.REVISION: _nothing,  # its service's event covers it
     kinds.SERVICE_LOGINS: _nothing,
     kinds.IMAGE: _of_image,

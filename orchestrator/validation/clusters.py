@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.mesh import SMALLEST_PATH_MTU
+from swarm.names import WIREGUARD_PORTS
 from swarm.specs.checks import (
     check_count,
     check_duration,
@@ -46,6 +47,8 @@ def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
         check_range("data_path_port", spec.data_path_port, 1024, 49151)  # the registered ports
         if 30000 <= spec.data_path_port <= 32767:
             raise refuse("data_path_port", "services get their published ports from 30000 to 32767; choose another")
+        if spec.encryption.enabled and spec.data_path_port in WIREGUARD_PORTS:
+            raise refuse("data_path_port", f"encryption needs {spec.data_path_port}/udp; a swarm cannot have both")
     check_duration("heartbeat_period", spec.heartbeat_period, minimum=SMALLEST_HEARTBEAT, maximum=LARGEST_HEARTBEAT)
     check_range("task_history_limit", spec.task_history_limit, 0, MAX_HISTORY)
     check_duration("node_certificate_validity", spec.node_certificate_validity, minimum=SHORTEST_VALIDITY)

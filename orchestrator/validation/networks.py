@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable
 
+from swarm.mesh import ENCRYPTED_OPTION
 from swarm.names import PREDEFINED_NETWORKS
 from swarm.specs.checks import check_labels, check_name, check_range, refuse
 from swarm.v1 import types_pb2
@@ -30,6 +31,8 @@ def check_network_spec(spec: types_pb2.NetworkSpec) -> None:
         )
     check_labels("labels", spec.labels)
     check_labels("options", spec.options)
+    if (value := spec.options.get(ENCRYPTED_OPTION, "")).lower() not in ("", "true", "false", "1", "0"):
+        raise refuse(f"option {ENCRYPTED_OPTION}", f"{value[:40]!r} is not valid; give true, false or no value")
     if spec.driver and spec.driver not in DRIVERS:
         raise refuse("driver", f"{spec.driver!r} is not known; networks of a swarm have the driver {DRIVERS[0]}")
     if spec.mtu:

@@ -17,6 +17,7 @@ from swarm.specs.ports import PortKey, port_key
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 
+from orchestrator.api.encryption import check_mesh_ports_unused
 from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find, find_network
 from orchestrator.api.services.canaries import as_canary, as_promoted
@@ -340,10 +341,11 @@ def check_dependencies(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, known
 
 
 def check_published_ports(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, service_id: str) -> None:
-    """Raises AlreadyExists if another service publishes one of the ports.
+    """Raises AlreadyExists if another service publishes one of the ports, and FailedPrecondition if the mesh uses it.
 
     A port of the routing mesh is used on every node, so no other service can publish it in any mode. Several services can
     publish the same port in host mode. The scheduler then places their tasks on different nodes."""
+    check_mesh_ports_unused(snapshot, spec)
     wanted = [port for port in spec.ports if port.published_port]
     for port in wanted:
         key = port_key(port)

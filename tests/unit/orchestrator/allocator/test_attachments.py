@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.v1.types_pb2 import AttachmentRequest, Cluster, Network, NetworkSpec, Node, NodeDescription
+from swarm.v1.types_pb2 import AttachmentRequest, Cluster, MeshStatus, Network, NetworkSpec, Node, NodeDescription
 
 from orchestrator.store import Create, Snapshot, Update, copy_of, features
 from tests.unit.orchestrator.allocator.test_allocator import allocate, network, service, snapshot, task
@@ -79,3 +79,26 @@ def test_a_request_that_cannot_be_met_is_answered_with_the_reason() -> None:
 def test_no_request_is_answered_while_a_manager_is_older() -> None:
     """As a leader, it would give the address to a task."""
     assert not allocate(cluster(request("web"), level=features.ATTACHMENTS - 1))[0].nodes["n1"].attachments
+
+
+def test_a_container_joins_an_encrypted_network_only_if_its_node_has_a_key() -> None:
+    def reporting(snap: Snapshot, status: MeshStatus | None) -> Snapshot:
+        node = copy_of(snap.nodes["n1"])
+        node.description.CopyFrom(NodeDescription(os="linux", attachments=node.description.attachments, mesh=status))
+        return allocate(snap.with_changes([Update(node)]))[0]
+
+    snap = cluster(request("web"))
+    assert snap.cluster is not None
+    encrypted = copy_of(snap.cluster)
+    encrypted.spec.encryption.enabled = True
+    snap = snap.with_changes([Update(encrypted)])
+    refusal = 'network "front" is encrypted, and this node cannot encrypt: '
+    assert answers(reporting(snap, None)) == [refusal + "its version is too old"]
+    assert answers(reporting(snap, MeshStatus(error="no WireGuard"))) == [refusal + "no WireGuard"]
+
+    snap = reporting(snap, MeshStatus())
+    assert answers(snap) == [] and not allocate(snap)[1]
+    snap = reporting(snap, MeshStatus(peer={"keys": [{"public_key": b"key"}]}))
+    assert answers(snap) == ["10.7.0.2/29"]
+    restarted = ask(reporting(snap, MeshStatus()), request("web", "open", address="10.7.0.2"))
+    assert answers(restarted) == ["10.7.0.2/29"]

@@ -630,3 +630,15 @@ async def test_an_old_host_cannot_join_a_swarm_with_another_data_path_port(tmp_p
         with pytest.raises(grpc.aio.AioRpcError, match="data path port; update it first"):
             await call_join(cluster, manager, join_request(cluster, "old"))
         await joining(manager, cluster.token(), tmp_path)
+
+
+async def test_an_old_host_cannot_join_an_encrypted_swarm(tmp_path: Path) -> None:
+    async with running() as (cluster, manager):
+        changed = copy_of(require_cluster(cluster.store.snapshot()))
+        changed.spec.encryption.enabled = True
+        await cluster.transactions.commit([Update(changed)])
+        request = join_request(cluster, "old")
+        request.feature_level = 4
+        with pytest.raises(grpc.aio.AioRpcError, match="without encryption, and the swarm is encrypted; update it"):
+            await call_join(cluster, manager, request)
+        await joining(manager, cluster.token(), tmp_path)

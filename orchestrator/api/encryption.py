@@ -1,0 +1,77 @@
+"""Checks the requests that turn encryption on or off, and keeps the mesh's UDP ports free."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.errors import FailedPrecondition
+from swarm.mesh import ENCRYPTED_OPTION, asks_for_encryption
+from swarm.names import WIREGUARD_PORTS
+from swarm.specs.ports import port_key
+from swarm.v1.types_pb2 import ClusterSpec, NetworkSpec, Node, PortConfig, ServiceSpec
+
+from orchestrator.controllers.mesh import needs_mesh
+from orchestrator.store import Snapshot, features
+from orchestrator.store.mesh_keys import is_too_old
+from orchestrator.store.tables import node_name
+
+MAX_NAMED = 5  # nodes in one message
+
+
+def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: ClusterSpec) -> None:
+    """Raises FailedPrecondition if the change would cut nodes off, or if the mesh's ports are in use."""
+    if after.encryption.enabled and not before.encryption.enabled:
+        if names := _names(filter(is_too_old, snapshot.nodes)):
+            raise FailedPrecondition(
+                f"the swarm cannot be encrypted while nodes run a version without encryption ({names}); "
+                "upgrade or remove them first"
+            )
+        _check_ports_free(snapshot, "the swarm")
+    is_turned_off = before.encryption.enabled and not after.encryption.enabled
+    if is_turned_off and (names := _names(node for node in snapshot.nodes if node.behind_nat)):
+        raise FailedPrecondition(
+            f"encryption cannot be turned off, because nodes behind NAT need it ({names}); remove them first"
+        )
+
+
+def check_encrypted_network(snapshot: Snapshot, spec: NetworkSpec) -> None:
+    """Raises FailedPrecondition if a new network asks for encryption and the swarm cannot provide it."""
+    if asks_for_encryption(spec):
+        what = f'network "{spec.name}" with the option {ENCRYPTED_OPTION}'
+        features.check_writable(features.ENCRYPTION, features.level_of(snapshot.cluster), what)
+        _check_ports_free(snapshot, f'network "{spec.name}"')
+
+
+def check_mesh_ports_unused(snapshot: Snapshot, spec: ServiceSpec) -> None:
+    """Raises FailedPrecondition if the service publishes a port that the mesh uses."""
+    port = _mesh_port(spec.ports)
+    if port and needs_mesh(snapshot):
+        raise FailedPrecondition(
+            f'service "{spec.name}": {port}/udp is the swarm\'s own port, for encrypted networks; choose another'
+        )
+
+
+def _check_ports_free(snapshot: Snapshot, what: str) -> None:
+    data_path_port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
+    if data_path_port in WIREGUARD_PORTS:
+        raise FailedPrecondition(
+            f"{what} cannot be encrypted: encryption needs port {data_path_port}/udp, which is this swarm's data path "
+            "port; create a swarm with another --data-path-port"
+        )
+    for service in snapshot.services:
+        if not service.removing and (port := _mesh_port(service.spec.ports)):
+            raise FailedPrecondition(
+                f'{what} cannot be encrypted: encryption needs port {port}/udp, which service "{service.spec.name}" '
+                "publishes; publish another port first"
+            )
+
+
+def _mesh_port(ports: Iterable[PortConfig]) -> int | None:
+    keys = map(port_key, ports)
+    return next((number for protocol, number in keys if protocol == "udp" and number in WIREGUARD_PORTS), None)
+
+
+def _names(nodes: Iterable[Node]) -> str:
+    names = sorted(map(node_name, nodes))
+    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+    return ", ".join(names[:MAX_NAMED]) + more

@@ -1,0 +1,112 @@
+"""The requests that turn encryption on or off, and those that it rules out."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from swarm.clock import duration
+from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.identity.peers import LOCAL_PEER
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.identity.membership import require_cluster
+from orchestrator.store import Create, Remove, Update, copy_of, kinds
+from orchestrator.validation.clusters import check_cluster_spec
+from tests.unit.orchestrator.api.support import CONTEXT, Api, web
+
+
+@pytest.fixture(autouse=True)
+def _administrator(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orchestrator.api.cluster_calls.current_peer", lambda: LOCAL_PEER)
+
+
+async def update(api: Api, **encryption: Any) -> types.EncryptionSpec:
+    """Without settings, the request has no `encryption` at all."""
+    spec = types.ClusterSpec(name="default", encryption=encryption or None)
+    request = control.UpdateClusterRequest(spec=spec, version=require_cluster(api.snapshot).meta.version)
+    return (await api.service.UpdateCluster(request, CONTEXT)).cluster.spec.encryption
+
+
+async def create_network(api: Api, name: str, value: str = "") -> types.Network:
+    spec = types.NetworkSpec(name=name, options={"encrypted": value})
+    return (await api.service.CreateNetwork(control.CreateNetworkRequest(spec=spec), CONTEXT)).network
+
+
+async def publish(
+    api: Api, name: str, port: int, protocol: types.PortProtocol.ValueType = types.PORT_PROTOCOL_UDP
+) -> None:
+    spec = web(name)
+    spec.ports.add(target_port=53, published_port=port, protocol=protocol)
+    await api.service.CreateService(control.CreateServiceRequest(spec=spec), CONTEXT)
+
+
+async def test_old_nodes_keep_encryption_off_and_nodes_behind_nat_keep_it_on() -> None:
+    api = await Api().start()
+    old = [types.Node(id=f"o{n}", description={"hostname": f"old{n}", "os": "linux"}) for n in range(7)]
+    home = types.Node(id="h", behind_nat=True, description={"hostname": "home", "os": "linux", "mesh": {}})
+    await api.transactions.commit([Create(node) for node in (*old, home)])
+    with pytest.raises(FailedPrecondition, match=r"without encryption \(old0, old1, old2, old3, old4 and 2 more\)"):
+        await update(api, enabled=True)
+    await api.transactions.commit([Remove(kinds.NODE, node.id) for node in old])
+    assert (await update(api, enabled=True)).enabled
+
+    with pytest.raises(FailedPrecondition, match=r"nodes behind NAT need it \(home\)"):
+        await update(api, enabled=False)
+    await api.transactions.commit([Remove(kinds.NODE, home.id)])
+    assert not (await update(api, enabled=False)).enabled
+
+
+async def test_a_client_that_does_not_know_encryption_leaves_it_as_it_is() -> None:
+    api = await Api().start()
+    await update(api, enabled=True, path_mtu=1400)
+    assert await update(api) == types.EncryptionSpec(enabled=True, path_mtu=1400)
+
+
+async def test_a_network_is_encrypted_from_its_creation() -> None:
+    api = await Api().start()
+    for number, (value, expected) in enumerate([("", True), ("True", True), ("1", True), ("false", False)]):
+        assert (await create_network(api, f"net{number}", value)).encrypted is expected
+    with pytest.raises(InvalidArgument, match="'no' is not valid; give true, false or no value"):
+        await create_network(api, "unclear", "no")
+    await update(api, enabled=True)
+    assert (await create_network(api, "overruled", "false")).encrypted
+
+
+async def test_an_encrypted_network_needs_all_managers_to_know_it() -> None:
+    api = await Api().start()
+    cluster = copy_of(require_cluster(api.snapshot))
+    cluster.feature_level = 4
+    await api.transactions.commit([Update(cluster)])
+    with pytest.raises(FailedPrecondition, match="needs feature level 5, and the swarm is at 4"):
+        await create_network(api, "safe")
+
+
+async def test_the_ports_of_the_mesh_belong_to_whichever_used_them_first() -> None:
+    plain = await Api().start()
+    await publish(plain, "game", 7947)
+    for begin in (update(plain, enabled=True), create_network(plain, "safe")):
+        with pytest.raises(FailedPrecondition, match='needs port 7947/udp, which service "game" publishes'):
+            await begin
+
+    encrypted = await Api().start()
+    await create_network(encrypted, "safe")
+    await publish(encrypted, "web", 7948, types.PORT_PROTOCOL_TCP)
+    with pytest.raises(FailedPrecondition, match="7948/udp is the swarm's own port"):
+        await publish(encrypted, "game", 7948)
+
+
+@pytest.mark.parametrize(
+    ("spec", "message"),
+    [
+        ({"encryption": {"path_mtu": 1279}}, "from 1280 to 65535"),
+        ({"encryption": {"path_mtu": 65536}}, "from 1280 to 65535"),
+        ({"encryption": {"key_rotation": duration(59)}}, "too short"),
+        ({"encryption": {"enabled": True}, "data_path_port": 7947}, "encryption needs 7947/udp"),
+        ({"address_pools": ["240.0.0.0/8"]}, "reserved"),
+    ],
+)
+def test_invalid_settings_are_refused(spec: dict[str, Any], message: str) -> None:
+    with pytest.raises(InvalidArgument, match=message):
+        check_cluster_spec(types.ClusterSpec(**spec))
