@@ -3,6 +3,8 @@
 A rotation raises `Mesh.step` through the phases of `swarm.mesh.Phase`. The step rises only when all live nodes have applied
 it. So two live nodes are at most one step apart, and each holds the key with which the other sends. All of this state is in
 the store, so a new leader continues a rotation.
+
+Reports never choose the step. After the restore of a snapshot, nodes go back to the stored step and create new keys for it.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from collections.abc import Iterable
 
 from swarm.clock import seconds_of, timestamp
 from swarm.mesh import KEY_ROTATION, SMALLEST_PATH_MTU, Phase, phase_of
+from swarm.specs.networks import MAX_MTU
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, NODE_STATE_READY, EncryptionSpec, Mesh, Node
 
 from orchestrator.allocator.networks import is_encrypted
@@ -26,7 +29,7 @@ def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
     if needs_mesh(snapshot):
         changed = copy_of(cluster)
         if not cluster.HasField("mesh"):
-            changed.mesh.CopyFrom(_new_mesh(spec, snapshot.nodes, now))
+            changed.mesh.CopyFrom(_new_mesh(spec, snapshot.index, now))
         else:
             _rotate(changed.mesh, spec, snapshot.nodes, now)
         changed.mesh.path_mtu = _path_mtu(spec, snapshot.nodes) or changed.mesh.path_mtu
@@ -63,34 +66,30 @@ def mesh_traits(node: object) -> tuple[object, ...] | None:
 
 
 def _takes_part(node: Node) -> bool:
-    description = node.description
-    return node.status.state != NODE_STATE_DOWN and description.HasField("mesh") and not description.mesh.error
+    """A node with an error takes part as long as it has a key, because the rotation would end its connections."""
+    status = node.description.mesh
+    can_encrypt = node.description.HasField("mesh") and (bool(status.peer.keys) or not status.error)
+    return can_encrypt and node.status.state != NODE_STATE_DOWN
 
 
-def _new_mesh(spec: EncryptionSpec, nodes: Iterable[Node], now: float) -> Mesh:
-    """Begins after every step of an earlier mesh, so that old reports and keys do not count for this one."""
-    reported = max((node.description.mesh.step for node in nodes), default=0)
-    generation = reported // len(Phase) + (3 if reported else 1)  # a node may be a step ahead of its report
+def _new_mesh(spec: EncryptionSpec, index: int, now: float) -> Mesh:
+    """Each step takes a log entry. So the index gives a step after all of an earlier mesh, which nodes may still report."""
     at = timestamp(now)
-    return Mesh(step=generation * len(Phase), rotated_at=at, stepped_at=at, rotations=spec.rotations)
+    return Mesh(step=(index + 1) * len(Phase), rotated_at=at, stepped_at=at, rotations=spec.rotations)
 
 
 def _rotate(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], now: float) -> None:
     """Takes the next step in `mesh`, if it is due."""
-    if awaited := awaited_nodes(mesh, nodes):
-        # After the restore of a snapshot, nodes are ahead of the store. Continue where they are.
-        step = max(mesh.step, *(node.description.mesh.step for node in awaited))
-    elif phase_of(mesh.step) is not Phase.STEADY:
-        step = mesh.step + 1
-    elif spec.rotations != mesh.rotations or _due_at(mesh, spec) <= now:
-        step, mesh.rotations = mesh.step + 1, spec.rotations
-    else:
+    is_steady = phase_of(mesh.step) is Phase.STEADY
+    is_due = not is_steady or spec.rotations != mesh.rotations or _due_at(mesh, spec) <= now
+    if not is_due or awaited_nodes(mesh, nodes):
         return
-    if step != mesh.step:
-        mesh.step = step
-        mesh.stepped_at.CopyFrom(timestamp(now))
-        if phase_of(step) is Phase.STEADY:
-            mesh.rotated_at.CopyFrom(mesh.stepped_at)
+    mesh.step += 1
+    mesh.stepped_at.CopyFrom(timestamp(now))
+    if is_steady:
+        mesh.rotations = spec.rotations
+    elif phase_of(mesh.step) is Phase.STEADY:
+        mesh.rotated_at.CopyFrom(mesh.stepped_at)
 
 
 def _due_at(mesh: Mesh, spec: EncryptionSpec) -> float:
@@ -101,7 +100,7 @@ def _path_mtu(spec: EncryptionSpec, nodes: Iterable[Node]) -> int:
     """0 if it is not known. Nodes that are down count too, so that a reboot does not change the MTU of all containers."""
     reported = filter(None, (node.description.mesh.path_mtu for node in nodes))
     smallest = spec.path_mtu or min(reported, default=0)
-    return smallest and max(smallest, SMALLEST_PATH_MTU)
+    return smallest and min(max(smallest, SMALLEST_PATH_MTU), MAX_MTU)
 
 
 def _relay(current: str, nodes: Iterable[Node]) -> str:

@@ -92,18 +92,17 @@ def test_a_rotation_waits_for_a_stuck_node_until_it_is_down_and_never_for_one_wi
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_after_a_restore_the_mesh_continues_where_the_nodes_are(seed: int) -> None:
+def test_after_a_restore_the_nodes_connect_again_and_rotate(seed: int) -> None:
     world = encrypted(seed)
-    saved = world.snapshot
+    saved, first = world.snapshot, world.mesh.step
     for pause in (30, 30, world.rng.uniform(0, 6)):
         world.rotate_keys()
         world.run(pause)
-    reached = max(agent.step for agent in world.meshed.values())
     world.restore(saved)
     world.run(30)
     world.rotate_keys()
     world.run(30)
-    assert world.mesh.step > reached and phase_of(world.mesh.step) is Phase.STEADY
+    assert world.mesh.step == first + ROTATION
     assert world.connected == set(world.meshed)
 
 

@@ -24,10 +24,10 @@ def node(
     return made
 
 
-def swarm(*nodes: types.Node, mtu: int = 0, relay: str = "", wanted_mtu: int = 0) -> Snapshot:
+def swarm(*nodes: types.Node, mtu: int = 0, relay: str = "", wanted_mtu: int = 0, step: int = STEP) -> Snapshot:
     cluster = types.Cluster(id="c", feature_level=features.SUPPORTED)
     cluster.spec.encryption.enabled, cluster.spec.encryption.path_mtu = True, wanted_mtu
-    cluster.mesh.CopyFrom(types.Mesh(step=STEP, path_mtu=mtu, relay_id=relay))
+    cluster.mesh.CopyFrom(types.Mesh(step=step, path_mtu=mtu, relay_id=relay))
     return Snapshot().with_changes([Create(cluster), *map(Create, nodes)])
 
 
@@ -55,6 +55,13 @@ def test_nodes_behind_nat_get_a_relay_that_stays_until_it_fails() -> None:
     assert kept(swarm(behind, node(2, down=True), manager, relay="n2")).relay_id == "n3"
     assert kept(swarm(behind, node(2, down=True), relay="n2")).relay_id == "n2"
     assert kept(swarm(behind, relay="n2")).relay_id == ""
+
+
+def test_a_rotation_waits_for_a_node_with_an_error_while_it_has_a_key() -> None:
+    for key, step in ((True, STEP + 1), (False, STEP + 2)):
+        failing, ahead = node(1, key=key), node(2)
+        failing.description.mesh.error, ahead.description.mesh.step = "the port is in use", STEP + 1
+        assert kept(swarm(failing, ahead, step=STEP + 1)).step == step
 
 
 def test_a_finished_rotation_has_one_event() -> None:
