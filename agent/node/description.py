@@ -116,6 +116,21 @@ def check_own(address: str) -> None:
     _check_bindable(address, "advertise", "--advertise-addr")
 
 
+def data_path(text: str, advertised_address: str) -> str:
+    """The IP address of `--data-path-addr`, which may name an interface. Empty if tunnels end at the advertised
+    address. Raises InvalidArgument."""
+    if not text:
+        return ""
+    try:
+        address = advertised(text)
+        check_own(address)
+    except InvalidArgument as error:
+        raise InvalidArgument(
+            f"--data-path-addr {text}: give an IP address of this host without a port, or an interface that has one"
+        ) from error
+    return "" if address == advertised_address else address
+
+
 def check_listening(address: str) -> None:
     """Raises InvalidArgument if servers cannot listen at `address`. An empty one means all addresses."""
     if not address:

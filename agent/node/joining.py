@@ -6,7 +6,9 @@ A failed attempt is undone, so that the next one starts on a clean host.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
+import ipaddress
 import random
 import tempfile
 
@@ -42,8 +44,9 @@ async def init(membership: Membership, request: node.InitRequest) -> node.InitRe
     membership.refuse_members()
     address = advertised_address(request.advertise_address)
     description.check_listening(request.listen_address)
+    data_path = description.data_path(request.data_path_address, address)
     async with membership.entering("creating a swarm"), membership.initializing():
-        record = await _bootstrap(membership.options, request, address)
+        record = await _bootstrap(membership.options, request, address, data_path)
         member = membership.begin(record)
         tokens = await _join_tokens(await membership.manager_ready(member))
         await membership.until_ready(member)
@@ -56,19 +59,21 @@ async def init(membership: Membership, request: node.InitRequest) -> node.InitRe
     )
 
 
-async def _bootstrap(options: Options, request: node.InitRequest, address: str) -> NodeRecord:
+async def _bootstrap(options: Options, request: node.InitRequest, address: str, data_path: str) -> NodeRecord:
     """Runs `orchestrator.manager init`, which creates the CA, the certificate and the first transaction."""
     with tempfile.NamedTemporaryFile(prefix="swarm-spec-") as spec:
         spec.write(request.spec.SerializeToString())
         spec.flush()
         availability = _AVAILABILITY.get(request.availability, "active")
-        made = await run_offline("init", options, address, "--spec", spec.name, "--availability", availability)
+        arguments = ("--spec", spec.name, "--availability", availability, "--data-path-addr", data_path)
+        made = await run_offline("init", options, address, *arguments)
     return NodeRecord(
         made["node_id"],
         made["cluster_id"],
         address,
         listen_address=request.listen_address or NodeRecord.listen_address,
         managers=(cluster_address(address),),
+        data_path_address=data_path,
         availability=request.availability,
     )
 
@@ -84,9 +89,12 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
         request.advertise_address or await asyncio.to_thread(description.towards, request.addresses[0])
     )
     description.check_listening(request.listen_address)
+    if request.behind_nat and request.data_path_address:
+        raise InvalidArgument("a host behind NAT has no address for --data-path-addr; leave one of the two flags out")
+    data_path = description.data_path(request.data_path_address, address)
     async with membership.entering("joining a swarm"):
         async with membership.undone_on_failure():
-            joined = await _enrol(membership, request, address)
+            joined = await _enrol(membership, request, address, data_path)
             member = membership.begin(
                 NodeRecord(
                     joined.node_id,
@@ -94,6 +102,8 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
                     address,
                     listen_address=request.listen_address or NodeRecord.listen_address,
                     managers=joined.managers,
+                    data_path_address=data_path,
+                    behind_nat=request.behind_nat,
                     availability=request.availability,
                 )
             )
@@ -109,10 +119,29 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
                 f"this node has joined, but has no session with a manager after {READY_TIMEOUT:g} s ({words}); "
                 "it keeps trying"
             ) from error
-    return membership.local_state()
+    state = membership.local_state()
+    if not request.behind_nat and ipaddress.ip_address(address).is_private:
+        source = await joining.source_seen(request.addresses, membership.tls.read().ca)
+        state.warning = _nat_warning(address, source)
+    return state
 
 
-async def _enrol(membership: Membership, request: node.LocalJoinRequest, address: str) -> joining.Joined:
+def _nat_warning(address: str, source: str) -> str:
+    """Empty unless a router has replaced the source of this host's calls. Other nodes may reach the host anyway."""
+    if not source:
+        return ""
+    with contextlib.suppress(InvalidArgument):
+        description.check_own(source)
+        return ""
+    return (
+        f"this host advertises {address}, but its calls reach the managers from {source}, so it seems to be behind NAT; "
+        f"unless other nodes can reach {address}, run `swarmctl swarm leave` and join again with --behind-nat"
+    )
+
+
+async def _enrol(
+    membership: Membership, request: node.LocalJoinRequest, address: str, data_path: str
+) -> joining.Joined:
     try:
         return await joining.join(
             request.token,
@@ -122,12 +151,16 @@ async def _enrol(membership: Membership, request: node.LocalJoinRequest, address
             advertise_address=address,
             request_id=id_source()(),
             availability=request.availability or types.AVAILABILITY_ACTIVE,
+            data_path_address=data_path,
+            behind_nat=request.behind_nat,
         )
     except Unavailable as error:
         cause = error.__cause__  # a firewall drops the packets, or responds with "host unreachable"
         if not isinstance(cause, TimeoutError) and getattr(cause, "errno", None) != errno.EHOSTUNREACH:
             raise
         source = await asyncio.to_thread(description.towards, request.addresses[0]) or address
+        if request.behind_nat:
+            source = "PUBLIC-ADDRESS-OF-THE-ROUTER"
         raise Unavailable(
             f"{error}; if a firewall is in the way, run `swarmctl swarm update --firewall --allow-from {source}` on a "
             "manager and repeat, or add this host with `swarmctl node add`"

@@ -17,6 +17,7 @@ from swarm.clock import timestamp
 from swarm.errors import ResourceExhausted, SwarmError
 from swarm.host.logs import one_line
 from swarm.identity.peers import TlsFiles
+from swarm.mesh import agent_host
 from swarm.names import AGENT_PORT
 from swarm.rpc.cancellation import carried_through
 from swarm.rpc.channels import open_channel
@@ -127,9 +128,7 @@ class Member:
             clock=self.clock,
             node_id=self.record.node_id,
             mirror=lambda: self.assigned.mirror,
-            connect=lambda peer: open_channel(
-                with_default_port(peer.address, peer.agent_port or AGENT_PORT), self.tls.read(), peer.node_id
-            ),
+            connect=lambda peer: open_channel(self._agent_address(peer), self.tls.read(), peer.node_id),
             report=self.session.describe,
             host_name=self._options.hostname,
             is_leased=lambda volume_id: self._leases.holds(volume_id),  # noqa: PLW0108 – the leases are created next
@@ -289,6 +288,7 @@ class Member:
         description = describe(
             options.hostname, record.address, record.agent_port, options.labels, options.generic_resources
         )
+        description.data_path_address = record.data_path_address
         description.port_conflicts.extend(conflict_messages(self._port_conflicts))
         description.problems.extend(self._host_problems.all())
         return description
@@ -325,7 +325,9 @@ class Member:
     def _neighbours(self, tunnel_port: int) -> list[list[Port]]:
         """None without a session: the node is then cut off itself, and forgets what failed."""
         peers = self.assigned.mirror.peers.values() if self.session.connected_to else ()
-        return neighbour_ports(self.record.node_id, peers, self.record.managers, tunnel_port)
+        return neighbour_ports(
+            self.record.node_id, peers, self.record.managers, tunnel_port, behind_nat=self.record.behind_nat
+        )
 
     def _compare_clocks(self) -> Iterable[types.HostProblem]:
         """Opens a new session now and then while the clocks differ, because only its start compares them."""
@@ -370,6 +372,10 @@ class Member:
         self.primaries.assigned()
         self.kept_images.changed()
         self.firewall.changed()
+
+    def _agent_address(self, peer: dispatcher.NodePeer) -> str:
+        host = agent_host(peer.address, peer.number, from_behind_nat=self.record.behind_nat)
+        return with_default_port(host, peer.agent_port or AGENT_PORT)
 
     def _self(self) -> Self:
         record = self.record

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from swarm import names
 from swarm.addresses import split_address
+from swarm.mesh import agent_host
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import NodePeer
 
@@ -59,17 +60,19 @@ async def connection_error(host: str, port: int) -> str:
 
 
 def neighbour_ports(
-    node_id: str, peers: Iterable[NodePeer], managers: Collection[str], tunnel: int
+    node_id: str, peers: Iterable[NodePeer], managers: Collection[str], tunnel: int, *, behind_nat: bool = False
 ) -> list[list[Port]]:
     """The ports of each neighbour. `managers`: HOST:PORT of their cluster ports. `tunnel`: the data path port, or 0."""
+    enrolment = () if behind_nat else (names.ENROLMENT_PORT,)  # firewalls open it only to addresses that they know
 
     def ports(peer: NodePeer) -> Iterator[Port]:
-        yield Port(peer.node_id, peer.address, peer.agent_port or names.AGENT_PORT)
+        agent = agent_host(peer.address, peer.number, from_behind_nat=behind_nat)
+        yield Port(peer.node_id, agent, peer.agent_port or names.AGENT_PORT)
         if tunnel and peer.number and ":" not in peer.address:
             yield Port(peer.node_id, peer.address, tunnel, names.bridge_mac(peer.number))
         for host, port in map(split_address, managers):
             if host == peer.address:
-                yield from (Port(peer.node_id, host, one, may_refuse=True) for one in (names.ENROLMENT_PORT, port))
+                yield from (Port(peer.node_id, host, one, may_refuse=True) for one in (*enrolment, port))
 
     others = (peer for peer in peers if peer.node_id != node_id)
     nearest = heapq.nsmallest(NEIGHBOURS, others, key=lambda peer: (peer.node_id < node_id, peer.node_id))

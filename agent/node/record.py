@@ -2,7 +2,7 @@
 
 Never add a key: the first release refuses a file with keys that it does not know, and a host may go back to it (see "Files
 of a node" in docs/extending.md). So `managers` holds the managers' ids too, as an object of addresses and ids. The older
-programs read it as the list of its keys.
+programs read it as the list of its keys. The keys in `_ONLY_IF_SET` are for nodes that those programs could not run anyway.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from swarm.v1 import types_pb2 as types
 
 SCHEMA_VERSION = 1
 FILE_NAME = "node.json"
+_ONLY_IF_SET = ("data_path_address", "behind_nat")
 
 
 @dataclass(frozen=True)
@@ -81,6 +82,7 @@ class NodeFile:
     def write(self, record: NodeRecord) -> None:
         self.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         value = {"schema": SCHEMA_VERSION, **asdict(record)}
+        value = {key: each for key, each in value.items() if each or key not in _ONLY_IF_SET}
         if ids := value.pop("manager_ids"):
             value["managers"] = dict(zip(record.managers, ids, strict=True))
         data = json.dumps(value, indent=1).encode()

@@ -25,8 +25,13 @@ def ipv4(text: str) -> ipaddress.IPv4Address | None:
 
 
 def addresses_of(nodes: Iterable[Node]) -> list[ipaddress.IPv4Address]:
-    """The IPv4 addresses that the nodes advertise."""
-    return [address for node in nodes if (address := ipv4(node.description.address)) is not None]
+    """The IPv4 addresses that the nodes have in their own networks."""
+    texts = (
+        text
+        for description in (node.description for node in nodes)
+        for text in (description.address, description.data_path_address, description.mesh.peer.local_address)
+    )
+    return [address for text in texts if text and (address := ipv4(text)) is not None]
 
 
 def sites_of(hosts: Iterable[ipaddress.IPv4Address]) -> list[ipaddress.IPv4Network]:
@@ -34,10 +39,10 @@ def sites_of(hosts: Iterable[ipaddress.IPv4Address]) -> list[ipaddress.IPv4Netwo
     return sorted({ipaddress.IPv4Network((host, SITE_PREFIX_LENGTH), strict=False) for host in hosts})
 
 
-def node_within(subnet: ipaddress.IPv4Network, nodes: Iterable[Node]) -> Node | None:
-    """The first node that joined with an address in `subnet`, or None."""
-    found = [node for node in nodes if (address := ipv4(node.description.address)) is not None and address in subnet]
-    return min(found, key=lambda node: node.number, default=None)
+def node_within(subnet: ipaddress.IPv4Network, nodes: Iterable[Node]) -> tuple[Node, ipaddress.IPv4Address] | None:
+    """The first node that joined with an address in `subnet`, and that address."""
+    found = [(node, address) for node in nodes for address in addresses_of([node]) if address in subnet]
+    return min(found, key=lambda pair: pair[0].number, default=None)
 
 
 def network_around(host: str, networks: Iterable[Network]) -> Network | None:

@@ -29,10 +29,10 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
     check_encrypted_network(snapshot, spec)
     if spec.subnet:
         subnet = parse_subnet("subnet", spec.subnet)
-        node = node_within(subnet, snapshot.nodes)
-        if node is not None:
+        if (within := node_within(subnet, snapshot.nodes)) is not None:
+            node, address = within
             raise InvalidArgument(
-                f'subnet: network "{spec.name}": {spec.subnet} has the address {node.description.address} of node '
+                f'subnet: network "{spec.name}": {spec.subnet} has the address {address} of node '
                 f'"{node_name(node)}" in it, which could not be reached any more; choose another, or none to have one chosen'
             )
         other = overlapping(subnet, snapshot.networks)

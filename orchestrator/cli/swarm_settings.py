@@ -35,6 +35,16 @@ Advertise = Annotated[
 ]
 
 
+DataPath = Annotated[
+    str,
+    typer.Option(
+        "--data-path-addr",
+        metavar="IP|INTERFACE",
+        help="Address for the traffic of containers between hosts (default: the advertised one)",
+    ),
+]
+
+
 Listen = Annotated[str, typer.Option("--listen-addr", metavar="IP", help="Address to listen on (default: 0.0.0.0)")]
 
 

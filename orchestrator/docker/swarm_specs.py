@@ -66,6 +66,7 @@ def read_init(body: Json) -> node.InitRequest:
         return node.InitRequest(
             advertise_address=body.get("AdvertiseAddr") or "",
             listen_address=_listen_address(body),
+            data_path_address=body.get("DataPathAddr") or "",
             spec=spec,
             availability=_enum(types.Availability, body, "Availability"),
         )
@@ -76,6 +77,7 @@ def read_join(body: Json) -> node.LocalJoinRequest:
         return node.LocalJoinRequest(
             token=body.get("JoinToken") or "",
             addresses=body.get("RemoteAddrs") or (),
+            data_path_address=body.get("DataPathAddr") or "",
             advertise_address=body.get("AdvertiseAddr") or "",
             listen_address=_listen_address(body),
             availability=_enum(types.Availability, body, "Availability"),

@@ -15,6 +15,7 @@ import hmac
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
+from typing import Any
 
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied, ResourceExhausted, Unauthenticated
@@ -23,14 +24,14 @@ from swarm.identity.peers import Peer, Role
 from swarm.ids import IdSource
 from swarm.names import VXLAN_PORT, is_node_address
 from swarm.rpc.limits import RateLimit
-from swarm.rpc.servers import current_peer
+from swarm.rpc.servers import caller_address, current_peer
 from swarm.specs.sources import firewall_settings
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import CertificatesServicer, EnrolmentServicer
 
 from orchestrator.identity.authority import Subject
+from orchestrator.identity.joins import check_join
 from orchestrator.identity.membership import (
-    check_reachable,
     join_changes,
     manager_addresses,
     node_validity,
@@ -72,6 +73,9 @@ class EnrolmentService(EnrolmentServicer):
             if self.is_current():
                 role_of_secret(require_cluster(self.store.snapshot()), request.secret)
 
+    async def GetSource(self, request: enrolment_pb2.SourceRequest, context: Any) -> enrolment_pb2.SourceResponse:
+        return enrolment_pb2.SourceResponse(address=caller_address(context))
+
     async def Join(self, request: enrolment_pb2.JoinRequest, context: object) -> enrolment_pb2.JoinResponse:
         cluster = require_cluster(self.store.snapshot())
         role = role_of_secret(cluster, request.secret)
@@ -110,16 +114,19 @@ class EnrolmentService(EnrolmentServicer):
         self, request: enrolment_pb2.JoinRequest, node_id: str, role: types_pb2.NodeRole.ValueType
     ) -> types_pb2.Node:
         """The node for this request, which may have been created by an earlier attempt."""
+        address = request.address or request.own_address
 
         def decide(snapshot: Snapshot) -> Sequence[Change]:
-            check_reachable(snapshot, request.hostname, request.address)
+            check_join(snapshot, request, role)
             return join_changes(
                 snapshot,
                 node_id=node_id,
                 role=role,
                 hostname=request.hostname,
-                address=request.address,
+                address=address,
                 availability=request.availability,
+                data_path_address=request.data_path_address,
+                behind_nat=request.behind_nat,
             )
 
         async with self._adding:
@@ -127,7 +134,7 @@ class EnrolmentService(EnrolmentServicer):
         for obj in result.objects:
             if isinstance(obj, types_pb2.Node) and obj.role == role:
                 if not result.replayed:
-                    log.info("host %s at %s joined as node %s", request.hostname, request.address, obj.id)
+                    log.info("host %s at %s joined as node %s", request.hostname, address, obj.id)
                 return obj
         raise InvalidArgument(
             "request_id: this request made a node that was removed or has another role since; join again"
@@ -225,10 +232,12 @@ def _check_request(request: enrolment_pb2.JoinRequest) -> None:
         raise InvalidArgument("request_id: an id that the host makes up is needed, so that it can repeat the request")
     if not 0 < len(request.hostname) <= MAX_HOSTNAME or not request.hostname.isprintable():
         raise InvalidArgument("hostname: the host's name is needed")
-    host, _ = split_advertised(request.address)
+    host, _ = split_advertised(request.address or request.own_address)
     if not is_node_address(host):
         raise InvalidArgument(
             f"address: {host[:MAX_HOSTNAME]!r} is no IP address that other nodes could reach; correct --advertise-addr"
         )
+    if request.data_path_address and not is_node_address(request.data_path_address):
+        raise InvalidArgument(f"--data-path-addr: {request.data_path_address[:MAX_HOSTNAME]!r} is no IP address")
     if request.availability not in types_pb2.Availability.values():
         raise InvalidArgument("availability: say active, pause or drain")

@@ -13,6 +13,7 @@ from swarm.addresses import split_address, with_default_port
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.identity.tokens import new_secret
 from swarm.ids import IdSource
+from swarm.mesh import HOSTS, address_in, is_mesh_address
 from swarm.names import (
     AGENT_PORT,
     CLUSTER_PORT,
@@ -40,6 +41,8 @@ def join_changes(
     hostname: str,
     address: str,
     availability: types_pb2.Availability.ValueType,
+    data_path_address: str = "",
+    behind_nat: bool = False,
 ) -> list[Change]:
     """The changes that add a new node. `address` is HOST or HOST:PORT, where PORT is a manager's cluster port."""
     cluster = copy_of(require_cluster(snapshot))
@@ -48,34 +51,45 @@ def join_changes(
     node = new_node(
         node_id=node_id, number=number, role=role, hostname=hostname, address=address, availability=availability
     )
+    node.behind_nat, node.description.data_path_address = behind_nat, data_path_address
+    use_mesh_address(node)
     return [Update(cluster), Create(node)]
 
 
-def check_reachable(snapshot: Snapshot, hostname: str, address: str) -> None:
+def use_mesh_address(node: types_pb2.Node) -> None:
+    """Gives a node behind NAT its address in the mesh, whatever it has reported. So all calls to it take the mesh."""
+    if node.behind_nat:
+        node.description.address = address_in(HOSTS, node.number)
+        node.description.ClearField("data_path_address")
+
+
+def check_reachable(snapshot: Snapshot, hostname: str, address: str, *, flag: str = "--advertise-addr") -> None:
     """Checks that other hosts can reach a host that joins at `address` (see `join_changes`).
 
     Raises InvalidArgument for a loopback address, unless all managers use one. Raises FailedPrecondition if the address
     is in an overlay's subnet, because every host would then look for it on its own bridge.
     """
     host, _ = split_advertised(address)
-    if _is_loopback(host) and not all(_is_loopback(split_advertised(one)[0]) for one in manager_addresses(snapshot)):
+    is_alone = all(_is_loopback(split_advertised(one)[0]) for one in manager_addresses(snapshot))
+    if is_mesh_address(host) or (_is_loopback(host) and not is_alone):
         raise InvalidArgument(
             f'address: host "{hostname}" advertises {host}, at which no other host reaches it; name the address of one of its '
-            "interfaces with --advertise-addr"
+            f"interfaces with {flag}"
         )
     network = network_around(host, snapshot.networks)
     if network is not None:
         subnet, name = network.subnet or network.spec.subnet, network.spec.name
-        own = network.spec.ingress or name in (INGRESS_NETWORK, DEFAULT_NETWORK)
         raise FailedPrecondition(
             f'host "{hostname}" has the address {host}, which is inside {subnet}, the subnet of network "{name}": it could not '
-            "be reached; join with an address of another network (--advertise-addr), or "
-            + (
-                "initialize the swarm with a --default-addr-pool that the hosts' addresses are not in"
-                if own
-                else f'remove network "{name}" first'
-            )
+            f"be reached; join with an address of another network ({flag}), or {other_subnet_advice(network)}"
         )
+
+
+def other_subnet_advice(network: types_pb2.Network) -> str:
+    """How to free the subnet of a network for hosts."""
+    if network.spec.ingress or network.spec.name in (INGRESS_NETWORK, DEFAULT_NETWORK):
+        return "initialize the swarm with a --default-addr-pool that the hosts' addresses are not in"
+    return f'remove network "{network.spec.name}" first'
 
 
 def check_move(snapshot: Snapshot, node_id: str, address: str, source: str) -> None:
@@ -85,7 +99,7 @@ def check_move(snapshot: Snapshot, node_id: str, address: str, source: str) -> N
     node's address and receive its traffic. Raises FailedPrecondition, and the errors of `check_reachable`.
     """
     node = snapshot.nodes.get(node_id)
-    if node is None or address in ("", node.description.address):
+    if node is None or node.behind_nat or address in ("", node.description.address):
         return
     check_reachable(snapshot, node.description.hostname, address)
     owner = next(
@@ -172,6 +186,7 @@ def bootstrap_objects(
     address: str,
     availability: types_pb2.Availability.ValueType,
     ids: IdSource,
+    data_path_address: str = "",
     rng: random.Random | None = None,
 ) -> list[Change]:
     """The first transaction: the cluster, its first manager (number 1), and the networks `ingress` and `default`.
@@ -201,6 +216,7 @@ def bootstrap_objects(
         address=address,
         availability=availability,
     )
+    node.description.data_path_address = data_path_address
     ingress = types_pb2.NetworkSpec(name=INGRESS_NETWORK, driver=OVERLAY_DRIVER, ingress=True)
     default = types_pb2.NetworkSpec(name=DEFAULT_NETWORK, driver=OVERLAY_DRIVER, attachable=True)
     changes: list[Change] = [

@@ -60,6 +60,7 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
         address=join_host_port(options.advertise, options.cluster_port),
         availability=types_pb2.Availability.Value(f"AVAILABILITY_{options.availability.upper()}"),
         ids=ids,
+        data_path_address=options.data_path_address,
     )
     keys = new_key_and_request(options.hostname)
     chain = authority.issue_node(keys.csr_pem, node_id, types_pb2.NODE_ROLE_MANAGER, now=clock.wall())

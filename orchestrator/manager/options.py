@@ -78,6 +78,7 @@ class InitOptions:
     cluster_port: int
     spec: Path | None
     availability: str
+    data_path_address: str = ""
 
 
 @dataclass(frozen=True)
@@ -124,7 +125,13 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
     paths = ManagerPaths(options.state_dir.absolute(), options.run_dir.absolute())
     if options.command == "init":
         return InitOptions(
-            paths, options.advertise, options.hostname, options.cluster_port, options.spec, options.availability
+            paths,
+            options.advertise,
+            options.hostname,
+            options.cluster_port,
+            options.spec,
+            options.availability,
+            options.data_path_addr,
         )
     if options.command in ("recover", "restore"):
         return OfflineOptions(
@@ -166,6 +173,7 @@ def _add_init(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--hostname", required=True)
     parser.add_argument("--spec", type=Path, help="the cluster's spec: a serialized ClusterSpec")
     parser.add_argument("--availability", choices=("active", "pause", "drain"), default="active")
+    parser.add_argument("--data-path-addr", default="", metavar="IP")
 
 
 def _add_offline(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

@@ -38,7 +38,7 @@ from swarm.version import VERSION
 
 from orchestrator.api.control import ControlService
 from orchestrator.api.forwarding.channels import PeerChannels, agent_address
-from orchestrator.api.forwarding.forwarder import Forwarder
+from orchestrator.api.forwarding.forwarder import Forwarder, Route
 from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.images.tracker import TrackerService, agent_has_image, permitted
 from orchestrator.api.nodes.inside import InsideService
@@ -259,7 +259,9 @@ class Manager:
             add_SystemServicer_to_server(system, server.server)
             server.server.add_generic_rpc_handlers((node_calls,))
         for server in (cluster, enrolment):
-            forwarder.register(server, add_EnrolmentServicer_to_server, joining, admit=joining.admit)
+            forwarder.register(
+                server, add_EnrolmentServicer_to_server, joining, {"GetSource": Route.ANYWHERE}, admit=joining.admit
+            )
         forwarder.register(cluster, add_CertificatesServicer_to_server, renewing, admit=renewing.admit)
         forwarder.register(cluster, add_ImageTrackerServicer_to_server, self._tracker)
         self._dispatcher.register(cluster)

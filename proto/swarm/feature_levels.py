@@ -15,6 +15,7 @@ from swarm.v1.options_pb2 import known_since
 FIRST = 1  # of the first release, which knows every field without these options
 OWN_IMAGES = 5  # managers publish images, and nodes send them to each other
 TUNNEL_ECHO = 5  # agents answer the probes that other agents send through the tunnels
+DATA_PATH = 5  # agents send tunnel packets to `NodePeer.data_path_address`
 FIREWALL = 5  # agents apply `ClusterSpec.firewall`
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.

@@ -50,6 +50,16 @@ def address_in(subnet: str, node_number: int) -> str:
     return str(ipaddress.IPv4Address(subnet.partition("/")[0]) + node_number)
 
 
+def is_mesh_address(address: str) -> bool:
+    """Whether this IP address is one of the mesh. Only nodes behind NAT have one as their address."""
+    return any(address.startswith(subnet.partition("0.0.0/8")[0]) for subnet in (HOSTS, TUNNELS))
+
+
+def agent_host(address: str, node_number: int, *, from_behind_nat: bool) -> str:
+    """Where to call a node's agent. Callers behind NAT use the mesh, because firewalls do not know their addresses."""
+    return address_in(HOSTS, node_number) if from_behind_nat else address
+
+
 def asks_for_encryption(spec: NetworkSpec) -> bool:
     """Whether the network has the option `encrypted`. It needs no value."""
     return spec.options.get(ENCRYPTED_OPTION, "false").lower() not in ("false", "0")

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 import grpc
 from swarm.identity.peers import TlsMaterial
+from swarm.mesh import agent_host
 from swarm.names import AGENT_PORT
 from swarm.rpc.channels import open_channel
 from swarm.v1 import types_pb2
@@ -80,7 +81,8 @@ class PeerChannels:
         self._open.clear()
 
 
-def agent_address(node: types_pb2.Node) -> str:
+def agent_address(node: types_pb2.Node, *, from_behind_nat: bool = False) -> str:
     """HOST:PORT at which a node's agent listens."""
     description = node.description
-    return join_host_port(description.address, description.agent_port or AGENT_PORT)
+    host = agent_host(description.address, node.number, from_behind_nat=from_behind_nat)
+    return join_host_port(host, description.agent_port or AGENT_PORT)

@@ -113,9 +113,8 @@ class TrackerService(ImageTrackerServicer):
             advice = Advice()
         response.pull, response.exhausted = advice.pull, advice.exhausted
         if (peer := snapshot.nodes.get(advice.peer_id)) is not None:
-            response.peer.MergeFrom(
-                messages.ImagePeer(node_id=peer.id, name=node_name(peer), address=agent_address(peer))
-            )
+            address = agent_address(peer, from_behind_nat=node.behind_nat)
+            response.peer.MergeFrom(messages.ImagePeer(node_id=peer.id, name=node_name(peer), address=address))
         return response
 
     def _add_catalog(self, own: messages.OwnImage, node: Node, key: Key) -> None:

@@ -38,6 +38,10 @@ def update_node(
         _check_name_free(snapshot, node, spec.name)
     if _is_manager(node) and spec.desired_role == types_pb2.NODE_ROLE_WORKER:
         check_quorum_without(node, status, snapshot, doing="demoting")
+    if node.behind_nat and spec.desired_role == types_pb2.NODE_ROLE_MANAGER:
+        raise FailedPrecondition(
+            f'node "{node_name(node)}" is behind NAT, and all nodes must reach a manager; promote another node'
+        )
     if spec == node.spec:
         return []
     changed = copy_of(node)

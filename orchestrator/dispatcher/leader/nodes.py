@@ -11,6 +11,7 @@ from swarm.clock import timestamp
 from swarm.names import HOST_SHUT_DOWN, NODE_LEFT
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.identity.membership import use_mesh_address
 from orchestrator.store import Snapshot, Update, copy_of
 
 
@@ -86,6 +87,7 @@ class NodeIntents:
                 wanted.description.CopyFrom(description)
                 if not wanted.description.address:
                     wanted.description.address = node.description.address
+                use_mesh_address(wanted)
             case Down(message):
                 if message == NODE_LEFT:  # its standalone containers are detached from the swarm's networks
                     wanted.description.ClearField("attachments")

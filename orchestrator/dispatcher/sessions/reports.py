@@ -40,10 +40,11 @@ def check_description(description: types.NodeDescription) -> None:
         )
     if len(description.hostname) > MAX_WORD:
         raise InvalidArgument(f"the host's name must have at most {MAX_WORD} characters")
-    if description.address and not is_node_address(description.address):
-        raise InvalidArgument(
-            f"the node's address {description.address[:MAX_WORD]!r} is no IP address that other nodes could reach"
-        )
+    for address in (description.address, description.data_path_address):
+        if address and not is_node_address(address):
+            raise InvalidArgument(
+                f"the node's address {address[:MAX_WORD]!r} is no IP address that other nodes could reach"
+            )
     for request in description.attachments:
         if not _CONTAINER_ID.fullmatch(request.container_id):  # others must not take it for a task or a service
             raise InvalidArgument(f"{request.container_id[:MAX_WORD]!r} is not the id of a standalone container")

@@ -9,6 +9,7 @@ certificate signing request. The private key never leaves the host.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -16,8 +17,17 @@ from dataclasses import dataclass
 import grpc
 
 from swarm.addresses import split_address, with_default_port
-from swarm.errors import Busy, InvalidArgument, OutcomeUnknown, SwarmError, Unauthenticated, Unavailable, from_rpc
-from swarm.feature_levels import known_to_nodes
+from swarm.errors import (
+    Busy,
+    FailedPrecondition,
+    InvalidArgument,
+    OutcomeUnknown,
+    SwarmError,
+    Unauthenticated,
+    Unavailable,
+    from_rpc,
+)
+from swarm.feature_levels import FINISH_UPGRADE, known_to_nodes
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
 from swarm.identity.peers import TlsFiles
 from swarm.identity.tokens import JoinToken, ca_digest, parse_token
@@ -31,6 +41,7 @@ CONNECT_TIMEOUT = 5.0  # seconds, to one address
 CALL_TIMEOUT = 120.0  # seconds; a join takes long on a slow manager, or during an election
 _BACKOFF = Backoff(first=0.2, maximum=2.0, attempts=3)
 _BUSY_BACKOFF = Backoff(first=0.5, maximum=5.0, attempts=100)  # for hundreds of hosts that join at once
+_NO_ADDRESS = "the address that the node advertises is needed"  # from managers that do not know `own_address`
 
 
 @dataclass(frozen=True)
@@ -53,6 +64,8 @@ async def join(
     advertise_address: str,
     request_id: str,
     availability: types_pb2.Availability.ValueType = types_pb2.AVAILABILITY_ACTIVE,
+    data_path_address: str = "",
+    behind_nat: bool = False,
     rng: random.Random | None = None,
 ) -> Joined:
     """Joins the cluster that `token` names, and writes key, certificate and CA certificate to `files`.
@@ -74,14 +87,35 @@ async def join(
         request_id=request_id,
         availability=availability,
         feature_level=known_to_nodes(),
+        data_path_address=data_path_address,
+        behind_nat=behind_nat,
     )
-
-    response = await send_request(targets, parsed, request, rng or random.Random())
+    if behind_nat or data_path_address:
+        request.address, request.own_address = "", advertise_address
+    try:
+        response = await send_request(targets, parsed, request, rng or random.Random())
+    except InvalidArgument as error:
+        if not request.own_address or _NO_ADDRESS not in str(error):
+            raise
+        flag = "--behind-nat" if behind_nat else "--data-path-addr"
+        raise FailedPrecondition(f"the swarm's managers are too old for {flag}; {FINISH_UPGRADE}") from error
     if parsed.digest not in map(ca_digest, ders_of(response.ca_pem)):
         raise Unauthenticated("the manager answered with another CA certificate than the join token names")
     check_issued(keys.key_pem, response.certificate_pem, response.ca_pem)
     await asyncio.to_thread(files.write, keys.key_pem, response.certificate_pem, response.ca_pem)
     return Joined(response.node_id, response.cluster_id, response.role, tuple(response.managers), response.firewall)
+
+
+async def source_seen(addresses: Sequence[str], ca_pem: bytes) -> str:
+    """The address from which this host's calls arrive at a manager. Empty if none of `addresses` says it."""
+    for address in addresses:
+        async with open_enrolment_channel(with_default_port(address), ca_pem, MANAGER_TLS_NAME) as channel:
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                response = await EnrolmentStub(channel).GetSource(
+                    enrolment_pb2.SourceRequest(), timeout=CONNECT_TIMEOUT
+                )
+                return response.address
+    return ""
 
 
 async def send_request(

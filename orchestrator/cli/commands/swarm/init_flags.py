@@ -10,7 +10,7 @@ import typer
 from swarm.specs import quantities
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.swarm_settings import Advertise, ClusterFlags, Listen
+from orchestrator.cli.swarm_settings import Advertise, ClusterFlags, DataPath, Listen
 
 Availability = Annotated[
     str, typer.Option("--availability", metavar="active|pause|drain", help="Whether the host accepts tasks")
@@ -68,6 +68,7 @@ class SwarmFlags(ClusterFlags):
 @dataclass
 class InitFlags(SwarmFlags):
     advertise_addr: Advertise = ""
+    data_path_addr: DataPath = ""
     listen_addr: Listen = ""
     availability: Availability = "active"
     force_new_cluster: Annotated[

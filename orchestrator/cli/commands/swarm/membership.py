@@ -21,6 +21,7 @@ from orchestrator.cli.objects import AVAILABILITIES
 from orchestrator.cli.swarm_settings import (
     Advertise,
     ClusterFlags,
+    DataPath,
     Listen,
     ask_for_key,
     change_cluster,
@@ -62,6 +63,7 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
     request = node.InitRequest(
         advertise_address=options.advertise_addr,
         listen_address=options.listen_addr,
+        data_path_address=options.data_path_addr,
         spec=options.spec(),
         availability=one_of(AVAILABILITIES, options.availability, "--availability"),
     )
@@ -91,8 +93,13 @@ class JoinFlags:
         str, typer.Option("--token", metavar="TOKEN", help="Token from `swarm join-token`, @FILE, or @- for stdin")
     ]
     advertise_addr: Advertise = ""
+    data_path_addr: DataPath = ""
     listen_addr: Listen = ""
     availability: Availability = "active"
+    behind_nat: Annotated[
+        bool,
+        typer.Option("--behind-nat", help="Other nodes cannot reach this host; for workers of an encrypted swarm"),
+    ] = False
 
 
 @takes(JoinFlags)
@@ -113,6 +120,8 @@ def join(
     request = node.LocalJoinRequest(
         token=token,
         addresses=addresses,
+        data_path_address=options.data_path_addr,
+        behind_nat=options.behind_nat,
         advertise_address=options.advertise_addr,
         listen_address=options.listen_addr,
         availability=one_of(AVAILABILITIES, options.availability, "--availability"),
@@ -121,6 +130,8 @@ def join(
         response = session(context).local().call(lambda stub: stub.Join, request, timeout=MEMBERSHIP_TIMEOUT)
     role = "manager" if response.role == types.NODE_ROLE_MANAGER else "worker"
     output.line(f"This node joined a swarm as a {role}.")
+    if response.warning:
+        output.note(f"warning: {response.warning}")
 
 
 def join_token(
