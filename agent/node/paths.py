@@ -19,7 +19,6 @@ from typing import NamedTuple
 
 from swarm import names
 from swarm.addresses import split_address
-from swarm.mesh import agent_host
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import NodePeer
 
@@ -62,13 +61,15 @@ async def connection_error(host: str, port: int) -> str:
 def neighbour_ports(
     node_id: str, peers: Iterable[NodePeer], managers: Collection[str], tunnel: int, *, behind_nat: bool = False
 ) -> list[list[Port]]:
-    """The ports of each neighbour. `managers`: HOST:PORT of their cluster ports. `tunnel`: the data path port, or 0."""
+    """The ports of each neighbour. `managers`: HOST:PORT of their cluster ports. `tunnel`: the data path port, or 0.
+
+    Calls from and to nodes behind NAT use the mesh, which the probes of the tunnels check."""
     enrolment = () if behind_nat else (names.ENROLMENT_PORT,)  # firewalls open it only to addresses that they know
 
     def ports(peer: NodePeer) -> Iterator[Port]:
-        agent = agent_host(peer.address, peer.number, from_behind_nat=behind_nat)
-        yield Port(peer.node_id, agent, peer.agent_port or names.AGENT_PORT)
-        if tunnel and peer.number and ":" not in peer.address:
+        if not (behind_nat or peer.behind_nat):
+            yield Port(peer.node_id, peer.address, peer.agent_port or names.AGENT_PORT)
+        if tunnel and peer.number:
             yield Port(peer.node_id, peer.address, tunnel, names.bridge_mac(peer.number))
         for host, port in map(split_address, managers):
             if host == peer.address:

@@ -9,7 +9,7 @@ from typing import Any
 
 from swarm.addresses import split_address
 from swarm.clock import seconds_of, timestamp
-from swarm.errors import InvalidArgument
+from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import VXLAN_PORT
 from swarm.specs.fields import label_matches
 from swarm.specs.ports import conflict_messages, port_key
@@ -75,10 +75,19 @@ class SystemService(NodeSystemServicer):
     async def ExchangeProbes(self, request: system.ProbesRequest, context: Any) -> system.ProbesResponse:
         from agent.network.overlay import probes
 
-        address = self._member().record.address
-        under = await asyncio.to_thread(underlay, address)
-        exchange = probes.Exchange(request.exchange_id, request.node_id, request.peers, under.mtu or DEFAULT_MTU)
-        await asyncio.to_thread(probes.run, exchange, address if under.local else "", port=request.port or VXLAN_PORT)
+        record, port = self._member().record, request.port or VXLAN_PORT
+        if request.mesh_address:
+            exchange = probes.Exchange(request.exchange_id, request.node_id, request.peers, request.mesh_mtu)
+            namespace = self._options.run / "mesh"
+            try:
+                await asyncio.to_thread(probes.run_in_mesh, exchange, request.mesh_address, namespace, port=port)
+            except OSError as error:
+                raise FailedPrecondition(f"encryption is not set up on this host: {error.strerror}") from error
+        else:
+            address = record.data_path_address or record.address
+            under = await asyncio.to_thread(underlay, address)
+            exchange = probes.Exchange(request.exchange_id, request.node_id, request.peers, under.mtu or DEFAULT_MTU)
+            await asyncio.to_thread(probes.run, exchange, address if under.local else "", port=port)
         return system.ProbesResponse(
             received=[
                 system.ReceivedProbes(

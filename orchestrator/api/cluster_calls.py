@@ -17,6 +17,7 @@ from orchestrator.api.hidden import shown
 from orchestrator.api.images import saving
 from orchestrator.api.site_calls import check_acme_change
 from orchestrator.api.volumes import backups
+from orchestrator.findings.encryption import mesh_progress
 from orchestrator.identity import rotation, unlock_key
 from orchestrator.identity.authority import Subject, join_token
 from orchestrator.identity.certificates import (
@@ -45,7 +46,9 @@ class ClusterCalls(Calls):
     ) -> control_pb2.GetClusterResponse:
         snapshot = await self._read()
         cluster = shown(require_cluster(snapshot))
-        return control_pb2.GetClusterResponse(cluster=cluster, rotation=rotation.progress(snapshot))
+        return control_pb2.GetClusterResponse(
+            cluster=cluster, rotation=rotation.progress(snapshot), mesh_progress=mesh_progress(snapshot)
+        )
 
     async def UpdateCluster(
         self, request: control_pb2.UpdateClusterRequest, context: Context

@@ -19,6 +19,7 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1 import overview_pb2, traffic_pb2, types_pb2
 from swarm.v1.overview_pb2_grpc import OverviewServicer, OverviewStub, add_OverviewServicer_to_server
 
+from orchestrator.api import views
 from orchestrator.api.events import list_events
 from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.nodes.agents import AgentChannel
@@ -153,4 +154,5 @@ def status_of(snapshot: Snapshot, observed: Observed, now: float) -> overview_pb
         nodes=len(snapshot.nodes),
         services=len(services),
         running_tasks=sum(counts.of(service).running for service in services),
+        encryption=views.encryption(snapshot),
     )

@@ -26,7 +26,13 @@ def info(snapshot: Snapshot, status: ConsensusStatus, node_id: str, version: str
         managers=len(snapshot.nodes.managers()),
         services=len(snapshot.services),
         tasks=len(snapshot.tasks),
+        encryption=encryption(snapshot),
     )
+
+
+def encryption(snapshot: Snapshot) -> types_pb2.EncryptionSummary:
+    enabled = snapshot.cluster is not None and snapshot.cluster.spec.encryption.enabled
+    return types_pb2.EncryptionSummary(enabled=enabled, networks=sum(one.encrypted for one in snapshot.networks))
 
 
 def members(status: ConsensusStatus) -> list[control_pb2.RaftMemberInfo]:

@@ -131,21 +131,24 @@ class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
         spec.labels.update(labels(self.label_add or (), "--label-add"))
 
 
-def change_cluster(managers: Managers, options: ClusterFlags) -> None:
-    """Applies the given flags, and keeps concurrent changes of other settings."""
-    edit_cluster(managers, options.apply)
+def change_cluster(managers: Managers, options: ClusterFlags) -> types.ClusterSpec:
+    """Applies the given flags, and keeps concurrent changes of other settings. Returns the previous spec."""
+    return edit_cluster(managers, options.apply)
 
 
-def edit_cluster(managers: Managers, edit: Callable[[types.ClusterSpec], None]) -> None:
-    """Calls `edit` with the swarm's current spec and writes the result; again, if another client wrote meanwhile."""
+def edit_cluster(managers: Managers, edit: Callable[[types.ClusterSpec], None]) -> types.ClusterSpec:
+    """Calls `edit` with the swarm's current spec and writes the result; again, if another client wrote meanwhile.
 
-    def attempt() -> None:
+    Returns the previous spec."""
+
+    def attempt() -> types.ClusterSpec:
         read = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
         request = control.UpdateClusterRequest(spec=read.spec, version=read.meta.version)
         edit(request.spec)
         managers.call(lambda stub: stub.UpdateCluster, request)
+        return read.spec
 
-    retry_conflicts(attempt)
+    return retry_conflicts(attempt)
 
 
 def ask_for_key() -> str:

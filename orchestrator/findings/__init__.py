@@ -1,8 +1,8 @@
 """All problems of the swarm: the one list for `swarmctl status`, the dashboard, metrics and notifications.
 
 Each finding says what is wrong, where, since when, how urgent it is, and what to do. Pure functions of a snapshot and of
-what the leading manager observes (`Observed`). One module for each subject: managers, nodes, paths, services, images, volumes,
-and the swarm itself. May import `controllers`, `identity` and the layers below them.
+what the leading manager observes (`Observed`). One module for each subject: managers, nodes, paths, encryption, services,
+images, volumes, and the swarm itself. May import `controllers`, `identity` and the layers below them.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.backups import backup_findings
+from orchestrator.findings.encryption import encryption_findings
 from orchestrator.findings.finding import SEVERITIES, Observed
 from orchestrator.findings.images import image_findings
 from orchestrator.findings.managers import manager_findings
@@ -32,6 +33,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *manager_findings(snapshot, observed.consensus, now),
         *node_findings(snapshot, observed, now),
         *path_findings(snapshot, reported_paths(snapshot, now)),
+        *encryption_findings(snapshot, now),
         *service_findings(snapshot, now),
         *traffic_findings(snapshot, observed.failing),
         *proxy_findings(snapshot),

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from swarm.addresses import with_default_port
 from swarm.clock import seconds_of
 from swarm.feature_levels import TUNNEL_ECHO, level_of_node
-from swarm.names import some_of
+from swarm.names import WIREGUARD_PORTS, some_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -20,6 +20,7 @@ from orchestrator.store.tables import node_name
 SETTLED = 30.0  # seconds after a node's return in which all agents have tried it again
 MAX_NAMED = 5  # nodes in one sentence
 TCP, TUNNEL, MTU, PUBLISHED, PROXY = "tcp", "tunnel", "mtu", "published", "proxy"
+MESH, MESH_MTU = "mesh", "mesh-mtu"  # paths through the mesh; their port is 0
 MTU_ADVICE = "give the interfaces of all hosts an MTU that the network between them can carry"
 _OPEN = "open {} between all hosts, also in the provider's firewall; `swarmctl swarm update --firewall` does it on the hosts"
 _ADVICE = {
@@ -30,6 +31,18 @@ _ADVICE = {
     "`swarmctl swarm update --firewall` does it",
     PROXY: "its proxy listens there, so open TCP port {} to everybody, also in the provider's firewall; "
     "`swarmctl swarm update --firewall` does it on the host",
+}
+MESH_PORTS = "UDP ports {} and {}".format(*WIREGUARD_PORTS)
+_MESH_FINDINGS = {
+    MESH: (
+        "has no WireGuard handshake with {}",
+        f"open {MESH_PORTS} between all hosts, also in the provider's firewall. Both are needed, because each key "
+        "rotation changes to the other one",
+    ),
+    MESH_MTU: (
+        "exchanges small encrypted packets with {}, but large ones are lost",
+        "swarmctl swarm update --path-mtu BYTES, with the MTU that the network between the hosts can carry",
+    ),
 }
 
 
@@ -42,7 +55,22 @@ class Path(NamedTuple):
     use: str = TCP
 
     def address(self, snapshot: Snapshot) -> str:
-        return with_default_port(snapshot.nodes[self.target].description.address, self.port)
+        node = snapshot.nodes[self.target]
+        host = tunnel_address(node) if self.use in (TUNNEL, MTU) else node.description.address
+        return with_default_port(host, self.port)
+
+
+def tunnel_address(node: types.Node) -> str:
+    return node.description.data_path_address or node.description.address
+
+
+def has_ipv6_tunnel(node: types.Node) -> bool:
+    """Such a node can use only encrypted networks."""
+    return ":" in tunnel_address(node)
+
+
+def has_keys(node: types.Node) -> bool:
+    return bool(node.description.mesh.peer.keys)
 
 
 def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
@@ -53,6 +81,7 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
 
     # Older nodes do not answer the probes of tunnels, and the reports about them last a few seconds beyond their upgrade.
     level = features.level_of(snapshot.cluster)
+    ingress = snapshot.networks.ingress()  # the probes of tunnels use it
     found = {}
     for node in snapshot.nodes:
         for closed in node.description.closed_paths:
@@ -60,13 +89,41 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
             use = MTU if closed.only_large else TUNNEL if closed.protocol == types.PORT_PROTOCOL_UDP else TCP
             if target is None or not (is_settled(node) and is_settled(target)):
                 continue
-            if use == TCP or min(level, level_of_node(target.description)) >= TUNNEL_ECHO:
-                found[Path(node.id, target.id, closed.port, use)] = closed.error
+            path = Path(node.id, target.id, closed.port, use)
+            if use == TCP:
+                counts = True
+            elif ingress is not None and ingress.encrypted:
+                path = path._replace(port=0, use=MESH_MTU if closed.only_large else MESH)
+                counts = has_keys(node) and has_keys(target)
+            else:
+                answers = min(level, level_of_node(target.description)) >= TUNNEL_ECHO
+                counts = answers and not (has_ipv6_tunnel(node) or has_ipv6_tunnel(target))
+            if counts:
+                found[path] = closed.error
     return found
 
 
 def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
     """`closed` has the error of each path. A path counts against that end which fails with more nodes."""
+    yield from _port_findings(snapshot, {path: error for path, error in closed.items() if path.use in _ADVICE})
+    for use in _MESH_FINDINGS:
+        yield from _mesh_findings(snapshot, use, [path for path in closed if path.use == use])
+
+
+def _mesh_findings(snapshot: Snapshot, use: str, paths: Iterable[Path]) -> Iterator[Finding]:
+    """A handshake needs both directions, so these paths have no direction."""
+    pairs = {frozenset((path.sender, path.target)) for path in paths}
+    failures = Counter(id_ for pair in pairs for id_ in pair)
+    others: dict[str, list[str]] = defaultdict(list)
+    for pair in pairs:
+        other, blamed = sorted(pair, key=lambda id_: (failures[id_], snapshot.nodes[id_].number, id_))
+        others[blamed].append(snapshot.nodes.name_of(other))
+    problem, advice = _MESH_FINDINGS[use]
+    for blamed, names in sorted(others.items()):
+        yield finding("node", snapshot.nodes.name_of(blamed), f"closed-{use}", problem.format(_listed(names)), advice)
+
+
+def _port_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
     pairs = {(path.sender, path.target) for path in closed}
     sent, received = Counter(sender for sender, _ in pairs), Counter(target for _, target in pairs)
     by_port: dict[tuple[str, bool, str, int], list[Path]] = defaultdict(list)

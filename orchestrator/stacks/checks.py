@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.mesh import asks_for_encryption
 from swarm.specs.modes import mode_name
 from swarm.specs.route_conflicts import route_conflicts
 from swarm.specs.route_secrets import check_contents
@@ -88,6 +89,11 @@ def _network_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterato
         if not stack.owns(stored):
             yield FailedPrecondition(
                 f'network "{spec.name}" exists already, and this stack did not create it; write external: true to use it'
+            )
+        elif asks_for_encryption(spec) and not asks_for_encryption(stored):
+            yield FailedPrecondition(
+                f'network "{spec.name}" was created without the option encrypted, and networks cannot change; name '
+                "another network, or leave the option out and run `swarmctl swarm update --encrypted`"
             )
         elif fields:
             yield FailedPrecondition(

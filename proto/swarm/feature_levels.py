@@ -9,6 +9,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from swarm.errors import FailedPrecondition
+from swarm.mesh import ENCRYPTED_OPTION, asks_for_encryption
 from swarm.v1 import types_pb2
 from swarm.v1.options_pb2 import known_since
 
@@ -17,6 +18,7 @@ OWN_IMAGES = 5  # managers publish images, and nodes send them to each other
 TUNNEL_ECHO = 5  # agents answer the probes that other agents send through the tunnels
 DATA_PATH = 5  # agents send tunnel packets to `NodePeer.data_path_address`
 FIREWALL = 5  # agents apply `ClusterSpec.firewall`
+ENCRYPTED_NETWORKS = 5  # older managers store the option `encrypted`, and ignore it
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; the level does not rise while it is set
@@ -35,6 +37,8 @@ class Need(NamedTuple):
 def needed_level(message: Message) -> Need:
     """The lowest level at which managers and nodes know all fields that are set in `message`."""
     need = Need()
+    if isinstance(message, types_pb2.NetworkSpec) and asks_for_encryption(message):
+        need = Need(ENCRYPTED_NETWORKS, f"options.{ENCRYPTED_OPTION}")
     for field, value in message.ListFields():
         found = Need(_since(message.DESCRIPTOR, field.name), field.name)
         for part in _parts(field, value):

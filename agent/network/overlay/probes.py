@@ -3,7 +3,7 @@
 All nodes exchange probes at the same time. A probe is a packet to the tunnels' UDP port. The kernel drops it, because it
 is not a valid VXLAN packet, but a raw socket sees every packet that passed the firewalls. Each node sends small probes
 and probes as large as its network allows. A probe also says what its sender has received, so the exchange ends as soon
-as every node has received everything.
+as every node has received everything. The same exchange inside the mesh checks its handshakes and its MTU.
 """
 
 from __future__ import annotations
@@ -13,12 +13,16 @@ import socket
 import struct
 import time
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 from swarm.names import VXLAN_PORT
 
+from agent.network.kernel.namespaces import NamespaceThreads
+
 EXCHANGE_SECONDS = 5.0  # at most
+MESH_SECONDS = 11.0  # handshakes that both sides begin at once may fail, and WireGuard repeats them after 5 s
 ROUND_SECONDS = 0.1  # between two probes to the same node
 LAST_ROUNDS = 3  # after a node has received everything, so that the others learn it
 
@@ -96,6 +100,17 @@ def run(exchange: Exchange, source: str, seconds: float = EXCHANGE_SECONDS, *, p
             if exchange.complete:
                 rounds_left -= 1
             _receive_round(exchange, raw, port)
+
+
+def run_in_mesh(exchange: Exchange, source: str, namespace: Path, *, port: int) -> None:
+    """Like `run`, in the mesh's network namespace. Raises OSError if the mesh is not set up."""
+
+    def job() -> None:
+        with threads.inside(namespace):
+            run(exchange, source, MESH_SECONDS, port=port)
+
+    with closing(NamespaceThreads(1)) as threads:  # the data plane's few threads must not wait this long
+        threads.call(job)
 
 
 def _receive_round(exchange: Exchange, raw: socket.socket, port: int) -> None:

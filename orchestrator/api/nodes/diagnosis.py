@@ -9,7 +9,7 @@ from swarm.names import VXLAN_PORT
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.paths import MTU_ADVICE
+from orchestrator.findings.paths import MESH, MESH_MTU, MTU_ADVICE, Path
 
 MAX_SKEW = 1.0  # seconds
 GROUP = 50  # nodes that exchange packets with each other, at most
@@ -41,6 +41,22 @@ def clock_findings(diagnosis: system.NodeDiagnosis, asked: float, answered: floa
             problem=f"its clock is {abs(ahead):.0f} s {direction} this manager's",
             advice="synchronise the clocks of all hosts, for example with chrony",
         )
+
+
+def among(peers: Mapping[str, Sequence[str]], able: Container[str]) -> dict[str, list[str]]:
+    """The result of `partners`, reduced to the nodes in `able`."""
+    found = {one: [other for other in others if other in able] for one, others in peers.items() if one in able}
+    return {one: others for one, others in found.items() if others}
+
+
+def closed_mesh_paths(received: Mapping[str, Iterable[system.ReceivedProbes]]) -> dict[Path, str]:
+    """`received` has the probes that arrived through the mesh, for each node that took part."""
+    return {
+        Path(probes.node_id, target, 0, MESH_MTU if probes.small else MESH): "no answer"
+        for target, all_probes in received.items()
+        for probes in all_probes
+        if probes.node_id in received and not (probes.small and probes.large)
+    }
 
 
 def tunnel_findings(

@@ -53,12 +53,17 @@ def _paths(snapshot: Snapshot, chosen: Collection[str], partners: Mapping[str, S
     # Behind outer load balancers, the ports may be open to these alone.
     has_public_proxies = bool(snapshot.services.routed()) and not proxy.trusted
     for sender, others in partners.items():
-        yield from (Path(sender, other, _agent_port(nodes[other])) for other in others)
+        if not nodes[sender].behind_nat:  # calls from and to such nodes use the mesh, which has its own probes
+            direct = (other for other in others if not nodes[other].behind_nat)
+            yield from (Path(sender, other, _agent_port(nodes[other])) for other in direct)
+        enrolment = () if nodes[sender].behind_nat else (ENROLMENT_PORT,)  # firewalls do not know its outer address
         for manager in managers:
             if manager.id != sender and (sender in chosen or manager.id in chosen):
-                ports = ENROLMENT_PORT, split_address(manager.manager.address)[1]
+                ports = *enrolment, split_address(manager.manager.address)[1]
                 yield from (Path(sender, manager.id, port) for port in ports)
     for target in sorted(partners.keys() & chosen):
+        if nodes[target].behind_nat:
+            continue
         sender = min(partners[target], key=lambda other: (other < target, other))  # the next one, so each sends few
         yield from (Path(sender, target, port, PUBLISHED) for port in _published(snapshot, nodes[target], ingress))
         if has_public_proxies and is_proxy_node(proxy, nodes[target]):

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.ids import IdSource
+from swarm.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in
 from swarm.names import AGENT_PORT
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
@@ -20,9 +21,10 @@ from swarm.v1.system_pb2_grpc import NodeSystemStub, SystemServicer
 
 from orchestrator.api.lookup import find_node
 from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents, map_limited
-from orchestrator.api.nodes.diagnosis import clock_findings, partners, tunnel_findings
+from orchestrator.api.nodes.diagnosis import among, clock_findings, closed_mesh_paths, partners, tunnel_findings
 from orchestrator.api.nodes.paths import closed_paths
-from orchestrator.findings.paths import path_findings
+from orchestrator.findings.encryption import inability
+from orchestrator.findings.paths import MESH_PORTS, has_ipv6_tunnel, has_keys, path_findings, tunnel_address
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.tables import node_name
 
@@ -31,7 +33,7 @@ if TYPE_CHECKING:
 
 DISK_TIMEOUT = 300.0  # seconds; the node has to read the size of every file
 DIAGNOSIS_TIMEOUT = 60.0
-PROBES_TIMEOUT = 15.0
+PROBES_TIMEOUT = 20.0
 
 ResponseT = TypeVar("ResponseT")
 
@@ -73,10 +75,13 @@ class SystemService(SystemServicer):
         diagnoses = map_limited(sorted(chosen), lambda id_: self._diagnose(snapshot.nodes[id_], fix=request.fix))
         ready = sorted(node.id for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY)
         peers = partners(ready, chosen)  # ids are random, so each group has nodes of all racks
-        of_tunnels, of_ports, of_nodes = await asyncio.gather(
-            self._exchange(snapshot, peers), self._connect(snapshot, chosen, peers), diagnoses
+        of_tunnels, of_mesh, of_ports, of_nodes = await asyncio.gather(
+            self._probe_tunnels(snapshot, peers),
+            self._probe_mesh(snapshot, chosen, peers),
+            self._connect(snapshot, chosen, peers),
+            diagnoses,
         )
-        for findings in (of_tunnels, of_ports, *of_nodes):
+        for findings in (of_tunnels, of_mesh, of_ports, *of_nodes):
             response.findings.extend(findings)
         response.findings.sort(key=lambda finding: (finding.name, finding.type, finding.problem))
         return response
@@ -95,6 +100,8 @@ class SystemService(SystemServicer):
         )
         address = f"{node.description.address}:{node.description.agent_port or AGENT_PORT}"
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
+        if node.behind_nat:
+            advice = f"start swarmd there, or let it reach {MESH_PORTS} of the other hosts"
         findings = [Finding(type="swarmd", problem=each, advice=advice) for each in missing]
         for _, diagnosis in responses:
             findings += [*diagnosis.findings, *clock_findings(diagnosis, asked, self._clock.wall())]
@@ -113,28 +120,59 @@ class SystemService(SystemServicer):
             finding.type = "connections"
         return findings
 
-    async def _exchange(self, snapshot: Snapshot, peers: Mapping[str, Sequence[str]]) -> list[Finding]:
-        """Makes each node exchange probes with its `partners`."""
-        addresses = {id_: snapshot.nodes[id_].description.address for id_ in peers}
-        names = {id_: node_name(snapshot.nodes[id_]) for id_ in peers}
+    async def _probe_tunnels(self, snapshot: Snapshot, peers: Mapping[str, Sequence[str]]) -> list[Finding]:
+        """Checks the tunnels of the networks that are not encrypted."""
+        spec = (snapshot.cluster or types_pb2.Cluster()).spec
+        if spec.encryption.enabled:
+            return []
+        nodes = snapshot.nodes
+        addresses = {id_: tunnel_address(nodes[id_]) for id_ in peers if not has_ipv6_tunnel(nodes[id_])}
+        received = await self._exchange(snapshot, peers, addresses)
+        names, answered = {id_: nodes.name_of(id_) for id_ in peers}, dict.fromkeys(received, True)
+        findings = []
+        for id_, probes in received.items():
+            for finding in tunnel_findings(probes, names, answered, spec.data_path_port, addresses[id_]):
+                finding.name = names[id_]
+                findings.append(finding)
+        return findings
+
+    async def _probe_mesh(
+        self, snapshot: Snapshot, chosen: Collection[str], peers: Mapping[str, Sequence[str]]
+    ) -> list[Finding]:
+        """Checks handshakes and large packets."""
+        if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
+            return []
+        nodes = snapshot.nodes
+        addresses = {id_: address_in(TUNNELS, nodes[id_].number) for id_ in peers if has_keys(nodes[id_])}
+        mtu = (snapshot.cluster.mesh.path_mtu or SMALLEST_PATH_MTU) - WIREGUARD_OVERHEAD
+        received = await self._exchange(snapshot, peers, addresses, mesh_mtu=mtu)
+        findings = [
+            *filter(None, (inability(nodes[id_]) for id_ in chosen)),
+            *path_findings(snapshot, closed_mesh_paths(received)),
+        ]
+        for finding in findings:
+            finding.type = "encryption"
+        return findings
+
+    async def _exchange(
+        self, snapshot: Snapshot, peers: Mapping[str, Sequence[str]], addresses: Mapping[str, str], mesh_mtu: int = 0
+    ) -> dict[str, Sequence[system.ReceivedProbes]]:
+        """Makes the nodes in `addresses` exchange probes with their `partners`; with `mesh_mtu`, through the mesh.
+
+        Returns what each node received. Leaves out the nodes that did not take part."""
+        able = among(peers, addresses)
         exchange_id = self._ids()
         port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
 
         def exchange(node: types_pb2.Node) -> Awaitable[system.ProbesResponse]:
-            others = {id_: addresses[id_] for id_ in peers[node.id]}
+            others = {id_: addresses[id_] for id_ in able[node.id]}
             request = system.ProbesRequest(exchange_id=exchange_id, node_id=node.id, peers=others, port=port)
+            if mesh_mtu:
+                request.mesh_address, request.mesh_mtu = addresses[node.id], mesh_mtu
             return NodeSystemStub(self._agent_channel(node)).ExchangeProbes(request, timeout=PROBES_TIMEOUT)
 
-        responses, _ = await call_agents((snapshot.nodes[id_] for id_ in peers), exchange)
-        answered = {node.id: not isinstance(response, SwarmError) for node, response in responses}
-        findings = []
-        for node, response in responses:
-            if isinstance(response, SwarmError):
-                continue
-            for finding in tunnel_findings(response.received, names, answered, port, addresses[node.id]):
-                finding.name = names[node.id]
-                findings.append(finding)
-        return findings
+        responses, _ = await call_agents((snapshot.nodes[id_] for id_ in able), exchange)
+        return {node.id: response.received for node, response in responses if not isinstance(response, SwarmError)}
 
     async def _call(
         self, references: Iterable[str], ask: Callable[[NodeSystemAsyncStub], Awaitable[ResponseT]]

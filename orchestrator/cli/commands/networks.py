@@ -9,6 +9,7 @@ from typing import Annotated, Any, TypeVar
 
 import typer
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, Unavailable
+from swarm.mesh import ENCRYPTED_OPTION
 from swarm.specs.fields import labels
 from swarm.specs.networks import set_options
 from swarm.v1 import containers_pb2 as containers
@@ -43,7 +44,7 @@ T = TypeVar("T")
 Network = Annotated[
     str, typer.Argument(metavar="NETWORK", help="Name or id", autocompletion=completion.names_of("network"))
 ]
-COLUMNS = ("NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET")
+COLUMNS = ("NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET", "ENCRYPTED")
 
 
 @dataclass
@@ -82,9 +83,11 @@ def create(
 ) -> None:
     """Create an overlay network, or a bridge network of one host."""
     if options.driver == bridges.BRIDGE:
+        given = labels(options.opt or (), "--opt")
+        if ENCRYPTED_OPTION in given:
+            raise InvalidArgument(f"--opt {ENCRYPTED_OPTION} is for overlay networks; a bridge stays on one host")
         host = ContainerHost(session(context), options.node)
-        spec = new_spec(name, replace(options, opt=None))
-        output.line(bridges.create(host, spec, labels(options.opt or (), "--opt")))
+        output.line(bridges.create(host, new_spec(name, replace(options, opt=None)), given))
         return
     request = control.CreateNetworkRequest(spec=new_spec(name, options))
     response = session(context).control().call(lambda stub: stub.CreateNetwork, request)
@@ -129,6 +132,7 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, node: OnNode = "",
             network.spec.driver or "overlay",
             _scope(network),
             network.subnet or network.spec.subnet,
+            "yes" if network.encrypted else "no",
         ],
         identity=lambda network: words.short_id(network.id, options.no_trunc),
         document=as_json,

@@ -103,8 +103,11 @@ def inspect(context: typer.Context, nodes: Nodes, *, options: InspectOptions) ->
         manager = {"leader": status == "Leader", "reachability": reachability, "address": node.manager.address}
         return {**found, "manager_status": manager if status else None}
 
-    pretty = (lambda node: node_lines(node, statuses.get(node.id, ""))) if options.pretty else None
-    inspect_each(nodes, get, document=document, pretty=pretty, form=options.format)
+    def pretty(node: types.Node) -> Iterable[str]:
+        pages = listed(managers, lambda stub: stub.ListNodes) if node.behind_nat else ()
+        return node_lines(node, statuses.get(node.id, ""), [one for page in pages for one in page.nodes])
+
+    inspect_each(nodes, get, document=document, pretty=pretty if options.pretty else None, form=options.format)
 
 
 @takes(TaskListOptions)

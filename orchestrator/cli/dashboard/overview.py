@@ -21,6 +21,7 @@ from orchestrator.cli.dashboard.reading import Cluster, NamedTask
 from orchestrator.cli.dashboard.traffic import mostly_fails, routes_line
 from orchestrator.cli.dashboard.usage import TaskUsage, meters
 from orchestrator.cli.formatting import words
+from orchestrator.cli.formatting.encryption import coverage
 from orchestrator.cli.formatting.rows import name_of, problem_of
 
 MAX_LABELLED = 16  # nodes with at most this many tasks show their names; the others only their signs
@@ -99,6 +100,7 @@ def headline(cluster: Cluster) -> Markup:
             f"{ready} of {words.plural(len(cluster.nodes), 'node')} ready · ",
             tag("a", words.plural(len(cluster.services), "service"), href="#services-title"),
             f" · {words.plural(len(cluster.tasks), 'task')}",
+            f" · {coverage(cluster.info.encryption) or 'not encrypted'}",
             class_="note",
         ),
         tag("ul", *map(finding_row, findings[:MAX_FINDINGS]), class_="findings") if findings else None,
@@ -181,6 +183,8 @@ def node_words(node: types.Node, manager_status: str) -> list[Markup | str]:
         manager_status, enum_word(types.NodeRole.DESCRIPTOR, node.role)
     )
     found: list[Markup | str] = [role or "worker"]
+    if node.behind_nat:
+        found.append(" · behind NAT")
     if node.status.state != types.NODE_STATE_READY:
         found += [" · ", tag("strong", enum_word(types.NodeState.DESCRIPTOR, node.status.state) or "unknown")]
     if node.spec.availability in (types.AVAILABILITY_PAUSE, types.AVAILABILITY_DRAIN):

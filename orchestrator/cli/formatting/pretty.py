@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.clock import rfc3339, seconds_of
 from swarm.specs import wording
@@ -13,6 +13,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import words
+from orchestrator.cli.formatting.encryption import connection_fields
 
 _WIDTH = 20
 
@@ -113,8 +114,10 @@ def moment(value: object) -> str:
     return rfc3339(value.seconds, 0)  # type: ignore[attr-defined]
 
 
-def node_lines(node: types.Node, manager_status: str = "") -> Iterator[str]:
-    """A node. `manager_status` is Leader, Reachable or Unreachable, and empty for a worker."""
+def node_lines(node: types.Node, manager_status: str = "", nodes: Sequence[types.Node] = ()) -> Iterator[str]:
+    """A node. `manager_status` is Leader, Reachable or Unreachable, and empty for a worker.
+
+    Only a node behind NAT needs `nodes`, the list of all nodes."""
     description = node.description
     yield field_line("ID", node.id)
     if node.spec.name:
@@ -134,6 +137,9 @@ def node_lines(node: types.Node, manager_status: str = "") -> Iterator[str]:
     for conflict in description.port_conflicts:
         protocol = words.enum_word(types.PortProtocol.DESCRIPTOR, conflict.protocol)
         yield field_line("Port not published", f"{conflict.port}/{protocol}, used by {conflict.program}", 1)
+    if connection := [field_line(name, value, 1) for name, value in connection_fields(node, nodes)]:
+        yield "Connection:"
+        yield from connection
     if node.HasField("manager"):
         yield "Manager:"
         if manager_status:
@@ -160,6 +166,7 @@ def network_lines(response: control.GetNetworkResponse) -> Iterator[str]:
     yield field_line("Subnet", network.subnet)
     yield field_line("Gateway", network.gateway)
     yield field_line("VXLAN id", str(network.vni))
+    yield field_line("Encrypted", "yes" if network.encrypted else "no")
     flags = [name for name in ("internal", "attachable", "ingress") if getattr(network.spec, name)]
     if flags:
         yield field_line("Flags", ", ".join(flags))

@@ -37,7 +37,7 @@ def node_row(node: types.Node, manager_status: str, here: str) -> list[str | Cel
         Cell(availability, "" if availability == "Active" else "yellow"),
         Cell(manager_status, {"Leader": "bold green", "Unreachable": "red"}.get(manager_status, "")),
         node.description.engine_version,
-        node.description.address,
+        Cell("behind NAT", value=node.description.address) if node.behind_nat else node.description.address,
     ]
 
 

@@ -34,7 +34,7 @@ INSTALLED_LIFETIME = 3 * 3600  # seconds after the last use
 SYSTEM = "systemd-sysv dbus openssh-server sudo ufw iproute2 procps curl ca-certificates netbase"
 DEPENDENCIES = (
     "crun runc conmon buildah netavark nftables conntrack tini rsync restic git openssh-client python3-venv"
-    " haproxy busybox-static"
+    " haproxy wireguard-go busybox-static"
 )
 OPTIONAL = "firewalld docker.io"
 # What pip needs, beside our dependencies, to install this checkout or a release from its source.

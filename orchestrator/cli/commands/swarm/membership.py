@@ -13,6 +13,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.backup_flags import BackupFlags
+from orchestrator.cli.commands.swarm.encryption import follow_change
 from orchestrator.cli.commands.swarm.init_flags import Availability, InitFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import one_of, session
@@ -210,10 +211,13 @@ class UpdateFlags(BackupFlags, ClusterFlags):
 def update(context: typer.Context, *, options: UpdateFlags) -> None:
     """Change settings of the swarm."""
     options.apply(types.ClusterSpec())  # reports invalid flags before the first call
-    change_cluster(session(context).control(), options)
+    managers = session(context).control()
+    before = change_cluster(managers, options)
     output.line("Swarm updated.")
     if options.autolock == "true":
         show_unlock_key(session(context))
+    if options.encrypted not in (None, before.encryption.enabled):
+        follow_change(managers, before)
 
 
 def recover(

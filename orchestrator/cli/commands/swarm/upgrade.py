@@ -143,7 +143,8 @@ class _Managers:
         for target in (self.context.find_root().obj, *(Target(host=address) for address in self.spare)):
             try:
                 with closing(Session(target.find())) as client:
-                    return edit_cluster(client.control(), edit)
+                    edit_cluster(client.control(), edit)
+                    return
             except (Unavailable, FailedPrecondition) as error:
                 errors.append(error)
         raise errors[0]

@@ -12,6 +12,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
 from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.encryption import coverage
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.rows import name_of
 from orchestrator.cli.invocation import listed, session
@@ -100,6 +101,7 @@ def _swarm_lines(swarm: control.GetInfoResponse, names: dict[str, str]) -> None:
     output.line(f" Managers: {swarm.managers}")
     output.line(f" Services: {swarm.services}")
     output.line(f" Tasks: {swarm.tasks}")
+    output.line(f" Traffic between hosts: {coverage(swarm.encryption) or 'not encrypted'}")
     output.line(f" Version: {swarm.version}")
     raft = swarm.raft
     output.line(

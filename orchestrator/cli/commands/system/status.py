@@ -12,6 +12,7 @@ from swarm.errors import Unavailable
 from swarm.v1 import overview_pb2 as overview
 
 from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.encryption import coverage
 from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, text_width
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.tables import Cell
@@ -59,6 +60,8 @@ def status_lines(response: overview.GetStatusResponse, columns: int, rows: int =
         f"{plural(response.nodes, 'node')}, {plural(response.managers, 'manager')} ({leader}), "
         f"{plural(response.services, 'service')}, {plural(response.running_tasks, 'running task')}"
     )
+    if encrypted := coverage(response.encryption):
+        size += f", {encrypted}"
     heading = f"{plural(problems, 'problem')} in the swarm" if problems else "The swarm is healthy"
     first = textwrap.wrap(f"{heading}: {size}", columns)
     yield from first

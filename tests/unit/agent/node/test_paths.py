@@ -19,6 +19,15 @@ def test_each_node_has_a_few_neighbours_and_is_the_neighbour_of_as_many() -> Non
     assert [port.number for port in ports] == [7946, 4789, 2377, 2378]
 
 
+def test_calls_from_and_to_a_node_behind_nat_are_left_to_the_probes_of_the_tunnels() -> None:
+    (ports,) = neighbour_ports("n002", PEERS[:2], ["10.0.0.1:2378"], 4789, behind_nat=True)
+    assert [port.number for port in ports] == [4789, 2378]
+    (ports,) = neighbour_ports(
+        "n001", [NodePeer(node_id="n2", address="240.0.0.2", number=2, behind_nat=True)], (), 4789
+    )
+    assert [port.number for port in ports] == [4789]
+
+
 async def test_a_path_is_reported_once_after_several_failures_and_withdrawn_at_the_first_success() -> None:
     neighbours = neighbour_ports("n001", PEERS, ["10.0.0.2:2378"], 0)
     errors = {7946: "timed out", 2377: REFUSED}

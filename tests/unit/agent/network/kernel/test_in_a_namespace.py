@@ -22,6 +22,7 @@ from agent.network.kernel.netlink import NETLINK_NETFILTER, KernelRefused, trans
 from agent.network.kernel.nft import Nft
 from agent.network.kernel.ruleset import Table, replacement
 from agent.network.layout import rotation
+from agent.network.overlay import probes
 from agent.network.overlay_plan import HostState, Overlay, changes
 from agent.network.wiring import Interface, Wiring
 
@@ -133,3 +134,15 @@ def test_rules_can_be_changed_with_more_open_files_than_libnftables_supports() -
     assert "table ip t" in done.stdout and "nftables refused a change" in done.stdout
     with closing(Nft()) as nft:
         assert nft.run("list tables").strip() == "table ip t"
+
+
+@pytest.mark.parametrize(("mtu", "received"), [(1420, probes.ALL), (1419, probes.SMALL)])
+def test_probes_of_the_mesh_travel_in_its_namespace(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mtu: int, received: int
+) -> None:
+    monkeypatch.setattr(probes, "MESH_SECONDS", 1.0)
+    for command in (f"link set lo up mtu {mtu}", "address add 241.0.0.1/32 dev lo"):
+        subprocess.run(["ip", *command.split()], check=True)
+    exchange = probes.Exchange("id", "own", {"own": "241.0.0.1"}, 1420)
+    probes.run_in_mesh(exchange, "241.0.0.1", tmp_path / "net", port=4789)
+    assert exchange.peers["own"].received == received

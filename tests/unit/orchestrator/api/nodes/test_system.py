@@ -63,7 +63,7 @@ class Node:
             data_plane=self.host.data_plane,
             proxy=SimpleNamespace(is_running=lambda: self.runs_proxy),
             clock=self.host.clock,
-            record=SimpleNamespace(managers=(), address="", node_id="w1"),
+            record=SimpleNamespace(managers=(), address="", data_path_address="", node_id="w1"),
             problem="",
             versions=SimpleNamespace(check=lambda: asyncio.sleep(0)),
             check_host_health=lambda: [

@@ -220,8 +220,8 @@ def test_networks(script: Script, swarmctl: Run) -> None:
     network = types.Network(id="netnetnetnet1", spec=types.NetworkSpec(name="backend"), subnet="10.9.0.0/24", vni=7)
     script.answers["ListNetworks"] = control.ListNetworksResponse(networks=[network])
     assert swarmctl("network", "ls").lines == [
-        "NETWORK ID     NAME      DRIVER    SCOPE   SUBNET",
-        "netnetnetnet   backend   overlay   swarm   10.9.0.0/24",
+        "NETWORK ID     NAME      DRIVER    SCOPE   SUBNET        ENCRYPTED",
+        "netnetnetnet   backend   overlay   swarm   10.9.0.0/24   no",
     ]
     task = types.Task(service_name="web", slot=1)
     task.attachments.add(network_id="netnetnetnet1", address="10.9.0.5/24")
@@ -249,7 +249,10 @@ def test_a_missing_network_is_no_error_with_force(script: Script, swarmctl: Run)
     assert swarmctl("network", "rm", "--force", "gone").code == 0
 
 
-@pytest.mark.parametrize("words", [["--subnet", "a", "--subnet", "b"], ["--scope", "local"], ["-o", "mtu=x"]])
+@pytest.mark.parametrize(
+    "words",
+    [["--subnet", "a", "--subnet", "b"], ["--scope", "local"], ["-o", "mtu=x"], ["-d", "bridge", "-o", "encrypted"]],
+)
 def test_bad_network_flags(script: Script, swarmctl: Run, words: list[str]) -> None:
     assert swarmctl("network", "create", *words, "n").code == 2
     assert not script.requests

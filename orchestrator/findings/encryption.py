@@ -1,0 +1,96 @@
+"""Nodes that cannot encrypt or do it slowly, key rotations that hang, and nodes that need the mesh or its relay."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarm.clock import seconds_of
+from swarm.mesh import Phase, phase_of
+from swarm.names import some_of
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import MeshProgress
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.controllers.mesh import awaited_nodes
+from orchestrator.findings.finding import NOTE, finding
+from orchestrator.findings.paths import MAX_NAMED, has_ipv6_tunnel
+from orchestrator.store import Snapshot
+from orchestrator.store.mesh_keys import is_too_old
+from orchestrator.store.tables import node_name
+
+STEP_TIMEOUT = 120.0  # seconds for all nodes to apply a step of the mesh
+
+
+def encryption_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    cluster = snapshot.cluster
+    if cluster is None:
+        return
+    ready = _ready(snapshot)
+    if not cluster.spec.encryption.enabled and len(snapshot.nodes) > 1:
+        yield from _ipv6(ready)
+    if cluster.HasField("mesh"):
+        yield from filter(None, map(inability, ready))
+        yield from _stuck(snapshot, cluster.mesh, now)
+        yield from _relay(ready, cluster.mesh)
+        yield from _userspace(ready)
+
+
+def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
+    """The nodes that have not applied the mesh's current step, and those that cannot encrypt. None without a mesh."""
+    if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
+        return None
+    awaited = awaited_nodes(snapshot.cluster.mesh, snapshot.nodes)
+    return MeshProgress(waiting_for=_names(awaited), unable=_names(filter(inability, _ready(snapshot))))
+
+
+def inability(node: types.Node) -> Finding | None:
+    """Why a node of a swarm with a mesh cannot encrypt. None if it can."""
+    if is_too_old(node):
+        reason, advice = "its version is too old", "swarmctl swarm upgrade"
+    elif node.description.mesh.error:
+        reason, _, advice = node.description.mesh.error.partition("; ")
+    else:
+        return None
+    problem = f"cannot encrypt, so it gets no tasks on encrypted networks: {reason}"
+    return finding("node", node_name(node), "cannot-encrypt", problem, advice or "see the log of swarmd there")
+
+
+def _ipv6(ready: Iterable[types.Node]) -> Iterator[Finding]:
+    if names := _listed(filter(has_ipv6_tunnel, ready)):
+        problem = f"Nodes with an IPv6 address cannot use overlay networks that are not encrypted: {names}"
+        yield finding("swarm", "", "ipv6-unencrypted", problem, "swarmctl swarm update --encrypted")
+
+
+def _stuck(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding]:
+    since = seconds_of(mesh.stepped_at)
+    if phase_of(mesh.step) is Phase.STEADY or now - since < STEP_TIMEOUT:
+        return
+    if names := _listed(awaited_nodes(mesh, snapshot.nodes)):
+        problem = f"The rotation of the encryption keys waits for {names}"
+        yield finding("swarm", "", "key-rotation", problem, "restart swarmd there, and see its log", since=since)
+
+
+def _relay(ready: list[types.Node], mesh: types.Mesh) -> Iterator[Finding]:
+    behind = [node for node in ready if node.behind_nat]
+    if len(behind) > 1 and not any(node.id == mesh.relay_id and node.description.mesh.peer.keys for node in ready):
+        problem = f"Nodes behind NAT have no relay, so they may not reach each other: {_listed(behind)}"
+        yield finding("swarm", "", "no-relay", problem, "start a node that can encrypt and is not behind NAT")
+
+
+def _userspace(ready: Iterable[types.Node]) -> Iterator[Finding]:
+    """Only a note, because everything works."""
+    if names := _listed(node for node in ready if node.description.mesh.userspace and not node.description.mesh.error):
+        problem = f"Encryption is slow on {names}: the kernel lacks WireGuard, so wireguard-go is in use"
+        yield finding("swarm", "", "wireguard-go", problem, "use a kernel with the module wireguard", severity=NOTE)
+
+
+def _ready(snapshot: Snapshot) -> list[types.Node]:
+    return sorted((node for node in snapshot.nodes if node.status.state == types.NODE_STATE_READY), key=node_name)
+
+
+def _names(nodes: Iterable[types.Node]) -> list[str]:
+    return sorted(map(node_name, nodes))
+
+
+def _listed(nodes: Iterable[types.Node]) -> str:
+    return some_of(_names(nodes), MAX_NAMED)
