@@ -9,6 +9,9 @@ from __future__ import annotations
 
 import functools
 import hashlib
+from pathlib import Path
+
+from swarm.mesh import WIREGUARD_OVERHEAD
 
 from agent.host.layout import Owner
 
@@ -17,6 +20,8 @@ STANDALONE_ALIAS = "swarm-local:"
 BRIDGE_PREFIX = "sw"
 STANDALONE_BRIDGE_PREFIX = "swl"
 BUILD_BRIDGE_PREFIX = "swbuild"
+MESH_LINK = "swmesh"  # leads from the host to the namespace of the mesh
+MESH_ALIAS = f"{ALIAS}mesh"
 TABLE = "swarm"  # nftables, in the host's and in the containers' namespaces
 STANDALONE_TABLE = "swarm_local"  # in the host's namespace
 FORWARDING_TABLE = "swarm_forwarding"  # the same
@@ -106,6 +111,15 @@ def node_zone(number: int) -> int:
 def rotation(name: str) -> int:
     """A number derived from the name. It makes load balancers start with different backends."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:4], "big")
+
+
+def mesh_namespace(run_dir: Path) -> Path:
+    return run_dir / "mesh"
+
+
+def mesh_mtu(path_mtu: int) -> int:
+    """The MTU inside WireGuard. `path_mtu`: of the paths between the hosts, 0 if unknown."""
+    return (path_mtu or DEFAULT_MTU) - WIREGUARD_OVERHEAD
 
 
 def tunnel_mtu(underlay: int) -> int:

@@ -116,6 +116,15 @@ def check_own(address: str) -> None:
     _check_bindable(address, "advertise", "--advertise-addr")
 
 
+def is_own(address: str) -> bool:
+    """Whether the IP address belongs to this host."""
+    try:
+        check_own(address)
+    except InvalidArgument:
+        return False
+    return True
+
+
 def data_path(text: str, advertised_address: str) -> str:
     """The IP address of `--data-path-addr`, which may name an interface. Empty if tunnels end at the advertised
     address. Raises InvalidArgument."""

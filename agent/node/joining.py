@@ -6,7 +6,6 @@ A failed attempt is undone, so that the next one starts on a clean host.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 import ipaddress
 import random
@@ -128,10 +127,7 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
 
 def _nat_warning(address: str, source: str) -> str:
     """Empty unless a router has replaced the source of this host's calls. Other nodes may reach the host anyway."""
-    if not source:
-        return ""
-    with contextlib.suppress(InvalidArgument):
-        description.check_own(source)
+    if not source or description.is_own(source):
         return ""
     return (
         f"this host advertises {address}, but its calls reach the managers from {source}, so it seems to be behind NAT; "

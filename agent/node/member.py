@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ipaddress
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable
@@ -17,7 +18,7 @@ from swarm.clock import timestamp
 from swarm.errors import ResourceExhausted, SwarmError
 from swarm.host.logs import one_line
 from swarm.identity.peers import TlsFiles
-from swarm.mesh import agent_host
+from swarm.mesh import HOSTS, address_in, agent_host
 from swarm.names import AGENT_PORT
 from swarm.rpc.cancellation import carried_through
 from swarm.rpc.channels import open_channel
@@ -32,7 +33,7 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 from agent.images.keeping import ImageKeeper
 from agent.logs.reading import last_line
 from agent.network.firewall.keeper import Members
-from agent.node.description import describe
+from agent.node.description import describe, is_own
 from agent.node.host_problems import (
     HostProblems,
     certificate_problems,
@@ -164,7 +165,7 @@ class Member:
         self._parts.use_registry(self.record.default_registry)  # first: on a full disk the next step waits
         await self._retry_step(self._write_boot, ResourceExhausted)
         self._parts.images.logins.expect()
-        server = self._listen()
+        server = self._listen(self.record.listen_address)
         hooks = SwarmHooks(
             node_id=self.record.node_id,
             epoch=lambda: self.assigned.mirror.epoch,
@@ -178,6 +179,8 @@ class Member:
             async with self.volumes.in_swarm(hooks), exchanging, asyncio.TaskGroup() as group:
                 if server is not None:
                     group.create_task(self._serve(server))
+                if not ipaddress.ip_address(self.record.listen_address).is_unspecified:
+                    group.create_task(self._serve_in_mesh())
                 group.create_task(self.firewall.run(self._members))
                 group.create_task(self.role.run())
                 await self._retry_step(self._recover, SwarmError, OSError)
@@ -225,7 +228,7 @@ class Member:
         await self.assigned.load()
         self.recovered.set()
 
-    def _listen(self) -> RpcServer | None:
+    def _listen(self, host: str) -> RpcServer | None:
         """Opens the agent port. A node also works without it, but others cannot reach its logs and images."""
         server = RpcServer(is_revoked=lambda peer: is_unknown_manager(peer, self.record.manager_ids))
         self._add_services(server)
@@ -237,7 +240,7 @@ class Member:
             lambda volume, start: protect_copy(self.volumes, volume, start, self._parts.clock),
         )
         add_NodeCopiesServicer_to_server(copies, server.server)
-        address = f"{self.record.listen_address}:{self.record.agent_port}"
+        address = f"{host}:{self.record.agent_port}"
         try:
             server.listen_tls(address, self.tls.read)
         except SwarmError as error:
@@ -249,6 +252,17 @@ class Member:
     async def _serve(self, server: RpcServer) -> None:
         await self._parts.until_serving()
         await carried_through(server.start())
+
+    async def _serve_in_mesh(self) -> None:
+        """Opens the agent port also at this host's address in the mesh, once it has one. Nodes behind NAT call it there."""
+        while not (self.assigned.mirror.meshes and is_own(host := address_in(HOSTS, self.record.number))):
+            await self._parts.sleep(HOST_CHECK_INTERVAL)
+        if (server := self._listen(host)) is not None:
+            try:
+                await self._serve(server)
+                await asyncio.Event().wait()
+            finally:
+                await server.stop()
 
     # ---------------------------------------------------------------------------------------------- session handler
 
@@ -389,9 +403,17 @@ class Member:
         record, mirror = self.record, self.assigned.mirror
         managers = {split_address(each)[0] for each in record.managers}
         others = frozenset({*managers, *(peer.address for peer in mirror.peers.values())} - {record.address})
-        public = PROXY_PORTS if self.proxy.is_running() else ()
         return Members(
-            record.address, others, is_manager=record.address in managers, complete=mirror.index > 0, public=public
+            record.address,
+            others,
+            is_manager=record.address in managers,
+            complete=mirror.index > 0,
+            public=PROXY_PORTS if self.proxy.is_running() else (),
+            data_path_address=record.data_path_address,
+            data_paths=frozenset(peer.data_path_address for peer in mirror.peers.values() if peer.data_path_address),
+            mesh=bool(mirror.meshes),
+            plain=not mirror.meshes or not all(network.encrypted for network in mirror.networks.values()),
+            behind_nat=record.behind_nat,
         )
 
     def watermark(self, index: int) -> None:

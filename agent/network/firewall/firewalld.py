@@ -1,6 +1,6 @@
 """Opens firewalld 2.2 and later, which lets no other program change its table and has no rules for marks.
 
-The cluster ports and the proxy's get rich rules in every zone in use. Our table still keeps other machines from the
+The cluster ports and the public ones get rich rules in every zone in use. Our table still keeps other machines from the
 former. Our bridges go into the zone `trusted`, like Docker's into its own zone.
 
 Only the runtime configuration changes. A permanent change would need a reload, which discards the operator's runtime rules.
@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from swarm.errors import FailedPrecondition
 from swarm.host.process import run
 
-from agent.network.layout import BRIDGE_PREFIX
+from agent.network.layout import BRIDGE_PREFIX, MESH_LINK
 
 PROGRAM = "firewall-cmd"
 _OURS = 'rule priority="5353"'  # a positive priority comes after the operator's rules; the number marks ours
@@ -27,10 +27,10 @@ _TRUSTED = "--zone=trusted"
 _OUR_INTERFACE = re.compile(rf"{BRIDGE_PREFIX}([0-9a-f]{{4,6}}|l\w{{12}}|build\d+|bport\d+)")
 
 
-async def open_to(ports: Iterable[tuple[str, int]], public: Iterable[int]) -> bool:
+async def open_to(ports: Iterable[tuple[str, int]], public: Iterable[tuple[str, int]]) -> bool:
     """Adds what is missing, and returns whether something was."""
     rules = [f'{_OURS} family="ipv4" port port="{port}" protocol="{protocol}" accept' for protocol, port in ports]
-    rules += [f'{_PUBLIC} port="{port}" protocol="tcp" accept' for port in public]
+    rules += [f'{_PUBLIC} port="{port}" protocol="{protocol}" accept' for protocol, port in public]
     zones = _zones((await run([PROGRAM, "--list-all-zones"])).text)
     in_use = {name: text for name, text in zones.items() if "(" in text.partition("\n")[0] and name != "trusted"}
     changed = False
@@ -66,5 +66,5 @@ def _zones(listing: str) -> dict[str, str]:
 
 def _refuse_similar_interfaces() -> None:
     for _, name in socket.if_nameindex():
-        if name.startswith(BRIDGE_PREFIX) and not _OUR_INTERFACE.fullmatch(name):
+        if name.startswith(BRIDGE_PREFIX) and name != MESH_LINK and not _OUR_INTERFACE.fullmatch(name):
             raise FailedPrecondition(f"firewalld would trust the interface {name} with our bridges; rename it")

@@ -17,6 +17,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 from swarm.errors import SwarmError
 from swarm.identity.peers import write_atomically
+from swarm.mesh import is_mesh_address
 from swarm.names import VXLAN_PORT
 from swarm.v1.types_pb2 import FirewallSettings, HostProblem
 
@@ -44,6 +45,11 @@ class Members:
     is_manager: bool
     complete: bool  # False until the node has assignments; it then knows only the managers
     public: tuple[int, ...] = ()  # the ports of its proxy, while that runs
+    data_path_address: str = ""  # its own
+    data_paths: frozenset[str] = frozenset()  # of the others
+    mesh: bool = False
+    plain: bool = True  # some network is not encrypted
+    behind_nat: bool = False
 
 
 class Firewall:
@@ -56,7 +62,7 @@ class Firewall:
         self._stored = _load(self._path)
         self._settings = self._stored or FirewallSettings()
         self._members: Callable[[], Members] | None = None
-        self._public: tuple[int, ...] = ()  # as last applied
+        self._open_ports: list[tuple[str, int]] = []  # as last applied
         self._changed = asyncio.Event()
         self._updating = asyncio.Lock()
         self._applied: tuple[FirewallSettings, Members] | None = None
@@ -108,7 +114,7 @@ class Firewall:
             wanted = self._settings, self._members()
             if wanted == self._applied and not verify:
                 return []
-            if verify or self._applied is None or self._applied[0] != wanted[0] or self._public != wanted[1].public:
+            if verify or self._applied is None or self._applied[0] != wanted[0]:
                 self._chains = None
             self._applied = None
             try:
@@ -121,32 +127,45 @@ class Firewall:
             return repairs
 
     async def _apply(self, settings: FirewallSettings, known: Members, *, verify: bool) -> list[str]:
-        port = settings.data_path_port or VXLAN_PORT
-        access = Access(
-            known.address,
-            known.others,
-            tuple(settings.allow_from),
-            port,
-            known.is_manager,
-            self._former(known),
-            known.public,
-        )
+        access = await self._access(settings, known)
+        if access.open_ports != self._open_ports:
+            self._chains = None
         uplinks = await asyncio.to_thread(devices.uplinks, known.address)
         repairs = []
         if settings.enabled:
             await self._store(settings)
             repairs += await self._protect(access, complete=known.complete, verify=verify)
-            repairs += await self._open(access, uplinks)
-            if self._public and not known.public:
+            if set(self._open_ports) - set(access.open_ports):
                 await firewalld.close(only_public=True)
+            repairs += await self._open(access, uplinks)
         else:
             await self._remove()
             if self._chains is None:
                 with contextlib.suppress(SwarmError):  # without the setting, a host may lack the program `nft`
                     self._chains = await host.foreign_chains()
-        self._public, chains = known.public, self._chains or []
+        self._open_ports, chains = access.open_ports, self._chains or []
         self.problems = await asyncio.to_thread(problems.blocked, chains, access, uplinks, managed=settings.enabled)
         return repairs
+
+    async def _access(self, settings: FirewallSettings, known: Members) -> Access:
+        former = self._former(known)
+        in_mesh = frozenset(filter(is_mesh_address, known.others | former))
+        own = known.data_path_address
+        return Access(
+            known.address,
+            known.others - in_mesh,
+            allowed=tuple(settings.allow_from),
+            tunnel_port=settings.data_path_port or VXLAN_PORT,
+            is_manager=known.is_manager,
+            former=former - in_mesh,
+            public=known.public,
+            data_paths=known.data_paths,
+            tunnel_link=(await asyncio.to_thread(devices.uplinks, own))[0] if own else "",
+            mesh=known.mesh,
+            plain=known.plain,
+            behind_nat=known.behind_nat,
+            has_peers_behind_nat=bool(in_mesh),
+        )
 
     def _former(self, known: Members) -> frozenset[str]:
         """The addresses of recently removed nodes, if this is a manager."""

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
+from swarm.names import AGENT_METRICS_PORT, AGENT_PORT
+
 from agent.network.firewall.chains import FORWARD, INPUT, IS_MARKED, BaseChain, Packet, Rule
 from agent.network.firewall.table import Access
-from agent.network.layout import MARK_MASK, MARK_PREFIX, bridge_name
+from agent.network.layout import MARK_MASK, MARK_PREFIX, MESH_LINK, bridge_name
 
 COMMENT = "swarmctl"
 _NEW_BRIDGE = bridge_name(0xFFFFFF)  # a rule for each of today's bridges is not enough
@@ -29,7 +31,14 @@ def published(uplinks: Iterable[str]) -> list[Packet]:
 def needed(access: Access, uplinks: Sequence[str]) -> list[Packet]:
     """Samples of all packets that must pass. The first of `uplinks` leads to the other nodes."""
     calls = [Packet(INPUT, uplinks[0], protocol=protocol, port=port) for protocol, port in access.ports]
-    visits = [Packet(INPUT, uplink, port=port) for uplink in uplinks for port in access.public]
+    if access.tunnel_link:
+        calls.append(Packet(INPUT, access.tunnel_link, protocol="udp", port=access.tunnel_port))
+    if access.mesh:
+        calls += [Packet(INPUT, MESH_LINK, port=port) for port in (AGENT_PORT, AGENT_METRICS_PORT)]
+    links = filter(None, (*uplinks, access.tunnel_link))
+    visits = [
+        Packet(INPUT, link, protocol=protocol, port=port) for link in links for protocol, port in access.open_ports
+    ]
     return [*calls, *visits, *outgoing(uplinks), *published(uplinks)]
 
 

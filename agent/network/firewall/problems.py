@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import HostProblem
 from agent.network.firewall import openings
 from agent.network.firewall.chains import FORWARD, INPUT, BaseChain, Packet
 from agent.network.firewall.table import Access
-from agent.network.layout import BRIDGE_PREFIX
+from agent.network.layout import BRIDGE_PREFIX, MESH_LINK
 
 FIREWALL = "firewall"  # the kind of problem
 MAX_SOURCES = 10  # members whose packets are followed
@@ -53,12 +53,30 @@ def _paths(access: Access, uplinks: Sequence[str]) -> Iterator[tuple[str, list[P
     yield "connections from containers to the outside", openings.outgoing(uplinks)
     for port in access.public:
         yield f"the proxy's port {port}/tcp", [Packet(INPUT, uplink, port=port) for uplink in uplinks]
-    sources = heapq.nsmallest(MAX_SOURCES, (each for each in access.members if ":" not in each))
-    for protocol, port in access.ports:
-        # An operator may keep the enrolment port closed between two joins.
-        if port != names.ENROLMENT_PORT and (port != names.CLUSTER_PORT or access.is_manager):
-            packets = [Packet(INPUT, uplinks[0], protocol=protocol, port=port, source=each) for each in sources]
-            yield f"port {port}/{protocol}", packets
+    if access.mesh and (access.behind_nat or access.has_peers_behind_nat):
+        yield (
+            f"calls through the mesh to port {names.AGENT_PORT}/tcp",
+            [Packet(INPUT, MESH_LINK, port=names.AGENT_PORT)],
+        )
+    if access.behind_nat:  # it begins all its connections
+        return
+    # An operator may keep the enrolment port closed between two joins.
+    calls = [
+        ("tcp", port)
+        for port in (names.CLUSTER_PORT, names.AGENT_PORT)
+        if access.is_manager or port == names.AGENT_PORT
+    ]
+    tunnels = [access.tunnel_port] if access.plain else []
+    tunnels += names.WIREGUARD_PORTS if access.mesh else ()
+    for protocol, port in (*calls, *(("udp", each) for each in tunnels)):
+        link, senders = uplinks[0], access.members
+        if protocol == "udp":
+            link, senders = access.tunnel_link or link, access.data_paths or senders
+        sources = heapq.nsmallest(MAX_SOURCES, (each for each in senders if ":" not in each))
+        packets = [Packet(INPUT, link, protocol=protocol, port=port, source=each) for each in sources]
+        if access.has_peers_behind_nat and port in (names.CLUSTER_PORT, *names.WIREGUARD_PORTS):
+            packets.append(Packet(INPUT, uplinks[0], protocol=protocol, port=port))
+        yield f"port {port}/{protocol}", packets
 
 
 def firewall_name(chain: BaseChain) -> str:

@@ -3,6 +3,8 @@
 Members are known by their advertised addresses. A host with several addresses may choose another one as the source of a
 connection, so the table replaces it with the advertised one, as tunnels do.
 
+Nodes behind NAT have no fixed address. They call agents through the mesh, and managers at a port that is then open to all.
+
 The mark lasts from before the other filters until after them. It takes only the highest byte of the packet's mark.
 """
 
@@ -16,7 +18,7 @@ from swarm import names
 
 from agent.network.firewall.chains import FORWARD, INPUT, IS_MARKED
 from agent.network.kernel.ruleset import Chain, ElementSet, Table
-from agent.network.layout import BRIDGE_PREFIX, FIREWALL_TABLE, MARK_MASK, MARK_PREFIX
+from agent.network.layout import BRIDGE_PREFIX, FIREWALL_TABLE, MARK_MASK, MARK_PREFIX, MESH_LINK
 
 MANAGER_PORTS = (names.ENROLMENT_PORT, names.CLUSTER_PORT)
 CLUSTER_PORTS = (*MANAGER_PORTS, names.AGENT_PORT)
@@ -38,6 +40,20 @@ class Access:
     is_manager: bool = False
     former: frozenset[str] = frozenset()  # the addresses of removed nodes, which may still ask whether they are members
     public: tuple[int, ...] = ()  # TCP ports that everybody may reach
+    data_paths: frozenset[str] = frozenset()  # the data path addresses of the other nodes
+    tunnel_link: str = ""  # the interface with its own data path address, if it has one
+    mesh: bool = False
+    plain: bool = True  # some network is not encrypted
+    behind_nat: bool = False
+    has_peers_behind_nat: bool = False  # they are not among `members`, so `source_nat` leaves calls to them alone
+
+    @property
+    def open_ports(self) -> list[tuple[str, int]]:
+        """The ports that everybody may reach, with their protocols. WireGuard does not answer strangers."""
+        return [
+            *(("tcp", port) for port in self.public),
+            *(("udp", port) for port in names.WIREGUARD_PORTS if self.mesh),
+        ]
 
     @property
     def ports(self) -> list[tuple[str, int]]:
@@ -57,6 +73,9 @@ def firewall_table(access: Access) -> Table:
         sets={
             "members_ip": ElementSet("set", "ipv4_addr", {each: "" for each in members if ":" not in each}),
             "members_ip6": ElementSet("set", "ipv6_addr", {each: "" for each in members if ":" in each}),
+            "data_paths_ip": ElementSet(
+                "set", "ipv4_addr", {each: "" for each in sorted(access.data_paths) if ":" not in each}
+            ),
             "former_ip": ElementSet(
                 "set", "ipv4_addr", {each: "" for each in sorted(access.former) if ":" not in each}
             ),
@@ -66,8 +85,9 @@ def firewall_table(access: Access) -> Table:
             INPUT: _filter(
                 INPUT,
                 _BEFORE,
+                *([f'iifname "{MESH_LINK}" {_PASS}'] if access.mesh else []),
                 *(f"{protocol} dport {port} goto callers" for protocol, port in access.ports),
-                *(f"tcp dport {port} {_PASS}" for port in access.public),
+                *(f"{protocol} dport {port} {_PASS}" for protocol, port in access.open_ports),
             ),
             FORWARD: _filter(
                 FORWARD,
@@ -77,16 +97,26 @@ def firewall_table(access: Access) -> Table:
                 f"{_bridge('oif')} ct status dnat {_PASS}",
             ),
             **{f"after_{hook}": _filter(hook, _AFTER, f"{IS_MARKED} {_UNMARK}") for hook in (INPUT, FORWARD)},
-            "source_nat": Chain(tuple(sources), "type nat hook postrouting priority 90; policy accept;"),
+            "source_nat": Chain(
+                () if access.behind_nat else tuple(sources), "type nat hook postrouting priority 90; policy accept;"
+            ),
         },
     )
 
 
 def _callers(access: Access) -> Iterator[str]:
-    for caller in ("ct state established", "ip saddr @members_ip", "ip6 saddr @members_ip6", 'iifname "lo"'):
+    for caller in (
+        "ct state established",
+        "ip saddr @members_ip",
+        "ip6 saddr @members_ip6",
+        "ip saddr @data_paths_ip",
+        'iifname "lo"',
+    ):
         yield f"{caller} {_PASS}"
     yield f"{_bridge('iif')} meta l4proto tcp {_PASS}"  # on other nodes, our containers have this host's address
     yield f"ip saddr @former_ip tcp dport {names.CLUSTER_PORT} {_PASS}"
+    if access.is_manager and access.has_peers_behind_nat:
+        yield f"tcp dport {names.CLUSTER_PORT} {_PASS}"
     if access.allowed:
         subnets = ipaddress.collapse_addresses(map(ipaddress.IPv4Network, access.allowed))  # a set refuses overlaps
         yield f"ip saddr {_listed(tuple(subnets))} tcp dport {_listed(MANAGER_PORTS)} {_PASS}"
