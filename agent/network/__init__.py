@@ -5,6 +5,7 @@
 
 * `overlay`, `bridge`: the swarm's networks, and those of this host's standalone containers
 * `container`, `host`: what is programmed in a container's namespace, and in the host's
+* `mesh`: the WireGuard tunnels that carry encrypted networks
 * `dns`: the resolver
 * `firewall`: the rules in other programs' firewalls, and who reaches the cluster ports
 * `kernel`: namespaces, netlink and nftables

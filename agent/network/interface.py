@@ -8,7 +8,7 @@ hold everything that traffic needs, so traffic continues while the agent is down
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -48,6 +48,14 @@ class DataPlane(Protocol):
         Only the newest view counts; older ones may be skipped. Raises SwarmError; the next call retries the failed
         part.
         """
+        ...
+
+    def mesh_status(self) -> types.MeshStatus:
+        """This node's part in the encrypted mesh. The message is shared: never modify it."""
+        ...
+
+    async def watch_mesh(self, report: Callable[[], None]) -> None:
+        """Keeps up the mesh until it is cancelled. Calls `report` when `mesh_status` has changed."""
         ...
 
     async def used_services(self) -> set[str]:

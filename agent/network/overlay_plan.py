@@ -13,14 +13,15 @@ ends from arriving packets. If an endpoint leaves the view, its entry stays as a
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import cached_property, lru_cache
 
 from swarm import names
+from swarm.mesh import TUNNELS, address_in
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from agent.network.layout import bridge_name, tunnel_mtu
+from agent.network.layout import bridge_name, mesh_mtu, tunnel_mtu
 from agent.network.view import NetworkView, OverlayView
 
 LEARNED = "learned"  # in place of a tunnel end: the MAC is behind the tunnel device, which learns where
@@ -41,6 +42,7 @@ class Overlay:
     ingress: bool
     internal: bool
     port: int = names.VXLAN_PORT  # of the tunnels; the same for all networks of a swarm
+    encrypted: bool = False  # its tunnels run through the mesh
 
     @property
     def bridge(self) -> str:
@@ -74,10 +76,13 @@ class HostChanges:
 
 
 def overlay_of(view: NetworkView, overlay: OverlayView, underlay_mtu: int, *, local: bool) -> Overlay:
-    """The devices of one network of the view. `local`: whether the node's address belongs to this host."""
+    """The devices of one network of the view. `local`: whether `view.tunnel_address` belongs to this host."""
     network = overlay.network
     prefix_length = _prefix_length(network.subnet)
     reaches_outside = bool(network.gateway) and not network.spec.internal
+    source = view.tunnel_address if local and _is_ipv4(view.tunnel_address) else ""
+    if network.encrypted:
+        source, underlay_mtu = address_in(TUNNELS, view.node_number), mesh_mtu(view.mesh.path_mtu if view.mesh else 0)
     fitting = tunnel_mtu(underlay_mtu)
     return Overlay(
         network_id=network.id,
@@ -87,10 +92,11 @@ def overlay_of(view: NetworkView, overlay: OverlayView, underlay_mtu: int, *, lo
         gateway=f"{network.gateway}/{prefix_length}" if reaches_outside else "",
         mac=names.bridge_mac(view.node_number),
         mtu=min(network.spec.mtu, fitting) if network.spec.mtu else fitting,
-        local=view.address if local and _is_ipv4(view.address) else "",
+        local=source,
         ingress=network.spec.ingress,
         internal=network.spec.internal,
         port=network.tunnel_port or names.VXLAN_PORT,
+        encrypted=network.encrypted,
     )
 
 
@@ -100,18 +106,42 @@ def _prefix_length(subnet: str) -> int:
 
 
 @dataclass(frozen=True)
+class Ends:
+    """Where the tunnels to the other nodes end."""
+
+    nodes: Mapping[str, str]  # by node id
+    bridges: Mapping[str, str]  # by the MAC of the node's bridges
+
+    @classmethod
+    def of(cls, ends: Collection[tuple[dispatcher.NodePeer, str]]) -> Ends:
+        bridges = {names.bridge_mac(peer.number): end for peer, end in ends if peer.number}
+        return cls({peer.node_id: end for peer, end in ends}, bridges)
+
+
+@dataclass(frozen=True)
 class Tunnels:
     """What follows from the nodes of a view. There may be thousands, and most views have the same as the one before."""
 
     source: tuple[int, tuple[dispatcher.NodePeer, ...]] | None = None
-    ends: Mapping[str, str] = field(default_factory=dict)  # other node → its address
-    bridges: Mapping[str, str] = field(default_factory=dict)  # MAC of its bridges → its address
+    others: tuple[dispatcher.NodePeer, ...] = ()
 
     @classmethod
     def of(cls, view: NetworkView) -> Tunnels:
-        peers = [peer for peer in view.peers if peer.node_id != view.node_id and _is_ipv4(peer.address)]
-        bridges = {names.bridge_mac(peer.number): peer.address for peer in peers if peer.number}
-        return cls((view.node_number, view.peers), {peer.node_id: peer.address for peer in peers}, bridges)
+        return cls((view.node_number, view.peers), tuple(peer for peer in view.peers if peer.node_id != view.node_id))
+
+    @cached_property
+    def plain(self) -> Ends:
+        ends = ((peer, peer.data_path_address or peer.address) for peer in self.others)
+        return Ends.of([(peer, end) for peer, end in ends if _is_ipv4(end)])
+
+    @cached_property
+    def encrypted(self) -> Ends:
+        return Ends.of([(peer, address_in(TUNNELS, peer.number)) for peer in self.others if peer.number])
+
+    @cached_property
+    def addresses(self) -> frozenset[str]:
+        """All IPv4 addresses of the other nodes."""
+        return frozenset(filter(_is_ipv4, (one for peer in self.others for one in (peer.address, peer.data_path_address))))
 
     def fit(self, view: NetworkView) -> bool:
         return self.source == (view.node_number, view.peers)
@@ -127,6 +157,7 @@ def desired(view: NetworkView, overlays: Mapping[str, Overlay], tunnels: Tunnels
         overlay = overlays.get(seen.network.id)
         if overlay is None:
             continue
+        ends = tunnels.encrypted if overlay.encrypted else tunnels.plain
         if seen.large:
             learning.add(overlay.vni)
             all_forwards, all_neighbours = _whole_subnet(overlay.vni, overlay.subnet)
@@ -138,7 +169,7 @@ def desired(view: NetworkView, overlays: Mapping[str, Overlay], tunnels: Tunnels
             ):
                 forwards.pop((overlay.vni, neighbours.pop((overlay.vni, address), "")), None)
         for endpoint in seen.endpoints:
-            end = tunnels.ends.get(endpoint.node_id)
+            end = ends.nodes.get(endpoint.node_id)
             if end is None or not endpoint.address:
                 continue
             mac = (endpoint.mac or names.endpoint_mac(endpoint.address)).lower()
@@ -146,7 +177,7 @@ def desired(view: NetworkView, overlays: Mapping[str, Overlay], tunnels: Tunnels
             neighbours[overlay.vni, endpoint.address] = mac
         if overlay.ingress:
             # Replies from published ports go to the bridge of the node that the client connected to.
-            forwards.update({(overlay.vni, mac): end for mac, end in tunnels.bridges.items()})
+            forwards.update({(overlay.vni, mac): end for mac, end in ends.bridges.items()})
     return HostState({overlay.vni: overlay for overlay in overlays.values()}, forwards, neighbours, frozenset(learning))
 
 

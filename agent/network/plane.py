@@ -48,6 +48,7 @@ from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.nft import NftContexts
 from agent.network.kernel.ruleset import Table, removal
 from agent.network.layout import DEFAULT_MTU, TABLE, belongs_to_swarm, subject
+from agent.network.mesh.plane import MeshPlane
 from agent.network.overlay import traffic
 from agent.network.overlay.plane import OverlayPlane
 from agent.network.overlay_plan import Overlay
@@ -72,6 +73,7 @@ class LinuxDataPlane:
         self.attachments = SwarmAttachments(self._containers.standalone_wirings)
         self._forwarding = Forwarding(run_dir, self._tools.contexts)
         self.bridges = BridgePlane(self._tools, self._containers, self._resolver, self._forwarding)
+        self._mesh = MeshPlane(run_dir, self._tools)
         self._applying = asyncio.Lock()
         self._changing_bridges = asyncio.Lock()  # held while bridges change: no container may choose one then
         self._starting = asyncio.Lock()
@@ -82,7 +84,7 @@ class LinuxDataPlane:
 
     def _forget_views(self) -> None:
         """Resets all state that came from the views of a membership."""
-        self._overlay_plane = OverlayPlane(self._tools, self._containers, self.bridges)
+        self._overlay_plane = OverlayPlane(self._tools, self._containers, self.bridges, self._mesh)
         self._view: NetworkView | None = None
         self._applied: NetworkView | None = None
 
@@ -122,6 +124,7 @@ class LinuxDataPlane:
                     await self._leave_overlays()
                 finally:
                     await self._threads.run(self._remove_swarm)
+                    await self._mesh.remove()
                 if self._watch is None:
                     await self._threads.run(self._forwarding.release)
 
@@ -206,6 +209,14 @@ class LinuxDataPlane:
         await self._resolver.set_networks(network_records(view))
         if errors:
             raise errors[0]
+
+    def mesh_status(self) -> types.MeshStatus:
+        """See `DataPlane`."""
+        return self._mesh.status
+
+    async def watch_mesh(self, report: Callable[[], None]) -> None:
+        """See `DataPlane`."""
+        await self._mesh.run(report)
 
     async def used_services(self) -> set[str]:
         """See `DataPlane`."""
@@ -346,6 +357,7 @@ class LinuxDataPlane:
         await self._containers.build(wiring, sysctls, self._rules_of)
         try:
             await self._resolver.set_container(task_id, self._containers.described(self._containers.attached[task_id]))
+            await self._overlay_plane.fit_mtus([task_id])
             with as_swarm_error(f"{subject(task_id, wiring.owner)}: its virtual IPs cannot be set up"):
                 await self._program_task(task_id)  # a newer view may have arrived during the build
             await self._refresh_host(wiring)

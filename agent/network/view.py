@@ -40,6 +40,10 @@ class NetworkView:
     data_path_address: str = ""  # the local end of the tunnels, if that is not `address`
     behind_nat: bool = False
 
+    @property
+    def tunnel_address(self) -> str:
+        return self.data_path_address or self.address
+
 
 @dataclass(frozen=True)
 class HostPort:

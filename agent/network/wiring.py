@@ -124,6 +124,12 @@ class Wiring:
         leading = [interface for interface in self.interfaces if interface.gateway]
         return next((interface for interface in leading if not interface.ingress), leading[0] if leading else None)
 
+    def with_mtus(self, mtus: Mapping[str, int]) -> Wiring:
+        """`mtus`: by network id. Returns this wiring itself if it has them."""
+        if all(mtus.get(one.network_id, one.mtu) == one.mtu for one in self.interfaces):
+            return self
+        return replace(self, interfaces=tuple(replace(one, mtu=mtus.get(one.network_id, one.mtu)) for one in self.interfaces))
+
     @property
     def reaches_outside(self) -> bool:
         """Whether the container can open connections to the outside. The ingress network carries only replies."""

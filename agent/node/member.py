@@ -185,6 +185,7 @@ class Member:
                 group.create_task(self.role.run())
                 await self._retry_step(self._recover, SwarmError, OSError)
                 group.create_task(self.assigned.networks.run())
+                group.create_task(self.data_plane.watch_mesh(self.session.describe))
                 group.create_task(self.proxy.run())
                 group.create_task(self.assigned.proxy.run())
                 group.create_task(self.assigned.interest.run(self.session.want))
@@ -275,6 +276,8 @@ class Member:
         description.used_volumes.extend(self.primaries.used)
         description.missing_volumes.extend(self.primaries.missing)
         description.images.extend(self.kept_images.reports)
+        description.mesh.SetInParent()  # even an empty one tells the managers that this agent knows encryption
+        description.mesh.MergeFrom(self.data_plane.mesh_status())
         description.closed_paths.extend(self._paths.closed.values())
         if self._repair is not None:
             description.last_repair.CopyFrom(self._repair)

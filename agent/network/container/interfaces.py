@@ -151,13 +151,18 @@ def _inner_requests(wiring: Wiring, links: Mapping[str, int]) -> Iterable[Reques
 
 
 def rewire(tools: Tools, path: Path, old: Wiring, new: Wiring) -> None:
-    """Removes and adds interfaces, so that the namespace fits `new` instead of `old`. Raises OSError."""
+    """Removes, adds and resizes interfaces, so that the namespace fits `new` instead of `old`. Raises OSError."""
     before, after = {one.port for one in old.interfaces}, {one.port for one in new.interfaces}
     removed, added = before - after, [one for one in new.interfaces if one.port not in before]
     with tools.threads.inside(path):
         inner = NetlinkSocket()
     with inner:
         remove_ports(removed)
+        mtus = {one.port: one.mtu for one in old.interfaces}
+        if resized := [one for one in new.interfaces if mtus.get(one.port, one.mtu) != one.mtu]:
+            inner.execute(rtnetlink.set_mtu(one.name, one.mtu) for one in resized)
+            with NetlinkSocket() as outer:
+                outer.execute(rtnetlink.set_mtu(one.port, one.mtu) for one in resized)
         try:
             _join(tools, path, added, port_alias(new.task_id, new.owner))
             links = {link.name: link.index for link in rtnetlink.list_links(inner)}

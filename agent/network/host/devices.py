@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,6 +23,8 @@ from agent.network.overlay_plan import LEARNED, HostChanges, HostState, Overlay
 LEARNED_SECONDS = 20 * 86_400  # idle connections need learned entries; more would overflow 32 bits of kernel ticks
 LOOPBACK_INDEX = 1
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
+
+InNamespace = Callable[[], contextlib.AbstractContextManager[None]]
 
 
 @dataclass(frozen=True)
@@ -152,8 +154,10 @@ def _as_wanted(overlay: Overlay, links: dict[str, Link], addresses: list[tuple[i
     )
 
 
-def apply_changes(changes: HostChanges) -> None:
-    """Applies the changes to the kernel. Raises OSError or its subclass KernelRefused."""
+def apply_changes(changes: HostChanges, in_mesh: InNamespace) -> None:
+    """Applies the changes to the kernel. Raises OSError or its subclass KernelRefused.
+
+    `in_mesh` enters the namespace of the mesh, where the tunnels of encrypted networks begin."""
     with NetlinkSocket() as netlink:
         reshaped = changes.removed_overlays or changes.changed_overlays or changes.added_overlays
         links = {link.name: link for link in rtnetlink.list_links(netlink)} if reshaped else {}
@@ -165,7 +169,7 @@ def apply_changes(changes: HostChanges) -> None:
         ]
         remove_links(netlink, removed)
         for overlay in (*changes.changed_overlays, *changes.added_overlays):
-            _provide_overlay(netlink, overlay, links)
+            _provide_overlay(netlink, overlay, links, in_mesh if overlay.encrypted else contextlib.nullcontext)
         for vni, learning in changes.learning:
             iproute.set_tunnel_learning(tunnel_name(vni), learning, LEARNED_SECONDS)
         netlink.execute(_entry_requests(changes, {name: index for index, name in socket.if_nameindex()}))
@@ -180,7 +184,7 @@ def remove_links(netlink: NetlinkSocket, indexes: Iterable[int]) -> None:
         )
 
 
-def _provide_overlay(netlink: NetlinkSocket, overlay: Overlay, links: dict[str, Link]) -> None:
+def _provide_overlay(netlink: NetlinkSocket, overlay: Overlay, links: dict[str, Link], underlying: InNamespace) -> None:
     bridge, tunnel = bridge_name(overlay.vni), tunnel_name(overlay.vni)
     alias = overlay_alias(overlay.network_id)
     # Replace the tunnel device, because its address may have changed. This interrupts the network for a moment.
@@ -189,16 +193,9 @@ def _provide_overlay(netlink: NetlinkSocket, overlay: Overlay, links: dict[str, 
     provide_bridge(
         bridge, alias=alias, mac=overlay.mac, mtu=overlay.mtu, cidr=overlay.gateway, localnet=bool(overlay.gateway)
     )
-    iproute.add_vxlan(
-        tunnel,
-        alias=alias,
-        mac=overlay.mac,
-        vni=overlay.vni,
-        local=overlay.local,
-        port=overlay.port,
-        mtu=overlay.mtu,
-        bridge=bridge,
-    )
+    with underlying():
+        iproute.add_vxlan(tunnel, mac=overlay.mac, vni=overlay.vni, local=overlay.local, port=overlay.port, mtu=overlay.mtu)
+    iproute.start_tunnel(tunnel, alias=alias, bridge=bridge)
     set_where_present(f"net.ipv6.conf.{tunnel}.disable_ipv6", "1")
 
 

@@ -10,7 +10,7 @@ something else on other hosts. A port without a healthy task refuses connections
 Isolation: overlays cannot reach each other, and the outside reaches them only through published ports. We do not change
 other tables of the host, so a firewall that drops forwarded packets must allow our bridges.
 
-Tunnels: they are not encrypted, so the host accepts tunnel packets only from the addresses of other swarm nodes.
+Tunnels: the host accepts plain tunnel packets only from the addresses of other swarm nodes. Encrypted ones are not here (`mesh`).
 Containers' packets leave with their host's address, so containers may not send tunnel packets at all.
 
 Connections: one address may have only a limited number of connections to each of the swarm's own ports. gRPC cannot
@@ -27,7 +27,7 @@ from swarm import names
 from swarm.v1 import types_pb2 as types
 
 from agent.network.kernel.ruleset import Chain, ElementSet, Table, balanced
-from agent.network.layout import BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, rotation
+from agent.network.layout import BRIDGE_PREFIX, BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, rotation
 from agent.network.overlay_plan import Overlay
 from agent.network.view import NetworkView
 from agent.network.wiring import BridgeNetwork, Wiring
@@ -151,6 +151,10 @@ def host_table(
     opened = openings(targets)
     tunnel_port = ordered[0].port if ordered else names.VXLAN_PORT
     chains = {**opened.chains, **_filters(tunnel_port), "source_nat": _postrouting(ordered)}
+    if encrypted := sorted({overlay.subnet for overlay in ordered if overlay.encrypted and overlay.gateway}):
+        # If another program deletes a bridge, the packets of published ports and the proxy would follow the default route.
+        rule = f'ip daddr {{ {", ".join(encrypted)} }} oifname != "{BRIDGE_PREFIX}*" oifname != "lo" drop'
+        chains["astray"] = Chain((rule,), "type filter hook postrouting priority 0; policy accept;")
     return Table(
         "ip",
         TABLE,

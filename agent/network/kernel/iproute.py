@@ -10,8 +10,10 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import socket
 from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
 from typing import Any
 
 from agent.network.kernel import rtnetlink
@@ -31,7 +33,8 @@ def as_os_error(what: str, *, ignore: Collection[int] = ()) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _iproute(what: str, *, ignore: Collection[int] = ()) -> Iterator[Any]:
+def opened(what: str, *, ignore: Collection[int] = ()) -> Iterator[Any]:
+    """pyroute2's `IPRoute`, with errors as `as_os_error` raises them."""
     from pyroute2 import IPRoute  # imported late: an agent that only adopts its networks does not need it
 
     with as_os_error(what, ignore=ignore), IPRoute(ext_ack=True) as iproute:
@@ -41,7 +44,7 @@ def _iproute(what: str, *, ignore: Collection[int] = ()) -> Iterator[Any]:
 def add_bridge(name: str, *, alias: str, mac: str, mtu: int) -> None:
     """Creates a bridge, which is down, or updates the existing one."""
     what = f"create the bridge {name}"
-    with _iproute(what) as iproute:
+    with opened(what) as iproute:
         with as_os_error(what, ignore={errno.EEXIST}):
             iproute.link("add", ifname=name, kind="bridge", address=mac, mtu=mtu)
         iproute.link("set", ifname=name, ifalias=alias, address=mac, mtu=mtu)  # "add" ignores an alias
@@ -52,7 +55,7 @@ def start_bridge(name: str, cidrs: Collection[str]) -> None:
     index = socket.if_nametoindex(name)
     with NetlinkSocket() as netlink:  # pyroute2 fails a dump if a container gets an interface meanwhile
         stale = [cidr for owner, cidr in rtnetlink.list_addresses(netlink) if owner == index and cidr not in cidrs]
-    with _iproute(f"start the bridge {name}") as iproute:
+    with opened(f"start the bridge {name}") as iproute:
         for cidr in stale:
             with as_os_error(f"remove the address {cidr} from {name}", ignore=GONE):
                 iproute.addr("del", index=index, address=cidr)
@@ -64,39 +67,51 @@ def start_bridge(name: str, cidrs: Collection[str]) -> None:
 def filter_bridges(indexes: Iterable[int]) -> None:
     """Makes the IPv4 firewall filter the frames of these bridges, whatever `bridge-nf-call-iptables` says."""
     for index in indexes:
-        with _iproute("keep the firewall of another program's bridge", ignore=GONE) as iproute:
+        with opened("keep the firewall of another program's bridge", ignore=GONE) as iproute:
             iproute.link("set", index=index, kind="bridge", br_nf_call_iptables=1)
 
 
 def connect_port(name: str, bridge: str) -> None:
-    with _iproute(f"connect {name} to {bridge}") as iproute:
+    with opened(f"connect {name} to {bridge}") as iproute:
         iproute.link("set", ifname=name, master=socket.if_nametoindex(bridge), state="up")
 
 
-def add_vxlan(name: str, *, alias: str, mac: str, vni: int, local: str, port: int, mtu: int, bridge: str) -> None:
-    """Creates a VXLAN device as a port of `bridge`. Neither learns MACs through it.
+def start_link(name: str, mtu: int) -> None:
+    with opened(f"start the interface {name}") as iproute:
+        iproute.link("set", ifname=name, mtu=mtu, state="up")
+
+
+def move_link(name: str, namespace: Path) -> None:
+    with opened(f"move the interface {name} to {namespace}") as iproute, namespace.open("rb") as target:
+        iproute.link("set", ifname=name, net_ns_fd=target.fileno())
+
+
+def add_vxlan(name: str, *, mac: str, vni: int, local: str, port: int, mtu: int) -> None:
+    """Creates a VXLAN device in the host's namespace, which is down. Its socket is in that of the calling thread.
 
     It answers ARP from its neighbour table and sends UDP checksums. `local`: the source address; may be empty.
     udev replaces a MAC that the kernel chose, and the kernel then drops the device's neighbour entries. So it gets `mac`."""
     options = {"vxlan_id": vni, "vxlan_port": port, "vxlan_learning": 0, "vxlan_proxy": 1, "vxlan_udp_csum": 1}
     source = {"vxlan_local": local} if local else {}
-    master = socket.if_nametoindex(bridge)
-    with _iproute(f"create the tunnel device {name} (VNI {vni})") as iproute:
-        iproute.link(
-            "add", ifname=name, kind="vxlan", address=mac, mtu=mtu, master=master, state="up", **options, **source
-        )
-        iproute.link("set", ifname=name, ifalias=alias)
+    with opened(f"create the tunnel device {name} (VNI {vni})") as iproute:
+        iproute.link("add", ifname=name, kind="vxlan", address=mac, mtu=mtu, net_ns_pid=os.getpid(), **options, **source)
+
+
+def start_tunnel(name: str, *, alias: str, bridge: str) -> None:
+    """Makes a VXLAN device a port of `bridge`, and brings it up. Neither learns MACs through it."""
+    with opened(f"connect {name} to {bridge}") as iproute:
+        iproute.link("set", ifname=name, ifalias=alias, master=socket.if_nametoindex(bridge), state="up")
         iproute.brport("set", index=socket.if_nametoindex(name), learning=0)
 
 
 def set_tunnel_learning(name: str, learning: bool, ageing_seconds: int) -> None:
     """Sets whether a VXLAN device learns tunnel ends from arriving packets, and how long it keeps unused ones."""
-    with _iproute(f"set up the tunnel device {name}") as iproute:
+    with opened(f"set up the tunnel device {name}") as iproute:
         iproute.link("set", ifname=name, kind="vxlan", vxlan_learning=int(learning), vxlan_ageing=ageing_seconds)
 
 
 def list_routes() -> set[str]:
     """The destinations of all IPv4 routes as CIDRs. Leaves out default routes, also those that a VPN splits in parts."""
-    with _iproute("list the routes") as iproute:
+    with opened("list the routes") as iproute:
         routes = iproute.route("dump", family=socket.AF_INET)
         return {f"{route.get('dst')}/{route['dst_len']}" for route in routes if route["dst_len"] >= 8}

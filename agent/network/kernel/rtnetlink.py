@@ -110,6 +110,11 @@ def set_up(index: int, name: str) -> Request:
     return Request(RTM_SETLINK, 0, _link(index, up=True), f"start the interface {name}")
 
 
+def set_mtu(name: str, mtu: int) -> Request:
+    payload = _link() + text(IFLA_IFNAME, name) + u32(IFLA_MTU, mtu)
+    return Request(RTM_SETLINK, 0, payload, f"set the MTU of {name}", GONE)
+
+
 def set_group(index: int, group: int) -> Request:
     return Request(RTM_SETLINK, 0, _link(index) + u32(IFLA_GROUP, group), "mark an interface for removal", GONE)
 

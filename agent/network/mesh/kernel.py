@@ -51,13 +51,17 @@ class KernelWireGuard:
         with _wireguard(f"read the WireGuard device {name}") as wireguard:
             messages = list(wireguard.info(name))
         peers: dict[bytes, Peer] = {}
+        handshakes: dict[bytes, float] = {}
         for message in messages:
-            for peer in map(_peer, message.get_attr("WGDEVICE_A_PEERS") or ()):
+            for found in message.get_attr("WGDEVICE_A_PEERS") or ():
+                peer = _peer(found)
+                if last := found.get_attr("WGPEER_A_LAST_HANDSHAKE_TIME"):
+                    handshakes[peer.public_key] = last["tv_sec"]
                 # If a message is full, the next one continues the addresses of its last peer.
                 begun = peers.get(peer.public_key)
                 peers[peer.public_key] = replace(begun, allowed=begun.allowed | peer.allowed) if begun else peer
         private_key = base64.b64decode(messages[0].get_attr("WGDEVICE_A_PRIVATE_KEY") or b"")
-        return Device(private_key, messages[0].get_attr("WGDEVICE_A_LISTEN_PORT"), peers)
+        return Device(private_key, messages[0].get_attr("WGDEVICE_A_LISTEN_PORT"), peers, handshakes)
 
 
 @contextlib.contextmanager

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+KEY_BYTES = 32
+
 
 @dataclass(frozen=True)
 class Peer:
@@ -25,6 +27,7 @@ class Device:
     private_key: bytes = field(repr=False)  # empty if it has none
     port: int
     peers: Mapping[bytes, Peer]  # by public key
+    handshakes: Mapping[bytes, float]  # when each peer's last one was, in seconds since 1970; 0: never
 
 
 class WireGuard(Protocol):

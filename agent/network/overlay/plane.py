@@ -6,7 +6,7 @@ rewrites the whole table. It has no locks: `plane` calls one step at a time. The
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from agent.network.bridge.plane import BridgePlane
 from agent.network.container import interfaces
@@ -18,6 +18,7 @@ from agent.network.host.port_claims import PortClaims
 from agent.network.host.rules import PublishedPort, host_table, published_ports
 from agent.network.kernel import conntrack
 from agent.network.kernel.ruleset import Table, difference
+from agent.network.mesh.plane import MeshPlane
 from agent.network.overlay import traffic
 from agent.network.overlay_plan import HostState, Overlay, Tunnels, changes, desired, overlay_of
 from agent.network.view import NetworkView
@@ -27,7 +28,8 @@ from agent.network.wiring import Wiring
 class OverlayPlane:
     """Lives as long as one membership. `overlays` has the networks that are set up here, by id."""
 
-    def __init__(self, tools: Tools, containers: Sandboxes, bridges: BridgePlane) -> None:
+    def __init__(self, tools: Tools, containers: Sandboxes, bridges: BridgePlane, mesh: MeshPlane) -> None:
+        self._mesh = mesh
         self._tools = tools
         self._threads = tools.threads
         self._containers = containers
@@ -47,7 +49,7 @@ class OverlayPlane:
     async def program_overlays(self, view: NetworkView) -> None:
         if not self._tunnels.fit(view):
             self._tunnels, self._macs = Tunnels.of(view), bridge_macs(view)
-        under = await self._threads.run(devices.underlay, view.address)
+        under = await self._threads.run(devices.underlay, view.tunnel_address)
         overlays = {
             one.network.id: overlay_of(view, one, under.mtu, local=under.local)
             for one in view.overlays
@@ -59,6 +61,9 @@ class OverlayPlane:
                 known = self.overlays.get(interface.network_id)
                 if known is not None:
                     overlays.setdefault(interface.network_id, known)
+        in_mesh = view.mesh is not None or any(overlay.encrypted for overlay in overlays.values())
+        if in_mesh:
+            await self._mesh.apply(view)
         wanted = desired(view, overlays, self._tunnels)
         if self._host is None:
             self._host = await self._threads.run(devices.read, tuple(overlays.values()))
@@ -67,13 +72,24 @@ class OverlayPlane:
             self._usage_table = None  # the kernel removes a chain together with its device
         if difference_:
             self._host = None
-            await self._threads.run(devices.apply_changes, difference_)
+            await self._threads.run(devices.apply_changes, difference_, lambda: self._threads.inside(self._mesh.path))
         self._host, self.overlays = wanted, overlays
+        if not in_mesh:
+            await self._mesh.remove()
+        await self.fit_mtus(list(self._containers.attached))
         table = traffic.usage_table(wanted.overlays[vni] for vni in wanted.learning)
         if table != self._usage_table:
             self._usage_table = None
             await self._threads.run(interfaces.program_host, self._tools, traffic.installation(table))
             self._usage_table = table
+
+    async def fit_mtus(self, container_ids: Iterable[str]) -> None:
+        """Gives running containers the MTUs of their networks. A bridge would drop their larger frames without a word."""
+        mtus = {network_id: overlay.mtu for network_id, overlay in self.overlays.items()}
+        for container_id in container_ids:
+            attached = self._containers.attached.get(container_id)
+            if attached is not None and attached.wiring.with_mtus(mtus) is not attached.wiring:
+                await self._containers.rewire(container_id, lambda wiring: wiring.with_mtus(mtus))
 
     def balance(self, view: NetworkView) -> None:
         """Takes the view's virtual IPs for `rules_of`, and notes the backends that they lost."""
@@ -89,7 +105,7 @@ class OverlayPlane:
         ports = published_ports(view, self._containers.wirings())
         self.claims.containers = self._bridges.ports()
         ports = await self._threads.run(self.claims.claim, ports)
-        table = host_table(ports, self.overlays.values(), self._tunnels.ends.values(), view.node_id)
+        table = host_table(ports, self.overlays.values(), self._tunnels.addresses, view.node_id)
         commands = difference(self._host_table, table)
         if self._host_table is None:  # the kernel may have had no rules for a while
             self._open_udp = set()
@@ -125,10 +141,11 @@ class OverlayPlane:
     def forget_kernel(self) -> None:
         """The next view reads the devices again and rewrites the tables."""
         self._host = self._host_table = self._usage_table = None
+        self._mesh.forget_kernel()
 
     async def differences(self) -> list[str]:
         """A sentence for each device and table that another program changed."""
-        found: list[str] = []
+        found = await self._mesh.differences()
         if self._host is not None:
             present = await self._threads.run(devices.read, tuple(self.overlays.values()))
             found += verification.describe_changes(changes(present, self._host), self.overlays.values())

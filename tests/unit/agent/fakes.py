@@ -355,6 +355,12 @@ class FakeDataPlane:
     async def port_users(self, ports: Collection[object]) -> dict[object, str]:
         return {}
 
+    def mesh_status(self) -> types.MeshStatus:
+        return types.MeshStatus()
+
+    async def watch_mesh(self, report: object) -> None:
+        await asyncio.Event().wait()
+
     async def used_services(self) -> set[str]:
         await asyncio.sleep(0.5)
         return set()
