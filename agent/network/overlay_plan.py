@@ -141,7 +141,9 @@ class Tunnels:
     @cached_property
     def addresses(self) -> frozenset[str]:
         """All IPv4 addresses of the other nodes."""
-        return frozenset(filter(_is_ipv4, (one for peer in self.others for one in (peer.address, peer.data_path_address))))
+        return frozenset(
+            filter(_is_ipv4, (one for peer in self.others for one in (peer.address, peer.data_path_address)))
+        )
 
     def fit(self, view: NetworkView) -> bool:
         return self.source == (view.node_number, view.peers)

@@ -128,7 +128,9 @@ class Wiring:
         """`mtus`: by network id. Returns this wiring itself if it has them."""
         if all(mtus.get(one.network_id, one.mtu) == one.mtu for one in self.interfaces):
             return self
-        return replace(self, interfaces=tuple(replace(one, mtu=mtus.get(one.network_id, one.mtu)) for one in self.interfaces))
+        return replace(
+            self, interfaces=tuple(replace(one, mtu=mtus.get(one.network_id, one.mtu)) for one in self.interfaces)
+        )
 
     @property
     def reaches_outside(self) -> bool:

@@ -194,7 +194,9 @@ def _provide_overlay(netlink: NetlinkSocket, overlay: Overlay, links: dict[str, 
         bridge, alias=alias, mac=overlay.mac, mtu=overlay.mtu, cidr=overlay.gateway, localnet=bool(overlay.gateway)
     )
     with underlying():
-        iproute.add_vxlan(tunnel, mac=overlay.mac, vni=overlay.vni, local=overlay.local, port=overlay.port, mtu=overlay.mtu)
+        iproute.add_vxlan(
+            tunnel, mac=overlay.mac, vni=overlay.vni, local=overlay.local, port=overlay.port, mtu=overlay.mtu
+        )
     iproute.start_tunnel(tunnel, alias=alias, bridge=bridge)
     set_where_present(f"net.ipv6.conf.{tunnel}.disable_ipv6", "1")
 

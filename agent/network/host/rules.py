@@ -10,7 +10,7 @@ something else on other hosts. A port without a healthy task refuses connections
 Isolation: overlays cannot reach each other, and the outside reaches them only through published ports. We do not change
 other tables of the host, so a firewall that drops forwarded packets must allow our bridges.
 
-Tunnels: the host accepts plain tunnel packets only from the addresses of other swarm nodes. Encrypted ones are not here (`mesh`).
+Tunnels: the host accepts plain tunnel packets only from the addresses of other swarm nodes. `mesh` has the others.
 Containers' packets leave with their host's address, so containers may not send tunnel packets at all.
 
 Connections: one address may have only a limited number of connections to each of the swarm's own ports. gRPC cannot

@@ -94,7 +94,9 @@ def add_vxlan(name: str, *, mac: str, vni: int, local: str, port: int, mtu: int)
     options = {"vxlan_id": vni, "vxlan_port": port, "vxlan_learning": 0, "vxlan_proxy": 1, "vxlan_udp_csum": 1}
     source = {"vxlan_local": local} if local else {}
     with opened(f"create the tunnel device {name} (VNI {vni})") as iproute:
-        iproute.link("add", ifname=name, kind="vxlan", address=mac, mtu=mtu, net_ns_pid=os.getpid(), **options, **source)
+        iproute.link(
+            "add", ifname=name, kind="vxlan", address=mac, mtu=mtu, net_ns_pid=os.getpid(), **options, **source
+        )
 
 
 def start_tunnel(name: str, *, alias: str, bridge: str) -> None:

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
-
 from swarm.identity.peers import write_atomically
 from swarm.v1.types_pb2 import MeshStatus
 

@@ -215,7 +215,7 @@ class MeshPlane:
                     if members.behind_nat and paths is not None:
                         if pings is None:
                             pings = await self._threads.run(self._open_pings)
-                            opened.enter_context(direct.answering(pings, paths, lambda: self._changed.beat()))
+                            opened.enter_context(direct.answering(pings, paths, self._changed.beat))
                         for due in paths.due(_probed(members, layout), time.monotonic()):
                             direct.ping(pings, due)
                     await self._look(layout, members, sizes.smallest())

@@ -94,4 +94,3 @@ def _ask(name: str, *request: str) -> list[str]:
         number = abs(int(result.removeprefix("errno="))) if result.startswith("errno=") else errno.EIO
         raise OSError(number, f"{PROGRAM} refused a request for {name}: {os.strerror(number)}")
     return lines
-

@@ -39,7 +39,7 @@ class Kernel:
         self.released = threading.Event()
         self.built_on: list[set[int]] = []
 
-    def apply_changes(self, changes: HostChanges) -> None:
+    def apply_changes(self, changes: HostChanges, in_mesh: object) -> None:
         if changes.removed_overlays:
             self.bridges -= set(changes.removed_overlays)
             self.removing.set()

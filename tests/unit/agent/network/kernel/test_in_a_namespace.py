@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
@@ -55,7 +55,7 @@ def test_overlay_devices_are_read_back_as_they_were_planned() -> None:
         HostState(),
     ]
     for old, new in pairwise(states):
-        devices.apply_changes(changes(old, new))
+        devices.apply_changes(changes(old, new), nullcontext)
         assert devices.read(new.overlays.values()) == new
 
 
@@ -68,10 +68,10 @@ def test_a_bridge_with_ipv6_has_a_route() -> None:
 
 def test_errors_of_pyroute2_say_what_failed_and_leak_no_descriptor() -> None:
     iproute.add_bridge("br", alias="", mac=MAC, mtu=1500)
-    iproute.add_vxlan("one", alias="", mac=MAC, vni=7, local="", port=4789, mtu=1450, bridge="br")
+    iproute.add_vxlan("one", mac=MAC, vni=7, local="", port=4789, mtu=1450)
     before = set(Path("/proc/self/fd").iterdir())
     with pytest.raises(KernelRefused, match=r"cannot create the tunnel device two \(VNI 7\): File exists") as refused:
-        iproute.add_vxlan("two", alias="", mac=MAC, vni=7, local="", port=4789, mtu=1450, bridge="br")
+        iproute.add_vxlan("two", mac=MAC, vni=7, local="", port=4789, mtu=1450)
     assert refused.value.errno == errno.EEXIST
     iproute.filter_bridges([socket.if_nametoindex("br"), 999])  # a bridge may be gone by now
     listeners.find_programs({("tcp", 80)})
