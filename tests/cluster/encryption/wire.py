@@ -8,6 +8,7 @@ import socket
 import struct
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from swarm import names
@@ -41,24 +42,19 @@ def host_namespace(lab: TestLab, host: str) -> Path:
 @contextlib.contextmanager
 def repeating(step: Callable[[], object], pause: float) -> Iterator[None]:
     """Repeats the step on a thread during the block. Raises what it raised."""
-    done, errors = threading.Event(), []
+    done = threading.Event()
 
     def run() -> None:
-        try:
-            while not done.wait(pause):
-                step()
-        except Exception as error:
-            errors.append(error)
+        while not done.wait(pause):
+            step()
 
-    thread = threading.Thread(target=run)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
-    if errors:
-        raise errors[0]
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(run)
+        try:
+            yield
+        finally:
+            done.set()
+        running.result()
 
 
 def unread(source: socket.socket) -> list[bytes]:
@@ -161,7 +157,7 @@ class Pair:
 
 def forged_packet_arrives(lab: TestLab, pair: Pair, network: str, *, sender: str, target: str) -> bool:
     """Sends VXLAN packets for a task from a host's own address, as somebody who spoofs that address would."""
-    (found,) = lab.json("network", "inspect", network)
+    (vni,) = (one["vni"] for one in lab.json("network", "ls") if one["spec"]["name"] == network)
     with (
         pair.datagrams() as (honest, receiver),
         socket_in(host_namespace(lab, sender), socket.AF_INET, socket.SOCK_DGRAM) as forger,
@@ -173,7 +169,7 @@ def forged_packet_arrives(lab: TestLab, pair: Pair, network: str, *, sender: str
         checksum = 0xFFFF - sum(struct.unpack("!10H", header)) % 0xFFFF
         macs = bytes.fromhex((names.endpoint_mac(pair.address) + names.endpoint_mac(source)).replace(":", ""))
         frame = macs + b"\x08\x00" + header[:10] + struct.pack("!H", checksum) + header[12:] + udp
-        packet = struct.pack("!II", 0x08000000, found["vni"] << 8) + frame
+        packet = struct.pack("!II", 0x08000000, vni << 8) + frame
         forger.sendto(packet, (str(lab.host(target).address), names.VXLAN_PORT))
         honest.send(b"honest")  # it has the longer way
         received: list[bytes] = []

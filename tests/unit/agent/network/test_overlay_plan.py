@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from unittest.mock import MagicMock
 
@@ -122,7 +123,7 @@ def test_a_device_that_another_program_removed_is_a_failure_that_is_tried_again(
     found = changes(before, after)
     for half in (replace(found, added_forwards=()), replace(found, added_neighbours=())):
         with pytest.raises(OSError, match="sx1001 is gone"):
-            devices.apply_changes(half)
+            devices.apply_changes(half, nullcontext)
 
 
 def test_a_device_that_another_program_renamed_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
