@@ -75,7 +75,7 @@ def test_every_field_that_sounds_sensitive_was_considered() -> None:
     public = {
         "BackupPlan.secret", "BackupStatus.secret_id", "AcmeSpec.dns_secret",  # which secret, not its data
         "ContainerSpec.command", "ContainerSpec.args", "LocalContainer.command",  # settings
-        "InspectImageResponse.document", "LocalNetworkSpec.document",
+        "InspectImageResponse.document", "LocalNetworkSpec.document", "Key.public_key",
     }  # fmt: skip
     assert found == hidden | public
 
