@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm.errors import InvalidArgument
-from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, OLDEST_KERNEL, VXLAN_PORT
+from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, OLDEST_KERNEL, VXLAN_PORT, WIREGUARD_PORTS
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers.hosts import Facts
@@ -26,6 +26,9 @@ class Swarm:
     id: str = ""
     nodes: Sequence[types.Node] = ()
     data_path_port: int = 0
+    encrypted: bool = False
+    has_mesh: bool = False  # the swarm or some network is encrypted
+    firewall: bool = False
 
 
 def problems(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
@@ -47,8 +50,15 @@ def problems(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
 
 
 def _of_member(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
-    if all(node.id != host.node_id for node in swarm.nodes):
+    node = next((one for one in swarm.nodes if one.id == host.node_id), None)
+    if node is None:
         yield "the swarm has removed this node; run `swarmctl swarm leave --force` there first"
+        return
+    if wish.behind_nat and not node.behind_nat:
+        yield "it is a member already, and not behind NAT; to change that it must leave the swarm first"
+    data_path = node.description.data_path_address or host.address
+    if wish.data_path_addr and own_address(host, wish.data_path_addr) != data_path:
+        yield f"it is a member already, with the data path {data_path}; to get another it must leave the swarm first"
     if wish.role not in ("", host.role):
         yield f"it is a {host.role} already; `swarmctl node update --role {wish.role} {host.hostname}` changes that"
     if wish.advertise_addr and own_address(host, wish.advertise_addr) != host.address:
@@ -75,16 +85,24 @@ def _of_newcomer(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
         direction = "ahead of" if host.clock_ahead > 0 else "behind"
         yield f"its clock is {abs(host.clock_ahead):.0f} s {direction} this machine's; synchronise both clocks"
     ports = [f"{port}/tcp" for port in (ENROLMENT_PORT, CLUSTER_PORT, AGENT_PORT)]
+    ports += [f"{port}/udp" for port in WIREGUARD_PORTS if swarm.encrypted or swarm.has_mesh]
     for port in (*ports, f"{swarm.data_path_port or VXLAN_PORT}/udp"):
         if port in host.ports:
             yield f"{host.ports[port]} uses port {port}, which the swarm needs; free the port"
     for node in swarm.nodes:
         if node.description.hostname == host.hostname:
             yield f"a node has its host name {host.hostname}; rename the host, or run `swarmctl node rm {node.id}`"
-    for wanted in (wish.advertise_addr, wish.listen_addr):
+    for wanted in (wish.advertise_addr, wish.listen_addr, wish.data_path_addr):
         if wanted not in ("", "0.0.0.0") and not own_address(host, wanted):
             own = ", ".join(f"{address.ip} ({address.interface})" for address in host.addresses) or "none"
             yield f"it has no address or interface {wanted}; it has {own}"
+    if wish.behind_nat and not swarm.encrypted:
+        yield "a host behind NAT needs an encrypted swarm; give --encrypted to `swarmctl swarm init` or `swarm update`"
+    if wish.behind_nat and swarm.firewall and not wish.outer_addr:
+        yield (
+            "the managers' firewalls must admit its router while it joins; "
+            f"name the router's public address as in {wish.destination},outer-addr=IP"
+        )
 
 
 def own_address(host: Facts, wanted: str) -> str:

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.servers.hosts import Facts
+from orchestrator.servers.hosts import Address, Facts
 from orchestrator.servers.setup.checks import Swarm, own_address, problems
 from orchestrator.servers.setup.choices import choose_addresses, choose_roles
 from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish
@@ -19,7 +19,7 @@ class Plan:
     facts: Facts
     wish: Wish
     role: str
-    address: str
+    address: str  # empty for a host behind NAT that chooses its own
     version: str  # of the swarm
 
     @property
@@ -35,11 +35,16 @@ class Plan:
     def flags(self) -> list[str]:
         """For `swarm init` and `swarm join` on the host."""
         availability = self.wish.availability or "active"
-        return [
+        flags = [
             f"--advertise-addr={self.address}",
             f"--listen-addr={self.wish.listen_addr}",
             f"--availability={availability}",
         ]
+        if self.wish.data_path_addr:
+            flags.append(f"--data-path-addr={own_address(self.facts, self.wish.data_path_addr)}")
+        if self.wish.behind_nat:
+            flags.append("--behind-nat")
+        return flags
 
 
 def first_manager(wishes: Sequence[Wish]) -> Wish | None:
@@ -57,20 +62,30 @@ def plan(hosts: Mapping[Wish, Facts], swarm: Swarm) -> tuple[dict[Wish, Plan], d
     fixed = {
         wish: host.address or own_address(host, wish.advertise_addr or wish.listen_addr) for wish, host in able.items()
     }
-    known = filter(None, (*fixed.values(), *(node.description.address for node in swarm.nodes)))
+    # The address of a host behind NAT says nothing about the network of the others.
+    nat_nodes = {node.id for node in swarm.nodes if node.behind_nat}
+    reachable = {wish: host for wish, host in able.items() if not wish.behind_nat and host.node_id not in nat_nodes}
+    of_nodes = (node.description.address for node in swarm.nodes if not node.behind_nat)
+    known = filter(None, (*(fixed[wish] for wish in reachable), *of_nodes))
+    public = len(reachable) < len(able)
     chosen = choose_addresses(
-        {wish.destination: host.addresses for wish, host in able.items() if not fixed[wish]},
+        {wish.destination: _offered(host, public=public) for wish, host in reachable.items() if not fixed[wish]},
         [IPv4Address(address) for address in known],
     )
     managers = sum(node.spec.desired_role == types.NODE_ROLE_MANAGER for node in swarm.nodes)
     roles = choose_roles({wish.destination: wish.role for wish, host in able.items() if not host.node_id}, managers)
     plans = {}
     for wish, host in able.items():
-        if address := fixed[wish] or chosen.get(wish.destination):
+        if (address := fixed[wish] or chosen.get(wish.destination, "")) or wish.behind_nat:
             plans[wish] = Plan(host, wish, host.role or roles[wish.destination], str(address), swarm.version)
         else:
             refused[wish] = f"it has no IPv4 address of its own; name one as in {wish.destination},advertise-addr=IP"
     return plans, refused
+
+
+def _offered(host: Facts, *, public: bool) -> Sequence[Address]:
+    """With `public`, only the addresses that hosts behind NAT can reach, if it has any."""
+    return [one for one in host.addresses if public and one.ip.is_global] or host.addresses
 
 
 def _duplicates(hosts: Mapping[Wish, Facts]) -> dict[Wish, str]:

@@ -136,7 +136,7 @@ def test_from_bare_servers_to_a_site() -> None:
             "root@server1": ["server1", "Ready"], "inner": ["server2", "Ready"], "ann@server3": ["server3", "Ready"],
         }  # fmt: skip
         spec = json.loads(laptop.swarmctl("-c", READ_SPEC).stdout)
-        assert spec["firewall"] and "allowFrom" not in spec
+        assert spec["firewall"] and "allowFrom" not in spec and spec["encryption"]["enabled"]
         assert f"note={spec['labels']['note']}" == LABEL
 
         tokens = [laptop.swarmctl("swarm", "join-token", "-q", role).stdout.strip() for role in ("worker", "manager")]

@@ -46,9 +46,9 @@ _ALLOW_FIRST = (
 def init(context: typer.Context, *, options: InitFlags) -> None:
     """Initialize a swarm on this host, which becomes its first manager, or on servers over ssh.
 
-    With --ssh, it checks the servers, installs the package, turns --firewall on, joins them, and creates a context. --name,
-    --package and --dry-run need --ssh. A server may have its own role, advertise-addr, listen-addr and availability. Run the
-    command again to continue after an interruption.
+    With --ssh, it checks the servers, installs the package, turns --firewall and --encrypted on, joins them, and creates a
+    context. --name, --package and --dry-run need --ssh. A server may have its own role, advertise-addr, listen-addr,
+    data-path-addr, behind-nat, outer-addr and availability. Run the command again to continue after an interruption.
 
     Example: swarmctl swarm init --ssh root@a --ssh root@b --ssh ann@c,role=worker"""
     if options.ssh:

@@ -14,16 +14,18 @@ from typing import Annotated
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.names import SOCKET_GROUP, VXLAN_PORT
+from swarm.specs.sources import parse_source
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.contexts import warn_of_overrides
+from orchestrator.cli.commands.swarm.encryption import announce_ports
 from orchestrator.cli.commands.swarm.init_flags import Availability, DryRun, InitFlags, PackageFiles
 from orchestrator.cli.commands.system.doctor import doctor
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.host_progress import HostProgress
 from orchestrator.cli.invocation import Managers, listed, session
-from orchestrator.cli.swarm_settings import ClusterFlags, change_cluster, show_unlock_key
+from orchestrator.cli.swarm_settings import ClusterFlags, DataPath, change_cluster, show_unlock_key
 from orchestrator.client import contexts
 from orchestrator.client.contexts import Context
 from orchestrator.client.target import Target
@@ -51,20 +53,25 @@ def init(context: typer.Context, options: InitFlags) -> None:
     if options.name:
         contexts.check_name(options.name)
     check_cluster_spec(spec := options.spec())
-    defaults = Wish("", "", options.advertise_addr, options.listen_addr, options.availability)
+    defaults = Wish("", "", options.advertise_addr, options.listen_addr, options.availability, options.data_path_addr)
     setup = _Setup(options.ssh or (), defaults, options.package)
     if (first := first_manager(list(setup.wishes.values()))) is None:
         raise InvalidArgument("a swarm needs a manager; give one host role=manager, or no role")
     founder = next(server for server, wish in setup.wishes.items() if wish == first)
     root.obj = Target(host=founder.address)
     with setup.logged_in():
-        swarm = Swarm(setup.packages.version, data_path_port=spec.data_path_port)
+        swarm = Swarm(setup.packages.version, data_path_port=spec.data_path_port, encrypted=True, firewall=True)
         if founder not in setup.facts:
             fail(setup.refused, REFUSED)
         if setup.facts[founder].role == MANAGER:
             managers = session(context).control()
             swarm = _read_swarm(managers)
             _check_unchangeable(spec, _cluster(managers).spec)
+        swarm = replace(
+            swarm,
+            encrypted=swarm.encrypted if options.encrypted is None else options.encrypted,
+            firewall=swarm.firewall if options.firewall is None else options.firewall,
+        )
         name = _context_name(
             options.name, swarm.id, setup.facts[founder].hostname, {one.address for one in setup.facts}
         )
@@ -74,7 +81,7 @@ def init(context: typer.Context, options: InitFlags) -> None:
         if swarm.id:
             change_cluster(managers, options)
         else:
-            flags = replace(options, firewall=options.firewall is not False).words()
+            flags = replace(options, firewall=swarm.firewall, encrypted=swarm.encrypted).words()
             create = partial(steps.create, plan=setup.plans[founder], flags=flags)
             fail(setup.enter([founder], "Creating the swarm…", create), UNFINISHED)
             managers = session(context).control()
@@ -103,17 +110,25 @@ def add(
     advertise_addr: Annotated[
         str, typer.Option("--advertise-addr", metavar="IP|INTERFACE", help="Default: in the network of the other nodes")
     ] = "",
+    data_path_addr: DataPath = "",
+    behind_nat: Annotated[
+        bool, typer.Option("--behind-nat", help="Other nodes cannot reach these hosts; for an encrypted swarm")
+    ] = False,
+    outer_addr: Annotated[
+        str, typer.Option("--outer-addr", metavar="IP", help="With --behind-nat: their router, which firewalls admit")
+    ] = "",
     availability: Availability = "active",
     package: PackageFiles = None,
     dry_run: DryRun = False,
 ) -> None:
     """Add servers to the swarm over ssh: check them, install the package, and join them.
 
-    A host may have its own role, advertise-addr, listen-addr and availability. Run the command again to continue after an
-    interruption.
+    A host may have its own role, advertise-addr, listen-addr, data-path-addr, behind-nat, outer-addr and availability. Run the
+    command again to continue after an interruption.
 
     Example: swarmctl node add ann@d ann@e,advertise-addr=eth1 --role worker"""
-    setup = _Setup(destinations, Wish("", role, advertise_addr, "", availability), package)
+    defaults = Wish("", role, advertise_addr, "", availability, data_path_addr, str(behind_nat).lower(), outer_addr)
+    setup = _Setup(destinations, defaults, package)
     managers = session(context).control()
     swarm = _read_swarm(managers)
     managers.call(
@@ -166,10 +181,19 @@ class _Setup:
         fail({server: self.refused[server] for server in self.wishes if server in self.refused}, REFUSED)
         self.nodes = {server: facts.node_id for server, facts in self.facts.items() if facts.node_id}
         rows = [
-            (server.name, one.facts.hostname, one.address, one.role, _work(one)) for server, one in self.plans.items()
+            (
+                server.name,
+                one.facts.hostname,
+                "behind NAT" if one.wish.behind_nat else one.address,
+                one.role,
+                _work(one),
+            )
+            for server, one in self.plans.items()
         ]
         output.table(("HOST", "HOSTNAME", "ADDRESS", "ROLE", "TO DO"), rows, whole=True)
         sys.stdout.flush()  # before the progress, also in a pipe
+        if swarm.encrypted or swarm.has_mesh:
+            announce_ports()
         if dry_run:
             output.line("This was a dry run: nothing was changed.")
         return not dry_run
@@ -218,8 +242,12 @@ class _Setup:
         )
         fail(failures, UNFINISHED)
         cluster = _cluster(managers)
-        entries = {server: f"{one.address}/32" for server, one in self.plans.items()}
-        added = {*sources.values(), *(entries[server] for server in newcomers)} - set(cluster.spec.allow_from)
+        own = {server: one.address for server, one in self.plans.items() if not one.wish.behind_nat}
+        entries = {server: parse_source(address, server.name) for server, address in own.items()}
+        outer = (self.wishes[server].outer_addr for server in newcomers)
+        added = {parse_source(address, "outer-addr") for address in outer if address}
+        added |= {entry for server in newcomers if server in own for entry in (sources[server], entries[server])}
+        added -= set(cluster.spec.allow_from)
         if cluster.spec.firewall and added:
             change_cluster(managers, ClusterFlags(allow_from=sorted(added)))
 
@@ -230,7 +258,7 @@ class _Setup:
         failures = self.enter(newcomers, "Joining the swarm…", work)
         self._record(context_name, cluster.id)
         # Members need no entry, so those of an interrupted run go too.
-        needless = (added | {entries[server] for server in self.nodes}) - set(keep)
+        needless = (added | {entries[server] for server in self.nodes if server in own}) - set(keep)
         try:
             if cluster.spec.firewall and needless & (added | set(cluster.spec.allow_from)):
                 change_cluster(managers, ClusterFlags(allow_from_rm=sorted(needless)))
@@ -259,7 +287,16 @@ def _cluster(managers: Managers) -> types.Cluster:
 def _read_swarm(managers: Managers) -> Swarm:
     info = managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     nodes = [node for page in listed(managers, lambda stub: stub.ListNodes) for node in page.nodes]
-    return Swarm(info.version, info.cluster_id, nodes, _cluster(managers).spec.data_path_port)
+    cluster = _cluster(managers)
+    return Swarm(
+        info.version,
+        info.cluster_id,
+        nodes,
+        cluster.spec.data_path_port,
+        encrypted=cluster.spec.encryption.enabled,
+        has_mesh=cluster.HasField("mesh"),
+        firewall=cluster.spec.firewall,
+    )
 
 
 def _check_unchangeable(wanted: types.ClusterSpec, actual: types.ClusterSpec) -> None:

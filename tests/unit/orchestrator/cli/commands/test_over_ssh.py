@@ -4,14 +4,25 @@ from __future__ import annotations
 
 from dataclasses import asdict, fields
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import GetJoinTokensResponse
 
 from orchestrator.cli import main
 from orchestrator.cli.commands.swarm import over_ssh
 from orchestrator.cli.commands.swarm.init_flags import InitFlags, SwarmFlags
 from orchestrator.cli.host_progress import HostProgress
+from orchestrator.cli.swarm_settings import ClusterFlags
+from orchestrator.client import contexts
+from orchestrator.servers import hosts
+from orchestrator.servers.setup import steps
+from orchestrator.servers.setup.plan import Plan
+from orchestrator.servers.setup.wishes import Wish
 from tests.support.https.secrets import certificate_pem
+from tests.unit.orchestrator.servers.setup.test_plan import host
 
 
 @pytest.fixture(autouse=True)
@@ -35,6 +46,12 @@ def without_ssh(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         ("swarm init --ssh a --package /dev/null", "not a complete package"),
         ("--host ssh://b swarm init --ssh a", "leave out --host"),
         ("node add a --role boss", "manager, worker"),
+        ("node add a --behind-nat --role manager", "cannot be a manager"),
+        ("node add a --behind-nat --data-path-addr eth1", "has no data-path-addr"),
+        ("node add a --behind-nat --outer-addr 0.0.0.0/0", "not the IP address of a router"),
+        ("node add a --outer-addr 192.0.2.7", "add behind-nat=true"),
+        ("node add a,behind-nat=yes", "true, false"),
+        ("swarm init --ssh a,behind-nat=true", "needs a manager"),
     ],
 )
 def test_bad_input_is_refused_before_any_login(line: str, said: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -64,3 +81,27 @@ def test_progress_fits_into_80_columns(capsys: pytest.CaptureFixture[str]) -> No
     lines = capsys.readouterr().err.splitlines()
     assert max(map(len, lines)) <= 80
     assert {line.index("word") for line in lines} == {len("ann@server  ")}
+
+
+@pytest.mark.parametrize(("allowed", "changes"), [([], [["203.0.113.7/32"], []]), (["203.0.113.7/32"], [])])
+def test_the_firewall_admits_only_the_router_of_a_host_behind_nat_while_it_joins(
+    monkeypatch: pytest.MonkeyPatch, allowed: list[str], changes: list[list[str]]
+) -> None:
+    cluster = types.Cluster(spec=types.ClusterSpec(firewall=True, allow_from=allowed))
+    seen: list[list[str]] = []
+
+    def change(_: object, flags: ClusterFlags) -> None:
+        flags.apply(changed)
+        seen.append(list(changed.allow_from))
+
+    changed = types.ClusterSpec(allow_from=allowed)
+    monkeypatch.setattr(over_ssh, "change_cluster", change)
+    monkeypatch.setattr(over_ssh, "_cluster", lambda _: cluster)
+    monkeypatch.setattr(steps, "source_address", lambda *_: "192.168.1.5/32")
+    monkeypatch.setattr(steps, "join", lambda *_: None)
+    monkeypatch.setattr(hosts, "facts", lambda _: host("home", node_id="n2"))
+    setup = over_ssh._Setup(["home,behind-nat=true,outer-addr=203.0.113.7"], Wish(), None)
+    setup.plans = {server: Plan(host("home"), wish, "worker", "", "") for server, wish in setup.wishes.items()}
+    managers: Any = SimpleNamespace(call=lambda *_: GetJoinTokensResponse(addresses=["192.0.2.1:2377"]))
+    setup.join(managers, contexts.DEFAULT)
+    assert seen == changes

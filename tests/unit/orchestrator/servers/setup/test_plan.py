@@ -134,6 +134,45 @@ def test_a_new_host_gets_the_version_of_the_swarm(installed: dict[str, str], ins
     assert plans[wish("a")].installs == installs
 
 
+def test_a_host_behind_nat_is_a_worker_and_the_others_advertise_addresses_that_it_reaches() -> None:
+    defaults = Wish(data_path_addr="eth1")
+    hosts = {
+        parse_wish("a", defaults): host("a", "eth0=8.0.0.1/24 eth1=10.0.0.1/24"),
+        parse_wish("home,behind-nat=true", defaults): host("home", "eth0=192.168.1.5/24"),
+        parse_wish("b", defaults): host("b", "eth0=9.0.0.2/24 eth1=10.0.0.2/24"),
+    }
+    plans, _ = plan(hosts, replace(NEW, encrypted=True))
+    assert [(one.role, one.address, one.flags[3:]) for one in plans.values()] == [
+        ("manager", "8.0.0.1", ["--data-path-addr=10.0.0.1"]),
+        ("worker", "", ["--behind-nat"]),
+        ("worker", "9.0.0.2", ["--data-path-addr=10.0.0.2"]),
+    ]
+
+
+def test_nodes_behind_nat_do_not_change_the_address_of_a_new_host() -> None:
+    home = types.Node(id="n2", behind_nat=True, description=types.NodeDescription(address="240.0.0.2"))
+    plans, _ = plan({wish("b"): host("b", "eth0=10.9.0.2/24 eth1=10.0.0.2/24")}, replace(RUNNING, nodes=[NODE, home]))
+    assert plans[wish("b")].address == "10.0.0.2"
+
+
+@pytest.mark.parametrize(
+    ("swarm", "changes", "settings", "reason"),
+    [
+        ({}, {}, ",behind-nat=true", "needs an encrypted swarm"),
+        ({"encrypted": True, "firewall": True}, {}, ",behind-nat=true", "b,outer-addr=IP"),
+        ({"encrypted": True}, {"ports": {"7948/udp": "other"}}, "", "other uses port 7948/udp"),
+        ({}, {}, ",data-path-addr=eth7", "no address or interface eth7"),
+        ({}, {**MEMBER, "address": "10.0.0.1"}, ",data-path-addr=eth0", "with the data path 10.0.0.1"),
+        ({}, {**MEMBER, "role": "worker"}, ",behind-nat=true", "not behind NAT"),
+    ],
+)
+def test_what_encryption_and_data_paths_need(
+    swarm: dict[str, Any], changes: dict[str, Any], settings: str, reason: str
+) -> None:
+    _, refused = plan({wish(f"b{settings}"): host("b", **changes)}, replace(RUNNING, **swarm))
+    assert reason in refused[wish(f"b{settings}")]
+
+
 def test_the_first_manager() -> None:
     assert first_manager([wish("a,role=worker"), wish("b"), wish("c")]) == wish("b")
     assert first_manager([wish("a"), wish("b,role=manager")]) == wish("b,role=manager")
