@@ -35,3 +35,10 @@ def test_a_restarted_agent_turns_away_a_manager_that_was_removed(tmp_path: Path)
     assert restarted is not None
     assert is_unknown_manager(Peer("m1", Role.MANAGER, "c"), restarted.manager_ids)
     assert not is_unknown_manager(Peer("m2", Role.MANAGER, "c"), restarted.manager_ids)
+
+
+def test_a_node_remembers_how_it_is_connected(tmp_path: Path) -> None:
+    for fields in ({"behind_nat": True}, {"data_path_address": "10.1.0.1"}):
+        record = NodeRecord("w1", "c", "10.0.0.1", **fields)
+        NodeFile(tmp_path).write(record)
+        assert NodeFile(tmp_path).load() == record

@@ -642,3 +642,18 @@ async def test_an_old_host_cannot_join_an_encrypted_swarm(tmp_path: Path) -> Non
         with pytest.raises(grpc.aio.AioRpcError, match="without encryption, and the swarm is encrypted; update it"):
             await call_join(cluster, manager, request)
         await joining(manager, cluster.token(), tmp_path)
+
+
+async def test_older_managers_refuse_what_they_would_ignore(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse_without_address(request: enrolment_pb2.JoinRequest) -> None:
+        if not request.address:
+            raise InvalidArgument("address: the address that the node advertises is needed")  # as in every release
+
+    monkeypatch.setattr(enrolment_module, "_check_request", refuse_without_address)
+    async with running() as (cluster, manager):
+        with pytest.raises(FailedPrecondition, match="managers are too old for --data-path-addr"):
+            await join(
+                cluster.token(), [manager.address], files=TlsFiles(tmp_path), hostname="h", request_id="r1",
+                advertise_address="10.1.0.2", data_path_address="10.2.0.2",
+            )  # fmt: skip
+        assert len(cluster.store.snapshot().nodes) == 1

@@ -8,7 +8,7 @@ import re
 import pytest
 from swarm.errors import InvalidArgument, NotFound, ResourceExhausted
 
-from orchestrator.lab.layout import plan, subnet_of
+from orchestrator.lab.layout import LabOptions, plan, subnet_of
 from tests import ROOT
 
 
@@ -63,3 +63,17 @@ def test_interface_names_fit_the_kernel_even_for_the_last_subnet() -> None:
 )
 def test_a_size_in_words(managers: int, workers: int, size: str) -> None:
     assert plan("t", managers, workers, []).size == size
+
+
+def test_the_last_workers_share_one_address_behind_their_routers() -> None:
+    layout = plan("t", 1, 3, [], LabOptions(encrypted=True, nat=2))
+    assert [host.name for host in layout.reachable] == ["m1", "w1"]
+    assert [(host.address, host.outer_address) for host in layout.hosts[2:]] == [
+        ("192.168.213.2", "198.18.0.3"), ("192.168.213.2", "198.18.0.4"),
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize("options", [LabOptions(nat=2), LabOptions(nat=-1), LabOptions(random_ports=True)])
+def test_only_existing_workers_can_be_behind_nat(options: LabOptions) -> None:
+    with pytest.raises(InvalidArgument, match="--nat"):
+        plan("t", 3, 1, [], options)

@@ -168,3 +168,21 @@ async def test_a_removed_node_reaches_managers_for_a_while(tmp_path: Path, kerne
         assert ("192.0.2.2" in await whole_table()) == is_manager
         now = keeper.FORMER_MEMBER_PERIOD
         assert "192.0.2.2" not in await whole_table()
+
+
+async def test_a_manager_is_open_to_all_only_while_nodes_behind_nat_may_call(kernel: Kernel, tmp_path: Path) -> None:
+    now, members = 0.0, replace(MEMBERS, others=frozenset({"240.0.0.2"}), mesh=True)
+
+    async def is_open() -> bool:
+        kernel.commands = ""
+        await firewall.restore()
+        assert "240.0.0.2" not in kernel.commands
+        assert "udp dport 7947 meta mark" in kernel.commands
+        return "callers tcp dport 2378" in kernel.commands
+
+    async with running(tmp_path, ON, lambda: members, lambda: now) as firewall:
+        assert await is_open()
+        members = replace(members, others=frozenset())
+        assert await is_open()  # the removed node must still learn of its removal
+        now += keeper.FORMER_MEMBER_PERIOD
+        assert not await is_open()

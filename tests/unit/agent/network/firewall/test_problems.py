@@ -85,3 +85,21 @@ def test_rules_that_cannot_be_understood_never_hide_an_accept(seed: int) -> None
     noise = [" ".join(rng.choices(words, k=rng.randint(0, 8))) for _ in range(200)]
     rules = [f"meta hour 5 {each} {rng.choice(['drop', 'accept', 'jump nowhere'])}" for each in noise]
     assert reported(table("inet filter", {"forward": [DROPS_FORWARD, *rules, "accept"]})) == ""
+
+
+def test_an_encrypted_swarm_needs_the_ports_of_wireguard() -> None:
+    ruleset, wireguard = ufw(["tcp dport 7946 accept"], ROUTED), "port 7947/udp, port 7948/udp"
+    assert reported(ruleset, replace(WORKER, mesh=True)) == f"(ufw) that blocks port 4789/udp, {wireguard}"
+    assert reported(ruleset, replace(WORKER, mesh=True, plain=False)) == f"(ufw) that blocks {wireguard}"
+
+
+def test_a_node_behind_nat_needs_no_open_port_on_its_uplink() -> None:
+    node = replace(WORKER, mesh=True, plain=False, behind_nat=True)
+    assert reported(ufw([], ROUTED), node) == "(ufw) that blocks calls through the mesh to port 7946/tcp"
+    assert reported(ufw(['iifname "swmesh" accept'], ROUTED), node) == ""
+
+
+def test_tunnels_come_from_the_data_path_addresses() -> None:
+    node = replace(WORKER, data_paths=frozenset({"172.16.0.2"}), tunnel_link="eth1")
+    assert reported(ufw(["ip saddr 192.0.2.0/24 accept"], ROUTED), node) == "(ufw) that blocks port 4789/udp"
+    assert reported(ufw(["ip saddr 192.0.2.0/24 accept", 'iifname "eth1" accept'], ROUTED), node) == ""
