@@ -59,7 +59,7 @@ def on(lab: TestLab, host: str, *command: str) -> str:
 
 
 def keys(lab: TestLab) -> dict[str, list[str]]:
-    reported = {name: node["description"].get("mesh", {}).get("peer", {}) for name, node in lab.nodes().items()}
+    reported = {name: node["description"]["mesh"]["peer"] or {} for name, node in lab.nodes().items()}
     return {name: [key["public_key"] for key in peer.get("keys", [])] for name, peer in reported.items()}
 
 
