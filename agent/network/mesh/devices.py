@@ -76,7 +76,7 @@ class Devices:
         interfaces.remove_ports([name])  # an agent was killed before it had moved the device
         if not _port_becomes(port, used=False):
             program = listeners.find_programs([("udp", port)]).get(("udp", port), "another program")
-            raise OSError(errno.EADDRINUSE, f"{program} uses UDP port {port}, which WireGuard needs")
+            raise OSError(errno.EADDRINUSE, f"{program} uses UDP port {port}, which WireGuard needs; stop that program")
         wireguard: WireGuard = KernelWireGuard()
         try:
             wireguard.create(name, self._path)

@@ -23,6 +23,7 @@ from agent.network.mesh.wireguard import KEY_BYTES, Device, Peer
 PROBES = ("242.0.0.0/8", "243.0.0.0/8")  # by slot; these addresses are never relayed
 KEEPALIVE = 25  # seconds; routers forget a UDP flow after 30
 SESSION_SECONDS = 180  # WireGuard uses a handshake for this long
+MAX_SIGHTINGS = 400  # a node's description may have 64 KiB; further nodes behind NAT stay with the relay
 
 
 @dataclass(frozen=True)
@@ -117,7 +118,7 @@ def sightings(members: Members, devices: Mapping[int, Device]) -> list[MeshPeer.
         for generation, device in sorted(devices.items())
         for peer, key in members.with_keys(generation)
         if peer.behind_nat and key in device.peers and device.peers[key].endpoint
-    ]
+    ][:MAX_SIGHTINGS]
 
 
 def _outer_endpoints(members: Members, generation: int) -> dict[str, str]:

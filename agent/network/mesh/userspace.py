@@ -33,7 +33,7 @@ class UserspaceWireGuard:
                 check=False,
             )
         except FileNotFoundError as error:
-            raise OSError(errno.EOPNOTSUPP, f"its kernel has no WireGuard, and {PROGRAM} is not installed") from error
+            raise OSError(errno.EOPNOTSUPP, f"its kernel has no WireGuard; install {PROGRAM}") from error
         except subprocess.TimeoutExpired as error:
             raise OSError(errno.ETIMEDOUT, f"{PROGRAM} did not start within {TIMEOUT:g} s") from error
         if done.returncode:

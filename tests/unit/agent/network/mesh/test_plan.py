@@ -45,7 +45,9 @@ def device(handshakes: dict[bytes, float]) -> Device:
 
 
 def test_reachable_nodes_are_idle_and_each_generation_has_its_port() -> None:
-    swarm = members(node(1), node(2, address="2001:DB8::2"), node(3, data_path_address="10.9.0.3"), node(4, behind_nat=True))
+    swarm = members(
+        node(1), node(2, address="2001:DB8::2"), node(3, data_path_address="10.9.0.3"), node(4, behind_nat=True)
+    )
     assert list(peers_of(swarm, 2).values()) == [
         Peer(key(1), addresses(1), "192.0.2.1:7947"),
         Peer(key(2), addresses(2), "[2001:db8::2]:7947"),
@@ -72,7 +74,10 @@ def test_nodes_behind_nat_use_the_relay_until_the_direct_path_works() -> None:
         Peer(key(1), addresses(1, 4), "192.0.2.1:7947", KEEPALIVE),
         Peer(key(4), probes, "198.51.100.4:61000", KEEPALIVE),
     ]
-    assert [peer.allowed for peer in peers_of(swarm, 2, direct={"n4"}).values()] == [addresses(1), addresses(4) | probes]
+    assert [peer.allowed for peer in peers_of(swarm, 2, direct={"n4"}).values()] == [
+        addresses(1),
+        addresses(4) | probes,
+    ]
     assert peers_of(swarm, 3)[key(4, 3)].endpoint == ""  # that port has another mapping in the router
 
 
@@ -82,7 +87,9 @@ def test_nodes_behind_one_router_use_their_local_addresses() -> None:
     assert peers_of(swarm, 2)[key(4)].endpoint == "192.168.1.4:7947"
 
 
-@pytest.mark.parametrize("seen", ["", "x", ":1", "198.51.100.4:0", "198.51.100.4:99999", "[fe80::1%a\nb]:1", "a\nb=c:1"])
+@pytest.mark.parametrize(
+    "seen", ["", "x", ":1", "198.51.100.4:0", "198.51.100.4:99999", "[fe80::1%a\nb]:1", "a\nb=c:1"]
+)
 def test_what_is_no_endpoint_or_key_is_left_out(seen: str) -> None:
     broken = node(3)
     broken.mesh.keys[0].public_key = b"short"
@@ -117,14 +124,27 @@ def test_the_relay_reports_only_nodes_behind_nat_that_it_has_seen() -> None:
 def test_the_answer_of_wireguard_go_is_read_whole(seed: int) -> None:
     rng = random.Random(seed)
     peers = [
-        Peer(rng.randbytes(32), addresses(*rng.sample(range(99), rng.randrange(3))), rng.choice(("", "[::1]:9", "192.0.2.1:9")), rng.randrange(2))
+        Peer(
+            rng.randbytes(32),
+            addresses(*rng.sample(range(99), rng.randrange(3))),
+            rng.choice(("", "[::1]:9", "192.0.2.1:9")),
+            rng.randrange(2),
+        )
         for _ in range(rng.randrange(4))
     ]
-    expected = Device(rng.randbytes(32), 7947, {one.public_key: one for one in peers}, {one.public_key: rng.randrange(9) for one in peers})
+    expected = Device(
+        rng.randbytes(32),
+        7947,
+        {one.public_key: one for one in peers},
+        {one.public_key: rng.randrange(9) for one in peers},
+    )
     lines = [f"private_key={expected.private_key.hex()}", "listen_port=7947"]
     for peer in peers:
         settings = [f"allowed_ip={address}/32" for address in peer.allowed] + ["tx_bytes=7"]
-        settings += [f"persistent_keepalive_interval={peer.keepalive}", f"last_handshake_time_sec={expected.handshakes[peer.public_key]}"]
+        settings += [
+            f"persistent_keepalive_interval={peer.keepalive}",
+            f"last_handshake_time_sec={expected.handshakes[peer.public_key]}",
+        ]
         settings += [f"endpoint={peer.endpoint}"] if peer.endpoint else []
         lines += [f"public_key={peer.public_key.hex()}", *rng.sample(settings, len(settings))]
     assert parse_device(lines) == expected
