@@ -27,7 +27,7 @@ from agent.host.layout import Owner
 from agent.images.storage.usage import short_name
 from agent.logs import files as log_files
 from agent.network.host.devices import underlay
-from agent.network.layout import DEFAULT_MTU
+from agent.network.layout import DEFAULT_MTU, mesh_namespace
 from agent.node.member import Member
 from agent.node.options import Options
 from agent.node.paths import connection_error
@@ -78,7 +78,7 @@ class SystemService(NodeSystemServicer):
         record, port = self._member().record, request.port or VXLAN_PORT
         if request.mesh_address:
             exchange = probes.Exchange(request.exchange_id, request.node_id, request.peers, request.mesh_mtu)
-            namespace = self._options.run / "mesh"
+            namespace = mesh_namespace(self._options.run)
             try:
                 await asyncio.to_thread(probes.run_in_mesh, exchange, request.mesh_address, namespace, port=port)
             except OSError as error:

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from swarm.clock import seconds_of
-from swarm.mesh import Phase, phase_of
-from swarm.names import some_of
+from swarm.mesh import Phase, held_generations, phase_of
+from swarm.names import WIREGUARD_PORTS, some_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import MeshProgress
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.mesh import awaited_nodes
 from orchestrator.findings.finding import NOTE, finding
-from orchestrator.findings.paths import MAX_NAMED, has_ipv6_tunnel
+from orchestrator.findings.paths import MAX_NAMED, has_ipv6_tunnel, has_keys
 from orchestrator.store import Snapshot
 from orchestrator.store.mesh_keys import is_too_old
 from orchestrator.store.tables import node_name
@@ -40,18 +40,22 @@ def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
     if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
         return None
     awaited = awaited_nodes(snapshot.cluster.mesh, snapshot.nodes)
-    return MeshProgress(waiting_for=_names(awaited), unable=_names(filter(inability, _ready(snapshot))))
+    unable = (node for node in _ready(snapshot) if not has_keys(node) and inability(node))
+    return MeshProgress(waiting_for=_names(awaited), unable=_names(unable))
 
 
 def inability(node: types.Node) -> Finding | None:
-    """Why a node of a swarm with a mesh cannot encrypt. None if it can."""
+    """Why a node of a swarm with a mesh cannot create its keys. None if it can."""
     if is_too_old(node):
         reason, advice = "its version is too old", "swarmctl swarm upgrade"
     elif node.description.mesh.error:
         reason, _, advice = node.description.mesh.error.partition("; ")
     else:
         return None
-    problem = f"cannot encrypt, so it gets no tasks on encrypted networks: {reason}"
+    effect = (
+        "cannot create its next key" if has_keys(node) else "cannot encrypt, so it gets no tasks on encrypted networks"
+    )
+    problem = f"{effect}: {reason}"
     return finding("node", node_name(node), "cannot-encrypt", problem, advice or "see the log of swarmd there")
 
 
@@ -67,7 +71,11 @@ def _stuck(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding
         return
     if names := _listed(awaited_nodes(mesh, snapshot.nodes)):
         problem = f"The rotation of the encryption keys waits for {names}"
-        yield finding("swarm", "", "key-rotation", problem, "restart swarmd there, and see its log", since=since)
+        advice = "see the log of swarmd there"
+        if phase_of(mesh.step) is Phase.LEARN:  # nodes wait for handshakes with the next keys
+            port = WIREGUARD_PORTS[held_generations(mesh.step)[-1] % len(WIREGUARD_PORTS)]
+            advice = f"open UDP port {port} between all hosts, also in the provider's firewall; the next keys use it"
+        yield finding("swarm", "", "key-rotation", problem, advice, since=since)
 
 
 def _relay(ready: list[types.Node], mesh: types.Mesh) -> Iterator[Finding]:

@@ -90,7 +90,7 @@ def _wait(managers: Managers, is_done: Callable[[types.Cluster], bool], what: st
         names, idle = some_of(progress.waiting_for, MAX_NAMED) or "the leader", time.monotonic() - since
         if idle >= TIMEOUT:
             raise DeadlineExceeded(
-                f"{what} still waits for {names}, and continues in the background; see the log of swarmd there"
+                f"{what} still waits for {names}, and continues in the background; `swarmctl status` says what to do"
             )
         if idle >= PROGRESS_DELAY and names != shown:
             shown = names

@@ -65,6 +65,9 @@ def test_a_rotation_hangs_if_a_step_takes_long() -> None:
     assert not list(encryption_findings(swarm(rotating, *members), NOW + 1))
     (found,) = encryption_findings(swarm(rotating, *members), NOW + STEP_TIMEOUT)
     assert found.problem.endswith("waits for w2, w3")
+    rotating.mesh.step += 1
+    (found,) = encryption_findings(swarm(rotating, *members), NOW + STEP_TIMEOUT)
+    assert found.advice.startswith("open UDP port 7947")
 
 
 def test_two_nodes_behind_nat_need_a_relay() -> None:

@@ -288,6 +288,11 @@ async def test_platforms_are_found_and_kept_as_dockers_command_line_does_it(
     assert after.meta.version > before.meta.version and after.revision_id == before.revision_id
 
 
+async def test_a_network_keeps_the_option_encrypted(client: SwarmClient) -> None:
+    await client.ask("POST", "/networks/create", {"Name": "back", "Driver": "overlay", "Options": {"encrypted": ""}})
+    assert (await client.ask("GET", "/networks/back"))[1]["Options"] == {"encrypted": ""}
+
+
 async def test_settings_without_effect_come_back(client: SwarmClient) -> None:
     _, network = await client.ask("POST", "/networks/create", {"Name": "front"})
     sent = {

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from swarm.errors import AlreadyExists, Conflict, InUse, InvalidArgument, NotFound
+from swarm.mesh import asks_for_encryption
 from swarm.names import STACK_LABEL
 from swarm.packing import packed
 from swarm.v1 import control_pb2 as control
@@ -567,3 +568,19 @@ def test_an_image_that_was_never_built_needs_a_build(
     assert "worker" not in done.err and "NOT_SET" not in done.err
     done = swarmctl(*deploy)
     assert done.code == 2 and "NOT_SET is not set" in done.err and "with the key `dockerfile:`" in done.err
+
+
+@pytest.mark.parametrize("value", ['""', "true", '"true"', ""])
+def test_a_network_is_created_encrypted_but_cannot_become_so(
+    swarmctl: Run, script: Script, compose: Path, value: str
+) -> None:
+    compose.write_text(
+        f"services: {{web: {{image: x}}}}\nnetworks: {{default: {{driver_opts: {{encrypted: {value} }}}}}}"
+    )
+    script.answers = swarm()
+    assert swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s").code == 0
+    spec = script.only("CreateNetwork").spec
+    assert asks_for_encryption(spec)
+    spec.ClearField("options")
+    script.answers["ListNetworks"] = control.ListNetworksResponse(networks=[types.Network(id="n", spec=spec)])
+    assert "created without the option encrypted" in swarmctl("stack", "diff", "-c", str(compose), "s").out
