@@ -1,0 +1,206 @@
+"""Hosts behind NAT, and hosts with a private network for their tunnels. The swarm's firewall is on in all labs."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from swarm.names import AGENT_METRICS_PORT
+
+from orchestrator.lab.quickstart import BUSYBOX
+from tests.cluster.encryption.wire import SECRET, Pair, capture, socket_in
+from tests.support.https.site import Site
+from tests.support.lab import TestLab, eventually, temporary_lab
+
+DOCKERFILE = """FROM scratch
+COPY busybox /bin/busybox
+RUN ["/bin/busybox", "--install", "-s", "/bin"]
+COPY index.html /www/
+STOPSIGNAL SIGKILL
+CMD ["sh", "-c", "echo started; exec httpd -f -h /www"]
+"""
+STACK = """
+services:
+  web:
+    build: .
+    image: shop
+    x-domains: ["shop.localhost,port=80"]
+    deploy:
+      mode: global
+      placement: {constraints: [node.hostname != m1, node.hostname != w1]}
+      update_config: {monitor: 100ms}
+  db:
+    image: shop
+    volumes: ["data:/data"]
+    deploy:
+      update_config: {monitor: 100ms}
+volumes:
+  data:
+    x-copies: {count: 3, every: 2s}
+"""
+
+
+def run_in(namespace: str, *command: str) -> None:
+    subprocess.run(["nsenter", f"--net=/run/netns/{namespace}", *command], check=True, timeout=30)
+
+
+def isolate(lab: TestLab) -> None:
+    """Removes the routes that lead out of the lab."""
+    for host in lab.layout.hosts:
+        run_in(host.router_namespace if host.behind_nat else host.namespace, "ip", "route", "flush", "exact", "0/0")
+
+
+def project(directory: Path, page: bytes = SECRET) -> str:
+    shutil.copy(BUSYBOX, directory / "busybox")
+    (directory / "Dockerfile").write_text(DOCKERFILE)
+    (directory / "index.html").write_bytes(page)
+    (directory / "compose.yaml").write_text(STACK)
+    return str(directory)
+
+
+def run_everywhere(lab: TestLab, directory: Path) -> None:
+    lab.swarmctl("image", "build", "-t", "shop", project(directory))
+    lab.swarmctl("service", "create", "--name=web", "--mode=global", "--network=default", "shop")
+
+
+def connection(lab: TestLab, host: str) -> str:
+    return " ".join(lab.swarmctl("node", "inspect", "--pretty", host).split())
+
+
+def join(lab: TestLab, host: str, *flags: str, role: str = "worker") -> subprocess.CompletedProcess[str]:
+    token = lab.swarmctl("swarm", "join-token", "--quiet", role).strip()
+    return lab.run("swarm", "join", "--token", token, *flags, lab.host("m1").address, node=host)
+
+
+def leave(lab: TestLab, host: str) -> None:
+    lab.swarmctl("swarm", "leave", node=host)
+    lab.swarmctl("node", "rm", "--force", host)
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestLab]:
+    """w2 and w3 are behind NAT and run `web`. The database begins on w2."""
+    with temporary_lab(1, 3, with_registry=False, nat=2) as lab:
+        isolate(lab)
+        lab.swarmctl("swarm", "update", "--firewall")
+        for availability in ("pause", "active"):
+            for host in ("m1", "w1", "w3"):
+                lab.swarmctl("node", "update", "--availability", availability, host)
+            if availability == "pause":
+                compose = f"{project(tmp_path_factory.mktemp('shop'))}/compose.yaml"
+                lab.swarmctl("stack", "deploy", "-c", compose, "shop", timeout=180)
+        lab.wait_running("shop_web", 2, timeout=60)
+        yield lab
+
+
+def test_a_stack_serves_https_from_behind_nat_without_plain_text(shop: TestLab) -> None:
+    authority = eventually(lambda: shop.swarmctl("route", "ca"))
+    site = Site("shop.localhost", shop.host("m1").address, authority)
+    with capture(shop) as seen:
+        eventually(lambda: all(site.request().body == SECRET for _ in range(4)), timeout=60)
+        for task in shop.running("shop_web"):
+            assert shop.swarmctl("exec", task.id, "cat", "/www/index.html") == SECRET.decode()
+        assert shop.swarmctl("service", "logs", "--raw", "shop_web").split() == ["started"] * 2
+    assert (seen.plain, seen.vxlan, bool(seen.ports)) == (0, 0, True)
+    assert "is behind NAT" in shop.refused("node", "promote", "w2")[1]
+    assert shop.run("doctor").returncode == 0, shop.run("doctor").stdout
+
+
+def test_prometheus_on_a_node_reaches_agents_behind_nat(shop: TestLab) -> None:
+    address = shop.nodes()["w2"]["description"]["address"]
+    with socket_in(shop.host("w1").namespace_path) as client:
+        assert client.connect_ex((address, AGENT_METRICS_PORT)) == 0
+
+
+def test_volumes_are_copied_out_of_nat_and_into_it(shop: TestLab) -> None:
+    def write_and_wait_for_copies(primary: str) -> None:
+        eventually(lambda: [task.node for task in shop.running("shop_db")] == [primary], timeout=60)
+        shop.swarmctl("exec", "shop_db.1", "touch", f"/data/{primary}")
+        for host in shop.layout.hosts:
+            if host.name != primary:
+                copy = host.state_directory / "volumes/.copies/shop_data/complete/content" / primary
+                eventually(copy.exists, timeout=60)
+
+    write_and_wait_for_copies("w2")
+    shop.swarmctl("service", "move", "shop_db", "w1")
+    write_and_wait_for_copies("w1")
+
+
+def test_an_image_of_a_node_behind_nat_reaches_the_others(shop: TestLab, tmp_path: Path) -> None:
+    shop.swarmctl("image", "build", "-t", "home", project(tmp_path, b"home"), node="w3")
+    shop.swarmctl("image", "push", "--node", "w3", "home")
+    shop.swarmctl("service", "create", "--name=home", "--mode=global", "home")
+    assert len(shop.running("home")) == 4
+
+
+def test_nodes_connect_directly_also_with_new_keys_and_a_new_outer_address(shop: TestLab) -> None:
+    pair = Pair(shop, "shop_web", "w2", "w3")
+    eventually(lambda: "Direct to: w3" in connection(shop, "w2"), timeout=60)
+    with pair.connection() as exchange:
+        shop.swarmctl("swarm", "rotate-keys")
+        exchange()
+
+        outer = str(shop.layout.subnet[100])
+        with shop.long_heartbeat():
+            shop.change_outer_address("w2", outer)
+            isolate(shop)
+            eventually(lambda: f"Outer address: {outer}:" in connection(shop, "w2"), timeout=60)
+            pair.wait_connected()
+        exchange()
+    assert shop.state("w2") == "ready"
+    eventually(lambda: shop.swarmctl("service", "logs", "--raw", "shop_web").split() == ["started"] * 2)
+
+
+def test_random_ports_need_the_relay(tmp_path: Path) -> None:
+    with temporary_lab(1, 2, with_registry=False, nat=2, random_ports=True) as lab:
+        isolate(lab)
+        leave(lab, "w2")
+        lab.swarmctl("swarm", "update", "--firewall", "--allow-from", lab.host("w2").outer_address)
+        assert "cannot be a manager" in join(lab, "w2", "--behind-nat", role="manager").stderr
+        assert "join again with --behind-nat" in join(lab, "w2").stderr
+        leave(lab, "w2")
+        assert join(lab, "w2", "--behind-nat").returncode == 0
+        lab.swarmctl("swarm", "update", "--allow-from-rm", lab.host("w2").outer_address)
+        lab.kill("w2")
+        lab.start("w2")
+        isolate(lab)
+        lab.wait_ready()
+
+        run_everywhere(lab, tmp_path)
+        pair = Pair(lab, "web", "w1", "w2")
+        pair.wait_connected()
+        with pair.connection() as exchange:
+            exchange()
+            lab.swarmctl("swarm", "rotate-keys")
+            exchange()
+        assert "Relay: m1 Relayed to: w2" in connection(lab, "w1")
+
+
+def test_tunnels_take_the_private_network(tmp_path: Path) -> None:
+    with temporary_lab(1, 1, with_registry=False) as lab:
+        isolate(lab)
+        first, second = lab.layout.hosts
+        run_in(first.namespace, "ip", "link", "add", "eth1", "type", "veth", "peer", "eth1", "netns", second.namespace)
+        for number, host in enumerate(lab.layout.hosts, 1):  # in the subnet that ingress usually gets
+            lab.swarmctl("swarm", "leave", "--force", node=host.name)
+            run_in(host.namespace, "ip", "address", "add", f"10.0.0.{number}/24", "dev", "eth1")
+            run_in(host.namespace, "ip", "link", "set", "eth1", "up")
+        init = ("swarm", "init", "--advertise-addr", first.address, "--firewall", "--allow-from", second.address)
+        assert "an IP address of this host" in lab.refused(*init, "--data-path-addr=10.0.0.2", node="m1")[1]
+        lab.swarmctl(*init, "--data-path-addr=eth1", node="m1")
+        done = join(lab, "w1", "--data-path-addr=10.0.0.2")
+        assert (done.returncode, done.stderr) == (0, "")
+
+        run_everywhere(lab, tmp_path)
+        pair = Pair(lab, "web", "m1", "w1")
+        for encrypted in ("--no-encrypted", "--encrypted"):
+            with capture(lab) as public:
+                lab.swarmctl("swarm", "update", encrypted)
+                pair.wait_connected()
+                with pair.connection() as exchange:
+                    exchange()
+                assert lab.run("doctor").returncode == 0, lab.run("doctor").stdout
+            assert (public.plain, public.vxlan, public.ports) == (0, 0, set())
