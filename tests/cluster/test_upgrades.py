@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import re
 import shutil
 import signal
 import subprocess
@@ -19,6 +21,7 @@ from orchestrator.lab import hosts
 from orchestrator.lab.layout import load
 from orchestrator.lab.quickstart import BUSYBOX
 from orchestrator.store import features
+from tests.cluster.encryption.wire import capture
 from tests.support.lab import TestLab, eventually, lab_name
 from tests.support.releases import RELEASES, Program
 
@@ -240,6 +243,7 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
     for host in lab.layout.managers:
         eventually(lambda host=host: contents(level, lab, host.name) == kept)
     assert {node["description"]["engine_version"] for node in lab.nodes().values()} == {VERSION}
+    check_encryption(lab)
     if level == 1:
         check_old_client(program, lab, tmp_path)
     else:
@@ -248,6 +252,7 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
         check_copies(lab)
     check_images(lab, tmp_path)
     check_old_manager(program, lab)
+    check_old_worker(program, lab)
 
 
 def test_standalone_containers_are_adopted_in_both_directions(tmp_path: Path) -> None:
@@ -305,6 +310,29 @@ def check_old_client(program: Program, lab: TestLab, directory: Path) -> None:
     eventually(lambda: "ann" in lab.swarmctl("cert", "ls"))
     lab.swarmctl("cert", "revoke", "ann")
     assert "was revoked" in eventually(lambda: lab.refused(*remote, "node", "ls"))[1]
+
+
+def check_encryption(lab: TestLab) -> None:
+    """The networks and containers of the release are encrypted as they are."""
+    containers = lab.containers()
+    lab.swarmctl("swarm", "update", "--encrypted")
+    with capture(lab) as seen:
+        for host in lab.layout.hosts:
+            eventually(lambda host=host: all(lab.get(host.name, PORT, "/") == "hello" for _ in range(3)), timeout=60)
+    assert seen.ports and not seen.vxlan
+    assert lab.containers() == containers
+
+
+def check_old_worker(program: Program, lab: TestLab) -> None:
+    """A worker that goes back sends no plain packet, and `status` names it."""
+    with capture(lab) as seen:
+        restart(lab, program, "w1")
+        eventually(lambda: lab.nodes()["w1"]["description"]["engine_version"] != VERSION, timeout=60)
+        for _ in range(2):
+            with contextlib.suppress(OSError):
+                lab.get("w1", PORT, "/", timeout=1)
+        eventually(lambda: re.search(r"w1\s+cannot\s+encrypt", lab.run("status").stdout), timeout=60)
+    assert not seen.vxlan
 
 
 def check_old_manager(program: Program, lab: TestLab) -> None:

@@ -22,7 +22,7 @@ from agent.network.mesh import namespace
 from agent.network.mesh.kernel import KernelWireGuard
 from agent.network.mesh.keys import KeyPair
 from agent.network.mesh.plan import slot_of
-from agent.network.mesh.userspace import UserspaceWireGuard
+from agent.network.mesh.userspace import PROGRAM, UserspaceWireGuard
 from agent.network.mesh.wireguard import Device, Peer, WireGuard
 
 PORT_TIMEOUT = 5.0  # seconds; wireguard-go needs up to one to open or close its port
@@ -74,8 +74,10 @@ class Devices:
 
     def _create(self, name: str, port: int) -> WireGuard:
         interfaces.remove_ports([name])  # an agent was killed before it had moved the device
-        if not _port_becomes(port, used=False):
-            program = listeners.find_programs([("udp", port)]).get(("udp", port), "another program")
+        program = listeners.find_programs([("udp", port)]).get(("udp", port))
+        if program and not (
+            program.startswith(PROGRAM) and _port_becomes(port, used=False)
+        ):  # the last one may be exiting
             raise OSError(errno.EADDRINUSE, f"{program} uses UDP port {port}, which WireGuard needs; stop that program")
         wireguard: WireGuard = KernelWireGuard()
         try:

@@ -30,8 +30,8 @@ from agent.network.view import NetworkView
 
 log = logging.getLogger(__name__)
 
-INTERVAL = 1.0  # seconds between two looks; the relay reads all its peers, so it waits this long for each
-PEERS_PER_INTERVAL = 200
+INTERVAL = 1.0  # seconds between two looks
+READS_PER_SECOND = 200  # peers; this limits how often the relay and a rotation read the devices
 RETRY_INTERVAL = 10.0  # seconds after a device could not be created
 
 
@@ -69,6 +69,7 @@ class MeshPlane:
         self._laid_out: Layout | None = None
         self._planned: object = None  # what the programmed peers follow from
         self._error, self._retry_at = "", 0.0
+        self._read_at = 0.0  # when the devices may be read again
         self._awaited: frozenset[str] | None = None  # None: not looked at in this step
         self._paths: direct.DirectPaths | None = None
 
@@ -92,8 +93,8 @@ class MeshPlane:
         """Removes the namespace and the keys, if there are any."""
         async with self._lock:
             if self._wanted is not None or self.path.exists():
-                await self._threads.run(namespace.remove, self._tools, self.path)
                 await self._threads.run(self._keys.remove)
+                await self._threads.run(namespace.remove, self._tools, self.path)
                 self._forget()
                 self._report()
 
@@ -224,7 +225,7 @@ class MeshPlane:
                     measured = aim
                     sizes.begin(aim[0])
                 with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(woken.wait(), INTERVAL * max(1, len(members.peers) / PEERS_PER_INTERVAL))
+                    await asyncio.wait_for(woken.wait(), INTERVAL)
 
     async def _repair(self, layout: Layout, members: plan.Members, address: str) -> bool:
         """Returns whether it set up anything again."""
@@ -250,7 +251,8 @@ class MeshPlane:
         status.path_mtu = smallest or status.path_mtu
         is_relay = members.relay_id == members.node_id
         waits = phase_of(layout.step) is Phase.LEARN and self._awaited != frozenset() and not self._error
-        if is_relay or waits:
+        if (is_relay or waits) and time.monotonic() >= self._read_at:
+            self._read_at = time.monotonic() + len(members.peers) / READS_PER_SECOND
             read = {each: await self._threads.run(self._devices.read, each) for each in self._devices.ready}
             if is_relay:
                 del status.peer.sightings[:]

@@ -131,6 +131,14 @@ def test_a_closed_second_port_stops_the_rotation_and_not_the_traffic(swarm: Test
         eventually(lambda: all(len(held) == 1 for held in keys(swarm).values()), timeout=60)
 
 
+def test_doctor_finds_a_node_without_handshakes(swarm: TestLab, pair: Pair) -> None:
+    rule = "type filter hook input priority 0; udp dport { %d, %d } drop;" % WIREGUARD_PORTS
+    on(swarm, "w2", "nft", f"add table inet cloud {{ chain input {{ {rule} }}; }}")
+    said = swarm.run("doctor").stdout
+    on(swarm, "w2", "nft", "delete table inet cloud")
+    assert "w2" in said and "7947" in said and "7948" in said and "4789" not in said
+
+
 def test_traffic_continues_without_daemons_and_firewall(swarm: TestLab, pair: Pair) -> None:
     before = keys(swarm)
     with swarm.long_heartbeat(), capture(swarm) as seen, pair.lossless(), pair.connection() as exchange:
@@ -191,7 +199,7 @@ def test_the_mtu_follows_the_smallest_path_or_the_setting(swarm: TestLab, pair: 
         swarm.swarmctl("swarm", "update", "--path-mtu", "1400")
         eventually(lambda: mtu(swarm, "open") == {1270})
         exchange()
-        assert "--path-mtu" not in swarm.run("doctor").stdout
+        assert "No problems" in swarm.run("doctor").stdout
 
 
 def test_a_node_that_cannot_encrypt_gets_no_task(swarm: TestLab, pair: Pair) -> None:
