@@ -31,7 +31,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     from swarm.errors import SwarmError
     from swarm.rpc import loop
 
-    from agent.node import shutdown
+    from agent.node import ipv6_ports, shutdown
     from agent.node.children import become_subreaper, lock_state, raise_open_files
     from agent.node.docker_socket import DockerSocket
     from agent.runtime.helpers import kept_in_unit
@@ -42,6 +42,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
                 return
             options = left
         lock = lock_state(options.state)
+        ipv6_ports.store_default(options.state)
         if unit == systemd.MAIN_UNIT:
             shutdown.expect(sys.argv[1:] if arguments is None else arguments)
         become_subreaper()
@@ -91,7 +92,7 @@ async def _run(options: Options) -> bool:
         options,
         OciRuntime(options.state, options.run, options.cgroup_parent, apparmor_profile=profile),
         images,
-        LinuxDataPlane(options.state, options.run),
+        LinuxDataPlane(options.state, options.run, ipv6_ports=options.ipv6_ports),
         clock=SystemClock(),
         rng=random.Random(),
         use_registry=images.use_registry,

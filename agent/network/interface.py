@@ -17,6 +17,7 @@ from swarm.specs.ports import PortKey
 from swarm.v1 import types_pb2 as types
 
 from agent.network.attachments import SwarmAttachments
+from agent.network.ipv6.listeners import Listener
 from agent.network.view import NetworkView
 
 
@@ -96,6 +97,9 @@ class DataPlane(Protocol):
     async def attached(self) -> set[str]:
         """Returns the ids of the attached tasks. Leaves out standalone containers."""
         ...
+
+    def ipv6_ports(self) -> tuple[Listener, ...]:
+        """The published ports that are open on IPv6."""
 
     async def port_conflicts(self, ports: Collection[PortKey] | None = None) -> dict[PortKey, str]:
         """Maps ports to the programs of this host that use them, as in `sshd (pid 812)`.

@@ -42,6 +42,8 @@ from agent.network.host import devices, verification
 from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.host.rules import publishers
 from agent.network.interface import ContainerNetwork
+from agent.network.ipv6.client import CONTAINERS, SERVICES, RelayClient
+from agent.network.ipv6.listeners import Listener
 from agent.network.kernel import conntrack
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.netlink import NetlinkSocket
@@ -64,7 +66,9 @@ log = logging.getLogger(__name__)
 class LinuxDataPlane:
     """A `DataPlane` that uses namespaces, VXLAN and nftables. Its methods may run concurrently."""
 
-    def __init__(self, state_dir: Path, run_dir: Path, *, resolv_conf_path: Path = HOST_RESOLV_CONF) -> None:
+    def __init__(
+        self, state_dir: Path, run_dir: Path, *, resolv_conf_path: Path = HOST_RESOLV_CONF, ipv6_ports: bool = False
+    ) -> None:
         self._resolv_conf_path = resolv_conf_path
         self._threads = NamespaceThreads()
         self._tools = Tools(self._threads, NftContexts())
@@ -72,7 +76,8 @@ class LinuxDataPlane:
         self._containers = Sandboxes(run_dir, self._tools)
         self.attachments = SwarmAttachments(self._containers.standalone_wirings)
         self._forwarding = Forwarding(run_dir, self._tools.contexts)
-        self.bridges = BridgePlane(self._tools, self._containers, self._resolver, self._forwarding)
+        self.ipv6 = RelayClient(run_dir, state_dir / "logs" / "ipv6.log", on_all=ipv6_ports)
+        self.bridges = BridgePlane(self._tools, self._containers, self._resolver, self._forwarding, self.ipv6)
         self._mesh = MeshPlane(run_dir, self._tools)
         self._applying = asyncio.Lock()
         self._changing_bridges = asyncio.Lock()  # held while bridges change: no container may choose one then
@@ -117,6 +122,7 @@ class LinuxDataPlane:
                 return
             self._forget_views()
             self.attachments.end()
+            await self.ipv6.publish(SERVICES, ())
             with as_swarm_error("the networks of the swarm cannot be removed"):
                 if self._watch is None:
                     await self._threads.run(self._containers.adopt)
@@ -161,7 +167,9 @@ class LinuxDataPlane:
             self._threads.close()
 
     async def stop_resolver(self) -> None:
-        """Stops the resolver's process, because the host shuts down."""
+        """Stops the resolver's process and the IPv6 relay, because the host shuts down."""
+        for publisher in (SERVICES, CONTAINERS):
+            await self.ipv6.publish(publisher, ())
         await self._stop_watching()
         await self._resolver.stop(remove=True)
 
@@ -237,6 +245,10 @@ class LinuxDataPlane:
                 if self._view is not None and self._overlay_plane.claims.conflicts:  # a process may have exited
                     await self._overlay_plane.program_host_table(self._view)
                 return dict(self._overlay_plane.claims.conflicts)
+
+    def ipv6_ports(self) -> tuple[Listener, ...]:
+        """See `DataPlane`."""
+        return self.ipv6.open
 
     async def published_tcp_ports(self) -> dict[int, str]:
         """The ports of this host that lead to services or standalone containers, with their publishers."""

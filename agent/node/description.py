@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import ipaddress
 import os
@@ -17,6 +18,10 @@ from swarm.feature_levels import known_to_nodes
 from swarm.specs.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
+
+from agent.network.ipv6 import addresses as ipv6
+
+_IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2  # linux/in6.h: prefer a stable address to a temporary one
 
 
 def describe(
@@ -60,25 +65,28 @@ def advertised(address: str) -> str:
         raise InvalidArgument(
             f"the address to advertise, {address!r}, is neither an IP address nor an interface of this host"
         ) from error
-    if parsed.is_unspecified or parsed.is_multicast:
+    needs_zone = parsed.version == 6 and (parsed.is_link_local or "%" in address)
+    if parsed.is_unspecified or parsed.is_multicast or needs_zone:
         raise InvalidArgument(f"the address to advertise, {address}, is not one that other nodes could reach")
     return str(parsed)
 
 
 def towards(address: str) -> str:
     """This host's own address on the route to HOST or HOST:PORT. Empty if there is no route. May ask DNS."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect(split_address(with_default_port(address)))  # for UDP this sends nothing
-        except OSError:
-            return ""
-        return str(probe.getsockname()[0])
+    target = split_address(with_default_port(address))
+    for family in (socket.AF_INET, socket.AF_INET6):
+        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            if family == socket.AF_INET6:
+                probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC)
+            probe.connect(target)  # for UDP this sends nothing
+            return str(probe.getsockname()[0])
+    return ""
 
 
 def split_advertised(text: str) -> tuple[str, int | None]:
     """IP[:PORT] → (IP, PORT or None). An interface name may replace the IP. Raises InvalidArgument."""
-    if text.count(":") == 1:
-        host, _, port = text.partition(":")
+    if text.count(":") == 1 or "]:" in text:
+        host, _, port = text.rpartition(":")
         if not port.isdecimal() or not 0 < int(port) < 1 << 16:
             raise InvalidArgument(f"{text!r} is not an address: write IP or IP:PORT with a port from 1 to 65535")
         return host, int(port)
@@ -86,12 +94,13 @@ def split_advertised(text: str) -> tuple[str, int | None]:
 
 
 def _of_default_route() -> str:
-    """The address of the interface with the IPv4 default route. The smallest metric wins."""
+    """The address of the interface with the IPv4 default route, or else the IPv6 one. The smallest metric wins."""
     found: list[tuple[int, str]] = []
     for line in Path("/proc/net/route").read_text().splitlines()[1:]:
         fields = line.split()
         if len(fields) >= 8 and fields[1] == "00000000" and fields[7] == "00000000":
             found.append((int(fields[6]), fields[0]))
+    found = found or ipv6.default_routes()
     if not found:
         raise InvalidArgument(
             "this host has no default route, so its address cannot be guessed; name it with --advertise-addr"
@@ -105,8 +114,11 @@ def _of_interface(name: str) -> str:
         try:
             answer = fcntl.ioctl(probe.fileno(), 0x8915, request)  # SIOCGIFADDR, netdevice(7)
         except OSError as error:
+            for address, interface in ipv6.stable_addresses():
+                if interface == name:
+                    return address
             raise InvalidArgument(
-                f"the interface {name} has no IPv4 address; name the address with --advertise-addr"
+                f"the interface {name} has no IP address; name the address with --advertise-addr"
             ) from error
     return socket.inet_ntoa(answer[20:24])
 

@@ -12,6 +12,7 @@ import random
 import tempfile
 
 import grpc
+from swarm.addresses import join_address
 from swarm.enrolment import joining
 from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable, from_rpc
 from swarm.identity.tokens import parse_token
@@ -44,6 +45,10 @@ async def init(membership: Membership, request: node.InitRequest) -> node.InitRe
     address = advertised_address(request.advertise_address)
     description.check_listening(request.listen_address)
     data_path = description.data_path(request.data_path_address, address)
+    needs_mesh = ":" in (data_path or address) and address != "::1"  # plain tunnels have only IPv4
+    for_ipv6 = needs_mesh and not (request.spec.encryption.enabled or request.never_encrypt)
+    if for_ipv6:
+        request.spec.encryption.enabled = True
     async with membership.entering("creating a swarm"), membership.initializing():
         record = await _bootstrap(membership.options, request, address, data_path)
         member = membership.begin(record)
@@ -54,7 +59,8 @@ async def init(membership: Membership, request: node.InitRequest) -> node.InitRe
         cluster_id=record.cluster_id,
         worker_token=tokens.worker,
         manager_token=tokens.manager,
-        address=f"{address}:{ENROLMENT_PORT}",
+        address=join_address(address, ENROLMENT_PORT),
+        encrypted_for_ipv6=for_ipv6,
     )
 
 

@@ -13,7 +13,7 @@ import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable
 
-from swarm.addresses import split_address, with_default_port
+from swarm.addresses import join_address, split_address, with_default_port
 from swarm.clock import timestamp
 from swarm.errors import ResourceExhausted, SwarmError
 from swarm.host.logs import one_line
@@ -241,7 +241,7 @@ class Member:
             lambda volume, start: protect_copy(self.volumes, volume, start, self._parts.clock),
         )
         add_NodeCopiesServicer_to_server(copies, server.server)
-        address = f"{host}:{self.record.agent_port}"
+        address = join_address(host, self.record.agent_port)
         try:
             server.listen_tls(address, self.tls.read)
         except SwarmError as error:
@@ -327,10 +327,11 @@ class Member:
 
     async def _watch_host(self) -> None:
         """Opens a new session to report it if the host's problems have changed."""
-        proxy_pid = 0
+        seen: object = None
         while True:
-            if proxy_pid != self.proxy.pid:  # it also starts by itself, after a crash or when its ports are free
-                proxy_pid = self.proxy.pid
+            # Both also change by themselves, after a crash or when their ports are free.
+            if seen != (listening := (self.proxy.pid, self.data_plane.ipv6_ports())):
+                seen = listening
                 self.firewall.changed()
             found = [*await asyncio.to_thread(self.check_host_health), *self._compare_clocks(), *self.proxy.problems()]
             if self._host_problems.replace(found, self.clock.wall()):
@@ -417,6 +418,7 @@ class Member:
             mesh=bool(mirror.meshes),
             plain=not mirror.meshes or not all(network.encrypted for network in mirror.networks.values()),
             behind_nat=record.behind_nat,
+            relayed=self.data_plane.ipv6_ports(),
         )
 
     def watermark(self, index: int) -> None:

@@ -17,6 +17,8 @@ from swarm.specs.quantities import byte_count
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
+from agent.node import ipv6_ports
+
 DOCKER_SOCKET = "/var/run/docker.sock"
 LOG_LEVELS = ("debug", "info", "warning", "error")
 
@@ -43,6 +45,7 @@ class Options:
     image_high_threshold: int = 85  # percent of the disk; 100: never remove images automatically
     image_low_threshold: int = 80
     build_cache_bytes: int = 0  # 0: a share of the disk
+    ipv6_ports: bool = False  # whether ports without an address are published on IPv6 too
     shut_down: bool = False  # only do what the host's shutdown needs, and exit
 
     @property
@@ -114,11 +117,17 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
         "--docker-tls", type=Path, metavar="DIR", help="key and certificate for --docker-address (the node's own)"
     )
     parser.add_argument(
+        "--ipv6-ports", choices=(ipv6_ports.ON, ipv6_ports.OFF),
+        help="whether published ports are open on IPv6 too (on; off on a host that was upgraded from a release without it)",
+    )  # fmt: skip
+    parser.add_argument(
         "--shut-down", action="store_true",
         help="for systemd: if the host is shutting down, stop all containers, also if no swarmd runs; then exit",
     )  # fmt: skip
     chosen = parser.parse_args(arguments)
-    host = "127.0.0.1" if chosen.metrics_token is None else "0.0.0.0"
+    on_ipv6 = (chosen.ipv6_ports or ipv6_ports.default(chosen.state_dir)) == ipv6_ports.ON
+    everywhere = "[::]" if on_ipv6 and socket.has_dualstack_ipv6() else "0.0.0.0"
+    host = "127.0.0.1" if chosen.metrics_token is None else everywhere
     metrics = f"{host}:{AGENT_METRICS_PORT}" if chosen.metrics is None else chosen.metrics
     manager_metrics = f"{host}:{MANAGER_METRICS_PORT}" if chosen.manager_metrics is None else chosen.manager_metrics
     try:
@@ -157,6 +166,7 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
         chosen.image_gc_high_threshold,
         chosen.image_gc_low_threshold,
         chosen.build_cache_size,
+        on_ipv6,
         chosen.shut_down,
     )
 

@@ -12,6 +12,7 @@ import shutil
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
+from swarm.addresses import join_address
 from swarm.enrolment.renewal import Renewal
 from swarm.errors import Unauthenticated
 from swarm.identity.peers import Peer, Role, TlsFiles
@@ -206,4 +207,4 @@ def _role(role: types.NodeRole.ValueType) -> Role:
 
 def cluster_address(address: str) -> str:
     """The address (HOST:PORT) of the cluster port of the manager at `address`."""
-    return f"[{address}]:{CLUSTER_PORT}" if ":" in address else f"{address}:{CLUSTER_PORT}"
+    return join_address(address, CLUSTER_PORT)

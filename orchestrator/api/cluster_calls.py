@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
+from swarm.addresses import join_address
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.identity.peers import Role
 from swarm.identity.tokens import new_secret
@@ -26,7 +27,7 @@ from orchestrator.identity.certificates import (
     record_certificate,
     revoke_certificates,
 )
-from orchestrator.identity.membership import join_host_port, manager_addresses, require_cluster, split_advertised
+from orchestrator.identity.membership import manager_addresses, require_cluster, split_advertised
 from orchestrator.identity.signing import new_authority, sign
 from orchestrator.images import catalog
 from orchestrator.store import Change, Snapshot, Update, copy_of
@@ -188,7 +189,7 @@ def _tokens(snapshot: Snapshot, enrolment_port: int) -> control_pb2.GetJoinToken
         worker=join_token(ca_pem, cluster.join_secrets.worker),
         manager=join_token(ca_pem, cluster.join_secrets.manager),
         addresses=[
-            join_host_port(split_advertised(address)[0], enrolment_port) for address in manager_addresses(snapshot)
+            join_address(split_advertised(address)[0], enrolment_port) for address in manager_addresses(snapshot)
         ],
         firewall=cluster.spec.firewall,
     )

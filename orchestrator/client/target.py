@@ -15,6 +15,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.addresses import join_address
+
 from orchestrator.client import labs
 from orchestrator.client.labs import NODE_SOCKET
 
@@ -137,8 +139,7 @@ def _named(host: str, tls: str | None) -> Endpoints:
 def _with_port(address: str) -> str:
     name, colon, port = address.rpartition(":")
     if not colon or address.endswith("]") or (address.count(":") > 1 and not address.startswith("[")):
-        bare = address if address.startswith("[") or ":" not in address else f"[{address}]"
-        return f"{bare}:{CLUSTER_PORT}"
+        return join_address(address, CLUSTER_PORT)
     if not name or not port.isdigit() or not 0 < int(port) < 65536:
         raise _invalid(f"--host {address}: {port!r} is not a port; write HOST:PORT, as in 10.0.0.1:{CLUSTER_PORT}")
     return address

@@ -89,7 +89,7 @@ def _listen_address(body: Json) -> str:
     host = str(body.get("ListenAddr") or "").removesuffix(f":{ENROLMENT_PORT}")
     if str(body.get("AdvertiseAddr")).startswith("127."):  # no other host can join, so the port does not matter
         host = re.sub(r"^([0-9.]+):[0-9]+$", r"\1", host)
-    return "" if host in ("0.0.0.0", "[::]") else host
+    return "" if host in ("0.0.0.0", "[::]") else host.strip("[]")
 
 
 def read_node(body: Json, current_name: str) -> types.NodeSpec:

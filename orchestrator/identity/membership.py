@@ -9,7 +9,7 @@ from __future__ import annotations
 import ipaddress
 import random
 
-from swarm.addresses import split_address, with_default_port
+from swarm.addresses import join_address, split_address, with_default_port
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.identity.tokens import new_secret
 from swarm.ids import IdSource
@@ -139,7 +139,7 @@ def new_node(
         status=types_pb2.NodeStatus(state=types_pb2.NODE_STATE_UNKNOWN, message="has not connected yet"),
     )
     if role == types_pb2.NODE_ROLE_MANAGER:
-        node.manager.address = join_host_port(host, port)
+        node.manager.address = join_address(host, port)
     return node
 
 
@@ -150,7 +150,7 @@ def with_role(node: types_pb2.Node, role: types_pb2.NodeRole.ValueType) -> types
     if role != types_pb2.NODE_ROLE_MANAGER:
         changed.ClearField("manager")
     elif not changed.manager.address:
-        changed.manager.address = join_host_port(node.description.address, CLUSTER_PORT)
+        changed.manager.address = join_address(node.description.address, CLUSTER_PORT)
     return changed
 
 
@@ -246,7 +246,3 @@ def split_advertised(address: str) -> tuple[str, int]:
     if not address:
         raise InvalidArgument("address: the address that the node advertises is needed")
     return split_address(with_default_port(address, CLUSTER_PORT))
-
-
-def join_host_port(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 import grpc
+from swarm.addresses import join_address
 from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable, first_error, from_rpc
 from swarm.names import ENROLMENT_PORT
 from swarm.rpc.channels import open_local
@@ -78,6 +79,7 @@ async def form_swarm(layout: LabLayout, say: Say, *, with_registry: bool = True)
     """Creates the swarm if there is none, starts its registry, and lets the remaining hosts join.
 
     Without `with_registry` a new swarm has no default registry. An existing swarm keeps what it has."""
+    with_registry &= not layout.options.ipv6  # buildah takes no IPv6 address in an image's name
     formation = plan_formation(layout, await _settled_states(layout))
     initializer = formation.initializer
     if initializer is not None:
@@ -104,7 +106,7 @@ async def form_swarm(layout: LabLayout, say: Say, *, with_registry: bool = True)
     tokens = await ask_managers(
         layout, lambda stub: stub.GetJoinTokens(control_pb2.GetJoinTokensRequest(), timeout=CALL_TIMEOUT), JOIN_TIMEOUT
     )
-    addresses = [f"{host.address}:{ENROLMENT_PORT}" for host in formation.managers]
+    addresses = [join_address(host.address, ENROLMENT_PORT) for host in formation.managers]
     say(f"Joining {', '.join(host.name for host in formation.joining)}")
     async with errors_ungrouped(), asyncio.TaskGroup() as group:
         for host in formation.joining:

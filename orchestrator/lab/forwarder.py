@@ -10,6 +10,7 @@ import contextlib
 import socket
 from pathlib import Path
 
+from swarm.addresses import join_address
 from swarm.errors import ResourceExhausted
 from swarm.host import process
 
@@ -50,7 +51,9 @@ async def start(layout: LabLayout) -> int:
     if hosts.process_with_argument(configuration) is None:
         with _listen() as listener:
             text = _TEMPLATE.format(descriptor=listener.fileno(), retries=len(layout.reachable))
-            configuration.write_text(text + "".join(f"  server {h.name} {h.address}:443\n" for h in layout.reachable))
+            configuration.write_text(
+                text + "".join(f"  server {h.name} {join_address(h.address, 443)}\n" for h in layout.reachable)
+            )
             port.write_text(str(listener.getsockname()[1]))
             await process.run(["haproxy", "-D", "-f", configuration], pass_fds=[listener.fileno()])
     return int(port.read_text())

@@ -9,7 +9,7 @@ A lab NAME consists of:
 * one link into the machine's own namespace. Users reach published ports through it, and containers reach the outside.
 
 Several labs can exist at the same time. Each uses a /24 of 198.18.0.0/15, the block reserved for tests of network
-devices (RFC 2544).
+devices (RFC 2544). The hosts of an IPv6 lab have addresses of a private /64 instead.
 """
 
 from __future__ import annotations
@@ -51,10 +51,12 @@ class LabOptions:
     encrypted: bool = False  # its swarm is created with encryption
     nat: int = 0  # the last workers, which are behind NAT
     random_ports: bool = False  # their routers choose a random outer port for each connection
+    ipv6: bool = False  # the hosts have only IPv6 addresses
 
     def flags(self) -> str:
         """The options as `lab up` takes them."""
         flags = {"--encrypted": self.encrypted, f"--nat {self.nat}": self.nat, "--nat-random-ports": self.random_ports}
+        flags["--ipv6"] = self.ipv6
         return " ".join(flag for flag, given in flags.items() if given)
 
 
@@ -137,6 +139,10 @@ class LabLayout:
         return str(self.subnet[GATEWAY_HOST_NUMBER])
 
     @property
+    def gateway6(self) -> str:
+        return address6(self.number, GATEWAY_HOST_NUMBER)
+
+    @property
     def registry_address(self) -> str:
         return str(self.subnet[REGISTRY_HOST_NUMBER])
 
@@ -211,6 +217,11 @@ def subnet_of(number: int) -> ipaddress.IPv4Network:
     return ipaddress.IPv4Network((int(POOL.network_address) + (number << 8), 24))
 
 
+def address6(number: int, host_number: int) -> str:
+    """An address in the /64 of lab `number`."""
+    return str(ipaddress.IPv6Address(f"fd53:574d:{number:x}::{host_number:x}"))
+
+
 def plan(
     name: str, managers: int, workers: int, taken: Iterable[ipaddress.IPv4Network], options: LabOptions | None = None
 ) -> LabLayout:
@@ -228,6 +239,8 @@ def plan(
         raise InvalidArgument(f"--nat {options.nat}: only workers can be behind NAT, and the lab has {workers}")
     if options.random_ports and not options.nat:
         raise InvalidArgument("--nat-random-ports needs hosts behind NAT; add --nat N")
+    if options.ipv6 and options.nat:
+        raise InvalidArgument("the lab's NAT routers have only IPv4; leave out --ipv6 or --nat")
     used = list(taken)
     for number in range(1 << (24 - POOL.prefixlen)):
         subnet = subnet_of(number)
@@ -237,6 +250,8 @@ def plan(
         raise ResourceExhausted(f"every /24 of {POOL} is in use on this machine; take a lab down first")
     names = [("manager", f"m{i + 1}") for i in range(managers)] + [("worker", f"w{i + 1}") for i in range(workers)]
     hosts = [LabHost(name, host, role, str(subnet[i + 1])) for i, (role, host) in enumerate(names)]
+    if options.ipv6:
+        hosts = [replace(host, address=address6(number, i + 1)) for i, host in enumerate(hosts)]
     public = len(hosts) - options.nat
     hosts[public:] = [replace(host, address=HOME_HOST, outer_address=host.address) for host in hosts[public:]]
     return LabLayout(name, number, tuple(hosts), options)

@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import Any
 
 import typer
+from swarm.addresses import join_address
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, Unavailable
 from swarm.host import process
 from swarm.host.tls import client_context
@@ -191,7 +192,9 @@ async def places() -> dict[str, Placement]:
 
 
 def _ask(address: str) -> str:
-    with urllib.request.urlopen(f"http://{address}:{PUBLISHED_PORT}/cgi-bin/whoami", timeout=10) as response:
+    with urllib.request.urlopen(
+        f"http://{join_address(address, PUBLISHED_PORT)}/cgi-bin/whoami", timeout=10
+    ) as response:
         return str(response.read().decode().strip())
 
 
@@ -288,7 +291,7 @@ async def main() -> None:
     show(f"  {name} service scale web=6")
     show(f"  {name} service logs -f web")
     show(f"  {name} lab kill w1          # power a host off and watch `{name} service ps web`")
-    show(f"  curl http://{layout.hosts[0].address}:{PUBLISHED_PORT}/cgi-bin/whoami")
+    show(f"  curl http://{join_address(layout.hosts[0].address, PUBLISHED_PORT)}/cgi-bin/whoami")
     show("  ./dev examples              # prepare more applications to deploy")
     show(f"  {name} lab down             # remove it all")
     show("\nThe lab's own CA signed the certificate of `web`. A browser warns about that once; curl can check it:")

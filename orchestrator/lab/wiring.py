@@ -30,6 +30,7 @@ NAMESPACES = Path("/run/netns")
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 FORWARDING_BEFORE = "forwarding-before"
 RUN_BYTES = 256 << 20  # maximum size of a host's run directory
+_NO_DAD = 2  # IFA_F_NODAD: an IPv6 address works at once
 _MISSING = (errno.ENOENT, errno.ENODEV)
 # A router drops packets that nobody asked for. Otherwise the kernel would track them, and their port would be taken when
 # the host sends to that peer: two hosts behind NAT could never connect directly.
@@ -106,19 +107,21 @@ async def _configure(netlink: AsyncIPRoute, name: str, *, address: str = "", rou
     if address:
         local, prefix = address.split("/")
         with _tolerating(f"give {name} the address {address}", errno.EEXIST):
-            await netlink.addr("add", index=index, address=local, prefixlen=int(prefix))
+            await netlink.addr(
+                "add", index=index, address=local, prefixlen=int(prefix), flags=_NO_DAD if ":" in local else 0
+            )
     if route:
         with _tolerating(f"route {name} through {route}", errno.EEXIST):
-            await netlink.route("add", dst="0.0.0.0/0", gateway=route)
+            await netlink.route("add", dst="::/0" if ":" in route else "0.0.0.0/0", gateway=route)
 
 
 def _mac(address: str) -> str:
-    """A fixed hardware address for an IPv4 address of the lab, like that of a real machine.
+    """A fixed hardware address for an address of the lab, like that of a real machine.
 
     The kernel would choose a new address for each restarted host, and for the switch whenever a link changes. Other
     hosts would then use the old address for up to a minute.
     """
-    return f"02:00:{ipaddress.IPv4Address(address).packed.hex(':')}"
+    return f"02:00:{ipaddress.ip_address(address).packed[-4:].hex(':')}"
 
 
 async def _add_veth(netlink: AsyncIPRoute, name: str, *, far_name: str, far_namespace: str, far_mac: str = "") -> None:
@@ -171,6 +174,8 @@ async def wire_switch(layout: LabLayout) -> None:
         await _add_veth(outside, link, far_name="uplink", far_namespace=switch)
         await _configure(inside, "lo")
         await _configure(outside, link, address=f"{layout.gateway}/24")
+        if layout.options.ipv6:
+            await _configure(outside, link, address=f"{layout.gateway6}/64")
         await _configure(inside, "uplink", master="br0")
         await _configure(inside, "br0", address=f"{layout.registry_address}/24", route=layout.gateway)
     before = layout.run_directory.parent / FORWARDING_BEFORE
@@ -216,7 +221,8 @@ async def _plug_in(layout: LabLayout, port: str, namespace: str, address: str) -
         await _add_veth(switch, port, far_name="eth0", far_namespace=namespace, far_mac=_mac(address))
         await _configure(switch, port, master="br0")
         await _configure(inside, "lo")
-        await _configure(inside, "eth0", address=f"{address}/24", route=layout.gateway)
+        length, gateway = (64, layout.gateway6) if layout.options.ipv6 else (24, layout.gateway)
+        await _configure(inside, "eth0", address=f"{address}/{length}", route=gateway)
 
 
 async def _in_router(host: LabHost, *command: str, stdin: bytes | None = None) -> None:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
+from swarm.addresses import join_address
 from swarm.clock import Clock
 from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument
 from swarm.identity.peers import write_atomically
@@ -41,7 +42,7 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
     from swarm.identity.keys import new_key_and_request
 
     from orchestrator.identity.authority import RootAuthority
-    from orchestrator.identity.membership import bootstrap_objects, join_host_port
+    from orchestrator.identity.membership import bootstrap_objects
 
     paths = options.paths
     if paths.certificates.exists() or paths.raft.exists():
@@ -57,7 +58,7 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
         authority=authority,
         node_id=node_id,
         hostname=options.hostname or socket.gethostname(),
-        address=join_host_port(options.advertise, options.cluster_port),
+        address=join_address(options.advertise, options.cluster_port),
         availability=types_pb2.Availability.Value(f"AVAILABILITY_{options.availability.upper()}"),
         ids=ids,
         data_path_address=options.data_path_address,

@@ -25,6 +25,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from swarm.addresses import join_address
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
 from swarm.identity.peers import Role, write_atomically
@@ -34,7 +35,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.consensus import Member
 from orchestrator.controllers.volumes.removed_nodes import remember_volumes
 from orchestrator.identity import unlock_key
-from orchestrator.identity.membership import join_host_port, new_node, require_cluster, split_advertised
+from orchestrator.identity.membership import new_node, require_cluster, split_advertised
 from orchestrator.identity.revocation import revoke
 from orchestrator.manager.keys import ManagerKeys, has_log
 from orchestrator.manager.options import ManagerPaths, OfflineOptions
@@ -150,7 +151,7 @@ def _member(options: OfflineOptions, keys: ManagerKeys) -> Member:
     me = keys().peer
     if me.role is not Role.MANAGER:
         raise FailedPrecondition("this node is a worker; recover on a host that was a manager")
-    return Member(me.name, join_host_port(options.advertise, options.cluster_port))
+    return Member(me.name, join_address(options.advertise, options.cluster_port))
 
 
 # ------------------------------------------------------------------------------------------------------------- snapshots
@@ -227,7 +228,7 @@ def _new_identity(options: OfflineOptions, cluster: types.Cluster, clock: Clock,
     keys = new_key_and_request(options.hostname)
     chain = authority.issue_node(keys.csr_pem, node_id, types.NODE_ROLE_MANAGER, now=clock.wall())
     options.paths.certificates.write(keys.key_pem, chain, authority.certificate_pem)
-    return Member(node_id, join_host_port(options.advertise, options.cluster_port))
+    return Member(node_id, join_address(options.advertise, options.cluster_port))
 
 
 def _put_in_place(made: Path, paths: ManagerPaths) -> None:

@@ -19,6 +19,7 @@ import random
 import signal
 from functools import partial
 
+from swarm.addresses import join_address
 from swarm.clock import SystemClock
 from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
 from swarm.host import footprint
@@ -53,7 +54,6 @@ from orchestrator.findings.observer import Observer
 from orchestrator.https.keeper import CertificateKeeper
 from orchestrator.identity.certificates import UnlistedCertificates
 from orchestrator.identity.enrolment import CertificatesService, EnrolmentService
-from orchestrator.identity.membership import join_host_port
 from orchestrator.identity.revocation import check_history, is_demoted, is_revoked
 from orchestrator.identity.rotation import RotationKeeper
 from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
@@ -99,7 +99,7 @@ class Manager:
         if me.role is not Role.MANAGER:
             raise FailedPrecondition(f"the certificate in {paths.certificates.directory} is not that of a manager")
         self._node_id = me.name
-        self._member = Member(me.name, join_host_port(options.advertise, options.cluster_port))
+        self._member = Member(me.name, join_address(options.advertise, options.cluster_port))
         self._stop = asyncio.Event()
         self._failure: SwarmError | None = None
         self._last_informed = 0.0
@@ -324,8 +324,8 @@ class Manager:
             loop.add_signal_handler(number, self._stop.set)
         loop.add_signal_handler(signal.SIGHUP, lambda: None)  # keep running if the parent process exits
         options = self._options
-        self._cluster.listen_tls(join_host_port(options.listen, options.cluster_port), self._tls)
-        self._enrolment.listen_tls(join_host_port(options.listen, options.enrolment_port), self._tls)
+        self._cluster.listen_tls(join_address(options.listen, options.cluster_port), self._tls)
+        self._enrolment.listen_tls(join_address(options.listen, options.enrolment_port), self._tls)
         self._local.listen_unix(options.paths.control_socket)
         monitoring = self._make_monitoring()
         tasks: list[asyncio.Task[None]] = []

@@ -9,7 +9,7 @@ import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_interface, ip_network
 from pathlib import Path
 from typing import Any
 
@@ -40,8 +40,9 @@ fact python /usr/bin/python3 -c 'import sys; print(*sys.version_info[:2], sep=".
 fact systemd ls -d /run/systemd/system
 fact disk df -Pk /usr /var/lib /var/tmp
 fact port ss -Hlntup
-fact address ip -o -4 address show up scope global
+fact address ip -o address show up scope global
 fact route ip -o -4 route show
+fact route6 ip -o -6 route show
 fact groups id -Gn "$login"
 fact package dpkg-query -W -f '${{db:Status-Status}} ${{Version}}' swarmctl
 fact program swarmctl --version
@@ -67,14 +68,16 @@ patiently apt-get install --yes --no-remove --no-install-recommends --allow-down
     -o Dpkg::Options::=--force-confold "$package" || {{ cat "$log"; exit 1; }}
 """
 
+IpAddress = IPv4Address | IPv6Address
+
 
 @dataclass(frozen=True)
 class Address:
-    """An IPv4 address of a host."""
+    """An IP address of a host."""
 
-    ip: IPv4Address
+    ip: IpAddress
     interface: str
-    networks: tuple[IPv4Network, ...]  # its subnet, and the networks that have a route through its interface
+    networks: tuple[IPv4Network | IPv6Network, ...]  # its subnet, and those with a route through its interface
     default: bool = False  # its interface has the default route
 
 
@@ -141,7 +144,10 @@ def parse_facts(text: str, asked: float, answered: float) -> Facts:
         free_bytes=min((int(free) * 1024 for free in re.findall(r"(\d+) +\d+% ", one("disk"))), default=0),
         clock_ahead=clock - min(max(clock, asked), answered),
         ports=_ports(lines["port"]),
-        addresses=_addresses(lines["address"], lines["route"]),
+        addresses=[
+            *_addresses("inet", lines["address"], lines["route"]),
+            *_addresses("inet6", lines["address"], lines["route6"]),
+        ],
         groups=one("groups").split(),
         package=one("package").removeprefix("installed ") if one("package").startswith("installed ") else "",
         program=one("program").rpartition(" ")[2],
@@ -163,16 +169,17 @@ def _ports(lines: Sequence[str]) -> dict[str, str]:
     return {f"{one[2]}/{one[1]}": one[3] or "the kernel" for one in found if one}
 
 
-def _addresses(lines: Sequence[str], routes: Sequence[str]) -> list[Address]:
+def _addresses(family: str, lines: Sequence[str], routes: Sequence[str]) -> list[Address]:
     targets = defaultdict(list)
     for route in routes:
-        if found := re.match(r"(default|[\d./]+) .*?\bdev (\S+)", route):
+        if found := re.match(r"(default|[\da-f:./]+) .*?\bdev (\S+)", route):
             targets[found[2]].append(found[1])
     addresses = []
     for line in lines:
-        if found := re.match(r"\d+: (\S+) +inet ([\d./]+)", line):
-            name, own = found[1], IPv4Interface(found[2])
-            routed = (IPv4Network(target) for target in targets[name] if target != "default")
+        found = re.match(rf"\d+: (\S+) +{family} ([\da-f:./]+)", line)
+        if found and not {"temporary", "deprecated", "dadfailed"} & set(line.split()):
+            name, own = found[1], ip_interface(found[2])
+            routed = (ip_network(target) for target in targets[name] if target != "default")
             networks = dict.fromkeys(network for network in (own.network, *routed) if own.ip in network)
             addresses.append(Address(own.ip, name, tuple(networks), "default" in targets[name]))
     return addresses

@@ -9,6 +9,7 @@ import json
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
+from swarm.addresses import join_address
 from swarm.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, NODE_LEFT, STACK_LABEL, task_name
 from swarm.specs.wording import enum_word
 from swarm.v1 import types_pb2 as types
@@ -76,7 +77,7 @@ def document(targets: Iterator[Target]) -> bytes:
 
 
 def _target(host: str, port: int | str, labels: Mapping[str, str]) -> Target:
-    return {"targets": [f"[{host}]:{port}" if ":" in host else f"{host}:{port}"], "labels": dict(labels)}
+    return {"targets": [join_address(host, port)], "labels": dict(labels)}
 
 
 def _settings(service: types.Service) -> tuple[str, dict[str, str]] | None:

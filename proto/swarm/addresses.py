@@ -1,17 +1,24 @@
-"""Parses addresses of the form HOST:PORT."""
+"""Parses and writes addresses of the form HOST:PORT. An IPv6 address has brackets there: `[2001:db8::1]:2377`."""
 
 from swarm.errors import InvalidArgument
 from swarm.names import ENROLMENT_PORT
 
 
+def bracketed(host: str) -> str:
+    """The host as it is written before a port."""
+    return f"[{host}]" if ":" in host and not host.startswith("[") else host
+
+
+def join_address(host: str, port: int | str) -> str:
+    """(HOST, PORT) → HOST:PORT."""
+    return f"{bracketed(host)}:{port}"
+
+
 def with_default_port(address: str, port: int = ENROLMENT_PORT) -> str:
     """HOST, HOST:PORT, [V6] or [V6]:PORT → HOST:PORT. Raises InvalidArgument."""
     text = address.strip()
-    bracketed = text.startswith("[")
-    has_port = "]:" in text if bracketed else text.count(":") == 1
-    if text.count(":") > 1 and not bracketed:
-        text = f"[{text}]"
-    complete = text if has_port else f"{text}:{port}"
+    has_port = "]:" in text if text.startswith("[") else text.count(":") == 1
+    complete = text if has_port else join_address(text, port)
     split_address(complete)
     return complete
 

@@ -17,6 +17,7 @@ FIRST = 1  # of the first release, which knows every field without these options
 OWN_IMAGES = 5  # managers publish images, and nodes send them to each other
 TUNNEL_ECHO = 5  # agents answer the probes that other agents send through the tunnels
 DATA_PATH = 5  # agents send tunnel packets to `NodePeer.data_path_address`
+IPV6_PORTS = 5  # `PortConfig.host_ip` may be an IPv6 address
 FIREWALL = 5  # agents apply `ClusterSpec.firewall`
 ENCRYPTED_NETWORKS = 5  # older managers store the option `encrypted`, and ignore it
 
@@ -36,6 +37,8 @@ class Need(NamedTuple):
 
 def needed_level(message: Message) -> Need:
     """The lowest level at which managers and nodes know all fields that are set in `message`."""
+    if isinstance(message, types_pb2.PortConfig) and ":" in message.host_ip:
+        return Need(IPV6_PORTS, "host_ip")
     need = Need()
     if isinstance(message, types_pb2.NetworkSpec) and asks_for_encryption(message):
         need = Need(ENCRYPTED_NETWORKS, f"options.{ENCRYPTED_OPTION}")

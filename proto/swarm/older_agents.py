@@ -24,7 +24,7 @@ def joined(received: AssignedObject) -> AssignedObject:
     """The reverse of `separated`."""
     if received.HasField("encrypted_network"):
         return AssignedObject(network=received.encrypted_network)
-    limited = received.limited_ports
+    limited = [*received.limited_ports, *received.ipv6_ports]
     return _with_ports(received, [*_ports(received), *limited], []) if limited else received
 
 
@@ -35,7 +35,8 @@ def _ports(assigned: AssignedObject) -> Any:
 def _with_ports(assigned: AssignedObject, ports: list[Any], limited: list[Any]) -> AssignedObject:
     changed = AssignedObject()
     changed.CopyFrom(assigned)
-    del _ports(changed)[:], changed.limited_ports[:]
+    del _ports(changed)[:], changed.limited_ports[:], changed.ipv6_ports[:]
     _ports(changed).extend(ports)
-    changed.limited_ports.extend(limited)
+    for port in limited:
+        (changed.ipv6_ports if ":" in port.host_ip else changed.limited_ports).append(port)
     return changed

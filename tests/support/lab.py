@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
+from swarm.addresses import join_address
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.lab import hosts, lab, wiring
@@ -126,7 +127,7 @@ class TestLab:
         """The environment of a machine that is not in the swarm and has only a certificate, which is issued here."""
         self.swarmctl("cert", "issue", certificate.name, "--output", str(certificate))
         away = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
-        addresses = ",".join(f"{self.host(name).address}:2378" for name in managers)
+        addresses = ",".join(join_address(self.host(name).address, 2378) for name in managers)
         return away | {"SWARM_HOST": addresses, "SWARM_TLS": str(certificate)}
 
     def shell(self, line: str, *, node: str = "") -> str:
@@ -219,7 +220,7 @@ class TestLab:
         assert self.leader() == name
 
     def get(self, host: str, port: int, path: str = "/cgi-bin/whoami", timeout: float = 3.0) -> str:
-        return self.fetch(f"http://{self.host(host).address}:{port}{path}", timeout)
+        return self.fetch(f"http://{join_address(self.host(host).address, port)}{path}", timeout)
 
     @staticmethod
     def fetch(url: str, timeout: float = 3.0) -> str:
@@ -467,9 +468,10 @@ def temporary_lab(
     encrypted: bool = False,
     nat: int = 0,
     random_ports: bool = False,
+    ipv6: bool = False,
 ) -> Iterator[TestLab]:
     """A new lab for the block. The keywords are those of `lab up`."""
-    options = LabOptions(encrypted=encrypted or nat > 0, nat=nat, random_ports=random_ports)
+    options = LabOptions(encrypted=encrypted or nat > 0 or ipv6, nat=nat, random_ports=random_ports, ipv6=ipv6)
     with lab_name() as name:
         yield TestLab(asyncio.run(lab.up(name, managers, workers, print, with_registry=with_registry, options=options)))
 

@@ -9,7 +9,9 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
+from swarm.addresses import join_address
 from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted
+from swarm.specs.ports import host_ip
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.wiring import OpenPort
@@ -176,8 +178,12 @@ def check_ports(ports: Iterable[containers.LocalPort]) -> Iterator[OpenPort]:
             raise InvalidArgument(f"invalid port: {port.host_port}:{port.container_port}")
         if port.last_host_port and not 0 < port.host_port <= port.last_host_port < 1 << 16:
             raise InvalidArgument(f"invalid range of ports: {port.host_port}-{port.last_host_port}")
-        address = "" if port.host_ip in EVERYWHERE else str(_address(port.host_ip))
+        address = "" if port.host_ip in EVERYWHERE else _host_address(port.host_ip)
         yield OpenPort(port.protocol or "tcp", port.host_port, port.container_port, address)
+
+
+def _host_address(text: str) -> str:
+    return host_ip(text, "the host address") if ":" in text else str(_address(text))
 
 
 def collide(first: OpenPort, second: OpenPort) -> bool:
@@ -189,5 +195,5 @@ def collide(first: OpenPort, second: OpenPort) -> bool:
 
 def refuse_port(port: OpenPort, why: str = "") -> InUse:
     """The error for a port that is taken. `why`: who has it, if that is no container."""
-    text = f"Bind for {port.address or '0.0.0.0'}:{port.number} failed: port is already allocated"
+    text = f"Bind for {join_address(port.address or '0.0.0.0', port.number)} failed: port is already allocated"
     return InUse(f"{text}: {why}" if why else text)

@@ -20,6 +20,7 @@ from agent.network.dns.client import ResolverClient
 from agent.network.host import verification
 from agent.network.host.devices import bridge_works
 from agent.network.host.forwarding import Forwarding
+from agent.network.ipv6.client import CONTAINERS, RelayClient
 from agent.network.kernel import conntrack
 from agent.network.kernel.ruleset import Table, difference, removal
 from agent.network.wiring import BridgeNetwork, OpenPort
@@ -28,7 +29,10 @@ from agent.network.wiring import BridgeNetwork, OpenPort
 class BridgePlane:
     """`networks` has the bridge networks of this host by id."""
 
-    def __init__(self, tools: Tools, containers: Sandboxes, resolver: ResolverClient, forwarding: Forwarding) -> None:
+    def __init__(
+        self, tools: Tools, containers: Sandboxes, resolver: ResolverClient, forwarding: Forwarding, ipv6: RelayClient
+    ) -> None:
+        self.ipv6 = ipv6
         self.networks: dict[str, BridgeNetwork] = {}
         self._tools = tools
         self._containers = containers
@@ -73,6 +77,9 @@ class BridgePlane:
                 self._table, self._table6 = table, table6
             published = {port: wiring.host_port_address for wiring in wirings for port in wiring.ports}
             await self._flush_flows(published, rewritten=rewritten)
+            await self.ipv6.publish(
+                CONTAINERS, ((port.protocol, port.number, port.address) for port, to in published.items() if to)
+            )
             await self._resolver.set_bridge_networks(bridge_records(self.networks.values(), wirings))
 
     async def _flush_flows(self, published: dict[OpenPort, str], *, rewritten: bool) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 from swarm import names
 
 from agent.network.host.rules import PublishedPort, bridge_sets, openings
+from agent.network.ipv6.listeners import ipv4_side
 from agent.network.kernel.ruleset import Chain, Table
 from agent.network.layout import STANDALONE_TABLE
 from agent.network.wiring import BridgeNetwork, Wiring
@@ -24,7 +25,7 @@ def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -
     """The whole table. `wirings`: the standalone containers."""
     bridges = sorted(networks, key=lambda network: network.bridge)
     targets = {
-        PublishedPort(port.protocol, port.number, port.target, (wiring.host_port_address,), port.address): (
+        PublishedPort(port.protocol, port.number, port.target, (wiring.host_port_address,), ipv4_side(port.address)): (
             f"meta l4proto {port.protocol} dnat to {wiring.host_port_address}:{port.target}"
         )
         for wiring in wirings

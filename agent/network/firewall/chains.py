@@ -22,7 +22,7 @@ _REFUSALS = ("drop", "reject")
 _FIREWALLD_PANIC = "firewalld_policy_drop"  # closes the host on purpose, during a reload or in panic mode
 _MAX_DEPTH = 16  # of jumps, as in the kernel
 
-_TABLE = re.compile(r"^table (ip|inet) (\S+) \{(.*?)^\}", re.MULTILINE | re.DOTALL)
+_TABLE = re.compile(r"^table (ip6?|inet) (\S+) \{(.*?)^\}", re.MULTILINE | re.DOTALL)
 _CHAIN = re.compile(r"^\tchain (\S+) \{[^\n]*\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
 _HOOK = re.compile(rf"type filter hook ({INPUT}|{FORWARD}) priority [^;]*; policy (\w+);")
 _RULE = re.compile(r"^\t\t(\S.*) # handle (\d+)$", re.MULTILINE)
@@ -39,7 +39,7 @@ _CONDITION = re.compile(
 
 @dataclass(frozen=True)
 class Packet:
-    """The first IPv4 packet of a connection. An empty source and the port 0 are unknown."""
+    """The first packet of a connection. An empty source and the port 0 are unknown."""
 
     hook: str
     inbound: str  # interface
@@ -49,6 +49,7 @@ class Packet:
     source: str = ""
     translated: bool = False  # on its way from a published port to a container
     marked: bool = False  # by our table
+    ipv6: bool = False
 
 
 @dataclass(frozen=True)
@@ -88,8 +89,13 @@ class BaseChain:
         return self.chains[self.name]
 
     @property
+    def iptables(self) -> str:
+        """The program for its family."""
+        return "ip6tables" if self.family == "ip6" else "iptables"
+
+    @property
     def of_iptables(self) -> bool:
-        return self.family == "ip" and self.table in ("filter", "mangle", "security") and self.name.isupper()
+        return self.family != "inet" and self.table in ("filter", "mangle", "security") and self.name.isupper()
 
     def refusal(self, packet: Packet, *, certain: bool) -> int | None:
         """The position of the rule that refuses the packet, after the last rule if the policy does; None if it passes.
@@ -97,7 +103,7 @@ class BaseChain:
         A refusal with an unknown condition never counts, because it is meant for some packets only. With `certain`, a
         packet passes if an unknown condition could let it.
         """
-        if packet.hook != self.hook:
+        if packet.hook != self.hook or self.family == ("ip" if packet.ipv6 else "ip6"):
             return None
         verdict, position = self._follow(self.name, packet, certain, _MAX_DEPTH)
         if verdict in _REFUSALS:
@@ -125,7 +131,7 @@ class BaseChain:
 
 
 def base_chains(ruleset: str) -> list[BaseChain]:
-    """The chains of other programs that filter IPv4."""
+    """The chains of other programs that filter IP packets."""
     found = []
     for family, table, text in _TABLE.findall(ruleset):
         flags = "".join(re.findall(r"^\tflags .*", text, re.MULTILINE))
@@ -171,7 +177,8 @@ def _matches(conditions: str, packet: Packet) -> bool | None:
 
 def _holds(key: str, negated: bool, text: str, packet: Packet) -> bool | None:
     header, _, field = key.partition(" ")
-    if header in ("tcp", "udp", "ip6", "icmp", "icmpv6") and header != packet.protocol:
+    headers = packet.protocol, "ip6" if packet.ipv6 else "ip"
+    if header in ("tcp", "udp", "ip", "ip6", "icmp", "icmpv6") and header not in headers:
         return False
     if text.startswith("@"):  # a named set
         return None
@@ -181,7 +188,8 @@ def _holds(key: str, negated: bool, text: str, packet: Packet) -> bool | None:
         "oif": packet.outbound,
         "meta l4proto": packet.protocol,
         "ip protocol": packet.protocol,
-        "meta nfproto": "ipv4",
+        "ip6 nexthdr": packet.protocol,
+        "meta nfproto": "ipv6" if packet.ipv6 else "ipv4",
         "meta pkttype": "host",
         "ct state": "new",
         "ct status": "dnat" if packet.translated else "",
@@ -192,7 +200,7 @@ def _holds(key: str, negated: bool, text: str, packet: Packet) -> bool | None:
     try:
         if field == "dport" and packet.port:
             return any(int(one.split("-")[0]) <= packet.port <= int(one.split("-")[-1]) for one in values) != negated
-        if key == "ip saddr":
+        if field == "saddr":
             return any(ipaddress.ip_address(packet.source) in ipaddress.ip_network(one) for one in values) != negated
     except ValueError:  # an unknown source, a range of addresses or a bit mask
         pass

@@ -12,25 +12,31 @@ from __future__ import annotations
 import re
 import shutil
 import socket
-from collections.abc import Iterable
 
 from swarm.errors import FailedPrecondition
 from swarm.host.process import run
 
+from agent.network.firewall.table import Access
+from agent.network.ipv6.listeners import ANY
 from agent.network.layout import BRIDGE_PREFIX, MESH_LINK
 
 PROGRAM = "firewall-cmd"
 _OURS = 'rule priority="5353"'  # a positive priority comes after the operator's rules; the number marks ours
 _PUBLIC = f"{_OURS} port"  # for IPv6 too
+_RELAYED = 'rule priority="5354"'
 _BRIDGES = f"{BRIDGE_PREFIX}+"
 _TRUSTED = "--zone=trusted"
 _OUR_INTERFACE = re.compile(rf"{BRIDGE_PREFIX}([0-9a-f]{{4,6}}|l\w{{12}}|build\d+|bport\d+)")
 
 
-async def open_to(ports: Iterable[tuple[str, int]], public: Iterable[tuple[str, int]]) -> bool:
+async def open_to(access: Access) -> bool:
     """Adds what is missing, and returns whether something was."""
-    rules = [f'{_OURS} family="ipv4" port port="{port}" protocol="{protocol}" accept' for protocol, port in ports]
-    rules += [f'{_PUBLIC} port="{port}" protocol="{protocol}" accept' for protocol, port in public]
+    rules = [
+        f'{_OURS} family="{family}" port port="{port}" protocol="{protocol}" accept'
+        for family in (("ipv4", "ipv6") if access.has_ipv6 else ("ipv4",))
+        for protocol, port in access.ports
+    ]
+    rules += _public_rules(access)
     zones = _zones((await run([PROGRAM, "--list-all-zones"])).text)
     in_use = {name: text for name, text in zones.items() if "(" in text.partition("\n")[0] and name != "trusted"}
     changed = False
@@ -45,17 +51,27 @@ async def open_to(ports: Iterable[tuple[str, int]], public: Iterable[tuple[str, 
     return changed
 
 
-async def close(*, only_public: bool = False) -> None:
-    """Removes what `open_to` added. Does nothing if firewalld does not run."""
+def _public_rules(access: Access) -> list[str]:
+    rules = [f'{_PUBLIC} port="{port}" protocol="{protocol}" accept' for protocol, port in access.open_ports]
+    for one in access.relayed:
+        called = "" if one.address == ANY else f' destination address="{one.address}"'
+        rules.append(f'{_RELAYED} family="ipv6"{called} port port="{one.number}" protocol="{one.protocol}" accept')
+    return rules
+
+
+async def close(*, keep: Access | None = None) -> None:
+    """Removes what `open_to` added, or only the public ports that `keep` lacks. Does nothing if firewalld does not run."""
+    kinds = _RELAYED, _PUBLIC if keep else _OURS
+    kept = set(_public_rules(keep) if keep else ())
     if shutil.which(PROGRAM) is None or (await run([PROGRAM, "--state"], check=False)).exit_code:
         return
     for mode in ([], ["--permanent"]):  # `--runtime-to-permanent` may have saved our rules
         zones = _zones((await run([PROGRAM, *mode, "--list-all-zones"])).text)
         for name, text in zones.items():
-            if ours := re.findall(rf"{_PUBLIC if only_public else _OURS}.*", text):
+            if ours := [rule for kind in kinds for rule in re.findall(rf"{kind}.*", text) if rule not in kept]:
                 await run([PROGRAM, *mode, f"--zone={name}", *(f"--remove-rich-rule={rule}" for rule in ours)])
     # A permanent entry is the operator's.
-    if not only_public and _BRIDGES not in zones.get("trusted", "").split():
+    if keep is None and _BRIDGES not in zones.get("trusted", "").split():
         await run([PROGRAM, _TRUSTED, f"--remove-interface={_BRIDGES}"], check=False)  # fails if it is not there
 
 

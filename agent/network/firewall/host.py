@@ -32,7 +32,7 @@ async def open_chains(chains: Sequence[BaseChain], packets: Sequence[Packet], ac
             for command in commands:
                 await run(command)
             changed.append(firewall_name(chain))
-        elif commands and chain.table == "firewalld" and await firewalld.open_to(access.ports, access.open_ports):
+        elif commands and chain.table == "firewalld" and await firewalld.open_to(access):
             changed.append("firewalld")
     return list(dict.fromkeys(changed))
 

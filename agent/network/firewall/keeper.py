@@ -26,6 +26,7 @@ from agent.network.firewall import firewalld, host, openings, problems
 from agent.network.firewall.chains import BaseChain
 from agent.network.firewall.table import Access, firewall_table
 from agent.network.host import devices
+from agent.network.ipv6.listeners import LOOPBACK, Listener
 from agent.network.kernel.ruleset import Table, difference
 
 log = logging.getLogger(__name__)
@@ -50,6 +51,7 @@ class Members:
     mesh: bool = False
     plain: bool = True  # some network is not encrypted
     behind_nat: bool = False
+    relayed: tuple[Listener, ...] = ()  # its published ports on IPv6
 
 
 class Firewall:
@@ -62,7 +64,7 @@ class Firewall:
         self._stored = _load(self._path)
         self._settings = self._stored or FirewallSettings()
         self._members: Callable[[], Members] | None = None
-        self._open_ports: list[tuple[str, int]] = []  # as last applied
+        self._public: object = None  # what decided the open ports, as last applied
         self._changed = asyncio.Event()
         self._updating = asyncio.Lock()
         self._applied: tuple[FirewallSettings, Members] | None = None
@@ -128,22 +130,23 @@ class Firewall:
 
     async def _apply(self, settings: FirewallSettings, known: Members, *, verify: bool) -> list[str]:
         access = await self._access(settings, known)
-        if access.open_ports != self._open_ports:
+        public = access.open_ports, access.relayed, access.has_ipv6
+        if public != self._public:
             self._chains = None
         uplinks = await asyncio.to_thread(devices.uplinks, known.address)
         repairs = []
         if settings.enabled:
             await self._store(settings)
             repairs += await self._protect(access, complete=known.complete, verify=verify)
-            if set(self._open_ports) - set(access.open_ports):
-                await firewalld.close(only_public=True)
+            if public != self._public:
+                await firewalld.close(keep=access)
             repairs += await self._open(access, uplinks)
         else:
             await self._remove()
             if self._chains is None:
                 with contextlib.suppress(SwarmError):  # without the setting, a host may lack the program `nft`
                     self._chains = await host.foreign_chains()
-        self._open_ports, chains = access.open_ports, self._chains or []
+        self._public, chains = public, self._chains or []
         self.problems = await asyncio.to_thread(problems.blocked, chains, access, uplinks, managed=settings.enabled)
         return repairs
 
@@ -164,6 +167,7 @@ class Firewall:
             mesh=known.mesh,
             plain=known.plain,
             behind_nat=known.behind_nat,
+            relayed=tuple(one for one in known.relayed if one.address != LOOPBACK),
             has_peers_behind_nat=bool(in_mesh),
         )
 

@@ -7,11 +7,13 @@ single addresses or ports still come first.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 
 from swarm.names import AGENT_METRICS_PORT, AGENT_PORT
 
 from agent.network.firewall.chains import FORWARD, INPUT, IS_MARKED, BaseChain, Packet, Rule
 from agent.network.firewall.table import Access
+from agent.network.ipv6.listeners import Listener
 from agent.network.layout import MARK_MASK, MARK_PREFIX, MESH_LINK, bridge_name
 
 COMMENT = "swarmctl"
@@ -39,7 +41,14 @@ def needed(access: Access, uplinks: Sequence[str]) -> list[Packet]:
     visits = [
         Packet(INPUT, link, protocol=protocol, port=port) for link in links for protocol, port in access.open_ports
     ]
-    return [*calls, *visits, *outgoing(uplinks), *published(uplinks)]
+    on_ipv6 = [replace(packet, ipv6=True) for packet in (*calls, *visits) if access.has_ipv6]
+    listeners = (*(Listener("tcp", port) for port in access.public), *access.relayed)
+    on_ipv6 += [
+        Packet(INPUT, uplink, protocol=one.protocol, port=one.number, ipv6=True)
+        for uplink in uplinks
+        for one in listeners
+    ]
+    return [*calls, *visits, *on_ipv6, *outgoing(uplinks), *published(uplinks)]
 
 
 def place(chain: BaseChain, packets: Iterable[Packet]) -> int | None:
@@ -73,7 +82,7 @@ def _ours(chain: BaseChain) -> list[Rule]:
 def _insertion(chain: BaseChain, position: int) -> list[str]:
     if chain.of_iptables:  # iptables refuses a table with rules that it cannot read
         rule = f"-m mark --mark {MARK_PREFIX:#x}/{MARK_MASK:#x} -m comment --comment {COMMENT} -j ACCEPT"
-        return ["iptables-nft", "-t", chain.table, "-I", chain.name, str(position + 1), *rule.split()]
+        return [f"{chain.iptables}-nft", "-t", chain.table, "-I", chain.name, str(position + 1), *rule.split()]
     rule = f'{IS_MARKED} accept comment "{COMMENT}"'
     if position == len(chain.handles):
         return ["nft", f"add rule {chain.identity} {rule}"]

@@ -72,8 +72,8 @@ def _paths(access: Access, uplinks: Sequence[str]) -> Iterator[tuple[str, list[P
         link, senders = uplinks[0], access.members
         if protocol == "udp":
             link, senders = access.tunnel_link or link, access.data_paths or senders
-        sources = heapq.nsmallest(MAX_SOURCES, (each for each in senders if ":" not in each))
-        packets = [Packet(INPUT, link, protocol=protocol, port=port, source=each) for each in sources]
+        sources = heapq.nsmallest(MAX_SOURCES, senders)
+        packets = [Packet(INPUT, link, protocol=protocol, port=port, source=each, ipv6=":" in each) for each in sources]
         if access.has_peers_behind_nat and port in (names.CLUSTER_PORT, *names.WIREGUARD_PORTS):
             packets.append(Packet(INPUT, uplinks[0], protocol=protocol, port=port))
         yield f"port {port}/{protocol}", packets
@@ -83,7 +83,7 @@ def firewall_name(chain: BaseChain) -> str:
     """The program that the chain belongs to."""
     if chain.table == "firewalld":
         return "firewalld"
-    if any(rule.target.startswith("ufw-") for rule in chain.rules):
+    if any(rule.target.startswith(("ufw-", "ufw6-")) for rule in chain.rules):
         return "ufw"
     if any(rule.target == "DOCKER-USER" for rule in chain.rules):
         return "Docker"
@@ -101,6 +101,6 @@ def _command(chain: BaseChain, packet: Packet) -> str:
         return f"firewall-cmd {option} && firewall-cmd --permanent {option}"
     if chain.of_iptables:
         match = f"-{side[0]} {bridges}" if forward else f"-p {protocol} --dport {port}"
-        return f"iptables -I {'DOCKER-USER' if name == 'Docker' else chain.name} {match} -j ACCEPT"
+        return f"{chain.iptables} -I {'DOCKER-USER' if name == 'Docker' else chain.name} {match} -j ACCEPT"
     match = f"""{side[0]}ifname '"{BRIDGE_PREFIX}*"'""" if forward else f"{protocol} dport {port}"
     return f"nft insert rule {chain.identity} {match} accept"

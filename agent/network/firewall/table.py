@@ -13,10 +13,12 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Any
 
 from swarm import names
 
 from agent.network.firewall.chains import FORWARD, INPUT, IS_MARKED
+from agent.network.ipv6.listeners import ANY, Listener
 from agent.network.kernel.ruleset import Chain, ElementSet, Table
 from agent.network.layout import BRIDGE_PREFIX, FIREWALL_TABLE, MARK_MASK, MARK_PREFIX, MESH_LINK
 
@@ -35,7 +37,7 @@ class Access:
 
     address: str  # its own, as advertised
     members: frozenset[str]  # the addresses of the other nodes
-    allowed: tuple[str, ...] = ()  # IPv4 subnets that may reach the managers' ports
+    allowed: tuple[str, ...] = ()  # subnets that may reach the managers' ports
     tunnel_port: int = names.VXLAN_PORT
     is_manager: bool = False
     former: frozenset[str] = frozenset()  # the addresses of removed nodes, which may still ask whether they are members
@@ -46,6 +48,12 @@ class Access:
     plain: bool = True  # some network is not encrypted
     behind_nat: bool = False
     has_peers_behind_nat: bool = False  # they are not among `members`, so `source_nat` leaves calls to them alone
+    relayed: tuple[Listener, ...] = ()  # published ports on IPv6; they end at a process, unlike those on IPv4
+
+    @property
+    def has_ipv6(self) -> bool:
+        """Whether other nodes or machines call this one over IPv6."""
+        return any(":" in each for each in (self.address, *self.members, *self.data_paths, *self.allowed))
 
     @property
     def open_ports(self) -> list[tuple[str, int]]:
@@ -79,6 +87,7 @@ def firewall_table(access: Access) -> Table:
             "former_ip": ElementSet(
                 "set", "ipv4_addr", {each: "" for each in sorted(access.former) if ":" not in each}
             ),
+            "former_ip6": ElementSet("set", "ipv6_addr", {each: "" for each in sorted(access.former) if ":" in each}),
         },
         chains={
             "callers": Chain(tuple(_callers(access))),
@@ -88,6 +97,7 @@ def firewall_table(access: Access) -> Table:
                 *([f'iifname "{MESH_LINK}" {_PASS}'] if access.mesh else []),
                 *(f"{protocol} dport {port} goto callers" for protocol, port in access.ports),
                 *(f"{protocol} dport {port} {_PASS}" for protocol, port in access.open_ports),
+                *_relayed(access),
             ),
             FORWARD: _filter(
                 FORWARD,
@@ -114,13 +124,25 @@ def _callers(access: Access) -> Iterator[str]:
     ):
         yield f"{caller} {_PASS}"
     yield f"{_bridge('iif')} meta l4proto tcp {_PASS}"  # on other nodes, our containers have this host's address
-    yield f"ip saddr @former_ip tcp dport {names.CLUSTER_PORT} {_PASS}"
     if access.is_manager and access.has_peers_behind_nat:
         yield f"tcp dport {names.CLUSTER_PORT} {_PASS}"
-    if access.allowed:
-        subnets = ipaddress.collapse_addresses(map(ipaddress.IPv4Network, access.allowed))  # a set refuses overlaps
-        yield f"ip saddr {_listed(tuple(subnets))} tcp dport {_listed(MANAGER_PORTS)} {_PASS}"
+    allowed: dict[str, list[Any]] = {"ip": [], "ip6": []}
+    for subnet in access.allowed:
+        allowed["ip6" if ":" in subnet else "ip"].append(ipaddress.ip_network(subnet))
+    for family, subnets in allowed.items():
+        yield f"{family} saddr @former_{family} tcp dport {names.CLUSTER_PORT} {_PASS}"
+        if merged := tuple(ipaddress.collapse_addresses(subnets)):  # a set refuses overlaps
+            yield f"{family} saddr {_listed(merged)} tcp dport {_listed(MANAGER_PORTS)} {_PASS}"
     yield "drop"
+
+
+def _relayed(access: Access) -> Iterator[str]:
+    numbers: dict[tuple[str, str], list[int]] = {}
+    for one in access.relayed:
+        numbers.setdefault((one.address, one.protocol), []).append(one.number)
+    for (address, protocol), ports in numbers.items():
+        called = "meta nfproto ipv6" if address == ANY else f"ip6 daddr {address}"
+        yield f"{called} {protocol} dport {_listed(tuple(ports))} {_PASS}"
 
 
 def _bridge(side: str) -> str:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from agent.network.ipv6 import addresses as ipv6
 from agent.network.kernel import iproute, rtnetlink
 from agent.network.kernel.namespaces import write_sysctl
 from agent.network.kernel.netlink import NetlinkSocket, Request
@@ -29,7 +30,7 @@ InNamespace = Callable[[], contextlib.AbstractContextManager[None]]
 
 @dataclass(frozen=True)
 class Underlay:
-    """The network below the tunnels: its MTU, and whether the node's address belongs to this host."""
+    """The network below the tunnels: its MTU, and whether the node's address is an IPv4 address that belongs to this host."""
 
     mtu: int
     local: bool
@@ -55,8 +56,16 @@ def uplinks(address: str) -> list[str]:
 
 def _carrier(netlink: NetlinkSocket, address: str) -> tuple[Link | None, bool]:
     own = [index for index, cidr in rtnetlink.list_addresses(netlink) if cidr.partition("/")[0] == address]
-    carrier = next((index for index in own if index != LOOPBACK_INDEX), 0) or rtnetlink.default_route_link(netlink)
+    carrier = next((index for index in own if index != LOOPBACK_INDEX), 0) or _carrier_of_ipv6(address)
+    carrier = carrier or rtnetlink.default_route_link(netlink)
+    if not carrier and (routes := ipv6.default_routes()):
+        carrier = socket.if_nametoindex(min(routes)[1])
     return rtnetlink.get_link(netlink, carrier) if carrier else None, bool(own)
+
+
+def _carrier_of_ipv6(address: str) -> int:
+    own = ipv6.stable_addresses() if ":" in address else ()
+    return next((socket.if_nametoindex(name) for each, name in own if each == address and name != "lo"), 0)
 
 
 def our_links() -> list[Link]:

@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from swarm import names
 from swarm.v1 import types_pb2 as types
 
+from agent.network.ipv6.listeners import ipv4_side
 from agent.network.kernel.ruleset import Chain, ElementSet, Table, balanced
 from agent.network.layout import BRIDGE_PREFIX, BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, rotation
 from agent.network.overlay_plan import Overlay
@@ -52,6 +53,7 @@ class PublishedPort:
     target: int
     backends: tuple[str, ...]
     address: str = ""  # open at this address or subnet only
+    address6: str = ""  # the IPv6 address that `address` stands for
 
     @property
     def key(self) -> str:
@@ -100,7 +102,8 @@ def published_ports(view: NetworkView, wirings: Mapping[str, Wiring]) -> tuple[P
 
 def _add(found: dict[tuple[str, int], PublishedPort], port: types.PortConfig, backends: Iterable[str]) -> None:
     protocol = protocol_name(port.protocol)
-    published = PublishedPort(protocol, port.published_port, port.target_port, tuple(sorted(backends)), port.host_ip)
+    addresses = ipv4_side(port.host_ip), port.host_ip if ":" in port.host_ip else ""
+    published = PublishedPort(protocol, port.published_port, port.target_port, tuple(sorted(backends)), *addresses)
     found[protocol, port.published_port] = published
 
 

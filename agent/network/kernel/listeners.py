@@ -12,6 +12,7 @@ from pathlib import Path
 
 from swarm.specs.ports import PortKey
 
+from agent.network.ipv6.listeners import MODULE as RELAY
 from agent.network.kernel.conntrack import LISTEN
 from agent.network.kernel.iproute import as_os_error
 
@@ -20,41 +21,48 @@ _FAMILIES = (socket.AF_INET, socket.AF_INET6)
 
 
 def find_programs(ports: Collection[PortKey]) -> dict[PortKey, str]:
-    """Maps those of the ports that are in use to the programs that use them, as in `sshd (pid 812)`."""
+    """Maps those of the ports that are in use to the programs that use them, as in `sshd (pid 812)`.
+
+    Our IPv6 relay does not count."""
     from pyroute2 import DiagSocket
 
-    inodes: dict[int, PortKey] = {}
-    found: dict[PortKey, str] = {}
+    sockets: list[tuple[int, PortKey]] = []
     with as_os_error("list the listening sockets"), DiagSocket() as diag:
         for protocol, family in itertools.product({protocol for protocol, _ in ports}, _FAMILIES):
             number, state = _PROTOCOLS[protocol]
             for listener in diag.get_sock_stats(family=family, protocol=number, states=1 << state):
-                port = protocol, listener["idiag_sport"]
-                if port in ports:
-                    found[port] = "another program"
-                    inodes[listener["idiag_inode"]] = port
-    return {**found, **_owners(frozenset(inodes.items()))}
+                if (port := (protocol, listener["idiag_sport"])) in ports:
+                    sockets.append((listener["idiag_inode"], port))
+    owners = _owners(frozenset(inode for inode, _ in sockets))
+    unnamed = {port: "another program" for inode, port in sockets if inode not in owners}
+    return unnamed | {port: owners[inode] for inode, port in sockets if owners.get(inode)}
 
 
 @lru_cache(maxsize=8)
-def _owners(inodes: frozenset[tuple[int, PortKey]]) -> Mapping[PortKey, str]:
-    """The programs that hold these sockets. Cached, because it looks at all open files of the host."""
-    wanted = {f"socket:[{inode}]": port for inode, port in inodes if inode}
-    found: dict[PortKey, str] = {}
+def _owners(inodes: frozenset[int]) -> Mapping[int, str]:
+    """The programs that hold these sockets; "" for our IPv6 relay. Cached, because it looks at all open files of the host."""
+    wanted = {f"socket:[{inode}]": inode for inode in inodes if inode}
+    found: dict[int, str] = {}
     for process in Path("/proc").glob("[0-9]*") if wanted else ():
         with suppress(OSError):  # the process has just exited
             for descriptor in (process / "fd").iterdir():
                 with suppress(OSError):
-                    port = wanted.get(str(descriptor.readlink()))
-                    if port is not None and port not in found:
-                        found[port] = f"{(process / 'comm').read_text().strip()} (pid {process.name})"
+                    inode = wanted.get(str(descriptor.readlink()))
+                    if inode is not None and inode not in found:
+                        found[inode] = _program(process)
     return found
+
+
+def _program(process: Path) -> str:
+    if RELAY.encode() in (process / "cmdline").read_bytes().split(b"\0"):
+        return ""
+    return f"{(process / 'comm').read_text().strip()} (pid {process.name})"
 
 
 def can_listen(protocol: str, number: int, address: str) -> bool:
     """Whether a program could use the port now. Raises OSError if this host does not have the address."""
     kind = socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM
-    with socket.socket(socket.AF_INET, kind) as trying:
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind) as trying:
         if protocol == "tcp":
             trying.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # closed connections do not count
         try:

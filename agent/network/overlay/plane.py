@@ -16,6 +16,7 @@ from agent.network.container.sandboxes import Sandboxes
 from agent.network.host import devices, verification
 from agent.network.host.port_claims import PortClaims
 from agent.network.host.rules import PublishedPort, host_table, published_ports
+from agent.network.ipv6.client import SERVICES
 from agent.network.kernel import conntrack
 from agent.network.kernel.ruleset import Table, difference
 from agent.network.mesh.plane import MeshPlane
@@ -114,6 +115,9 @@ class OverlayPlane:
             await self._threads.run(interfaces.program_host, self._tools, commands)
             self._host_table = table
         await self._flush_port_flows(ports)
+        await self._bridges.ipv6.publish(
+            SERVICES, ((one.protocol, one.number, one.address6 or one.address) for one in ports)
+        )
 
     async def _flush_port_flows(self, ports: Collection[PublishedPort]) -> None:
         """Conntrack keeps a flow where its first packet went: to a backend that is withdrawn, or to no backend at all."""

@@ -5,6 +5,7 @@ The children of `swarmd` inherit the variable MARK, which names its code. A proc
 * The manager and Docker's API are stopped. `swarmd` starts them again, and their clients wait meanwhile.
 * The resolver and the lease guard must never be missing, so a successor starts first. It can do so because the predecessor's
   lock file is removed. This needs no help from the predecessor, so it works with every release.
+* The IPv6 relay closes its ports, and exits when its connections have ended. `swarmd` starts another one.
 
 Each step may be repeated if `swarmd` is killed in between.
 """
@@ -29,6 +30,7 @@ from swarm.version import VERSION
 
 from agent.host import processes
 from agent.network.dns import protocol
+from agent.network.ipv6.listeners import MODULE as RELAY
 from agent.node import manager_process
 from agent.volumes import guard
 
@@ -60,6 +62,9 @@ async def replace_outdated(run: Path, state: Path, interpreter: str = "") -> Non
                     continue
                 with process:
                     log.info("%s (process %d) runs another version and is replaced", module, pid)
+                    if module == RELAY:
+                        process.send(signal.SIGTERM)
+                        continue
                     if succeed is None:
                         await process.terminate(stop_timeout)
                         continue
@@ -74,6 +79,7 @@ async def replace_outdated(run: Path, state: Path, interpreter: str = "") -> Non
     await asyncio.gather(
         replace(MANAGER, None, manager_process.STOP_TIMEOUT),
         replace(API, None, DRAIN_TIMEOUT),
+        replace(RELAY, None, 0),
         replace(RESOLVER, partial(_succeed_resolver, start, run, state / "logs" / "resolver.log"), 0),
         replace(GUARD, partial(_succeed_guard, start, run, state / "logs" / "guard.log"), 0),
     )
@@ -147,7 +153,7 @@ def _running(run: Path) -> dict[str, dict[int, str | None]]:
 def _module_of(pid: int, run: Path) -> str:
     """The module of one of our long-lived processes, or "". Those of other users and of containers may look the same."""
     words = processes.command_line(pid)
-    module = next((word for word in words[:5] if word in (MANAGER, API, RESOLVER, GUARD)), "")
+    module = next((word for word in words[:5] if word in (MANAGER, API, RESOLVER, GUARD, RELAY)), "")
     if not module or str(run) not in words or (module == MANAGER and "run" not in words):
         return ""
     is_ours = f"\nUid:\t{os.getuid()}\t" in Path(f"/proc/{pid}/status").read_text(errors="replace")

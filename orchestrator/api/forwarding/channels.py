@@ -14,13 +14,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import grpc
+from swarm.addresses import join_address
 from swarm.identity.peers import TlsMaterial
 from swarm.mesh import agent_host
 from swarm.names import AGENT_PORT
 from swarm.rpc.channels import open_channel
 from swarm.v1 import types_pb2
-
-from orchestrator.identity.membership import join_host_port
 
 MAX_CHANNELS = 256  # if there are more, the least recently used one is closed when its calls have ended
 IDLE = 60  # seconds without a call after which gRPC disconnects; the next call connects again
@@ -85,4 +84,4 @@ def agent_address(node: types_pb2.Node, *, from_behind_nat: bool = False) -> str
     """HOST:PORT at which a node's agent listens."""
     description = node.description
     host = agent_host(description.address, node.number, from_behind_nat=from_behind_nat)
-    return join_host_port(host, description.agent_port or AGENT_PORT)
+    return join_address(host, description.agent_port or AGENT_PORT)

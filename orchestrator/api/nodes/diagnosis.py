@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
+from swarm.addresses import join_address
 from swarm.clock import seconds_of
 from swarm.names import VXLAN_PORT
 from swarm.v1 import system_pb2 as system
@@ -79,7 +80,8 @@ def tunnel_findings(
         port = port or VXLAN_PORT
         yield Finding(
             type="tunnels",
-            problem=f"packets of overlay networks do not arrive from {', '.join(sorted(silent))} at {address}:{port}",
+            problem=f"packets of overlay networks do not arrive from {', '.join(sorted(silent))} "
+            f"at {join_address(address, port)}",
             advice=f"open UDP port {port} between the hosts",
         )
     if cut:

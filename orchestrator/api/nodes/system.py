@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from swarm.addresses import join_address
 from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.ids import IdSource
@@ -98,7 +99,7 @@ class SystemService(SystemServicer):
         responses, missing = await self._call(
             [node.id], lambda agent: agent.Diagnose(request, timeout=DIAGNOSIS_TIMEOUT)
         )
-        address = f"{node.description.address}:{node.description.agent_port or AGENT_PORT}"
+        address = join_address(node.description.address, node.description.agent_port or AGENT_PORT)
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
         if node.behind_nat:
             advice = f"start swarmd there, or let it reach {MESH_PORTS} of the other hosts"

@@ -111,6 +111,9 @@ def up(
         int,
         typer.Option(metavar="N", help="Put the last N workers behind NAT, each with a router; implies --encrypted"),
     ] = 0,
+    ipv6: Annotated[
+        bool, typer.Option("--ipv6", help="Give the hosts only IPv6 addresses; implies --encrypted")
+    ] = False,
     random_ports: Annotated[
         bool,
         typer.Option("--nat-random-ports", help="The routers choose random ports, so those workers need a relay"),
@@ -128,7 +131,7 @@ def up(
         managers = len(there.managers) if there is not None else DEFAULT_MANAGERS
     if workers is None:
         workers = len(there.hosts) - len(there.managers) if there is not None else DEFAULT_WORKERS
-    options = LabOptions(encrypted=encrypted or nat > 0, nat=nat, random_ports=random_ports)
+    options = LabOptions(encrypted=encrypted or nat > 0 or ipv6, nat=nat, random_ports=random_ports, ipv6=ipv6)
     with Reminders(output.line) as steps:
         building = lab.up(
             name, managers, workers, steps.begin, log_level=log_level, with_registry=not no_registry,

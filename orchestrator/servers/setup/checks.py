@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import ipaddress
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -93,7 +95,7 @@ def _of_newcomer(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
         if node.description.hostname == host.hostname:
             yield f"a node has its host name {host.hostname}; rename the host, or run `swarmctl node rm {node.id}`"
     for wanted in (wish.advertise_addr, wish.listen_addr, wish.data_path_addr):
-        if wanted not in ("", "0.0.0.0") and not own_address(host, wanted):
+        if wanted not in ("", "0.0.0.0", "::") and not own_address(host, wanted):
             own = ", ".join(f"{address.ip} ({address.interface})" for address in host.addresses) or "none"
             yield f"it has no address or interface {wanted}; it has {own}"
     if wish.behind_nat and not swarm.encrypted:
@@ -107,5 +109,8 @@ def _of_newcomer(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
 
 def own_address(host: Facts, wanted: str) -> str:
     """The host's address that `wanted` names, as an IP address or an interface. Empty if it has none."""
-    wanted = wanted.removesuffix(f":{ENROLMENT_PORT}")
+    if wanted.count(":") == 1 or "]:" in wanted:
+        wanted = wanted.removesuffix(f":{ENROLMENT_PORT}")
+    with contextlib.suppress(ValueError):  # an interface
+        wanted = str(ipaddress.ip_address(wanted.strip("[]")))
     return next((str(one.ip) for one in host.addresses if wanted in (str(one.ip), one.interface)), "")

@@ -5,9 +5,8 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from ipaddress import IPv4Address
 
-from orchestrator.servers.hosts import Address
+from orchestrator.servers.hosts import Address, IpAddress
 from orchestrator.servers.setup.wishes import MANAGER, WORKER
 
 MOST_MANAGERS = 3  # unless the user asks for more
@@ -15,18 +14,23 @@ MOST_MANAGERS = 3  # unless the user asks for more
 _LOCAL = re.compile(r"(docker|br-[0-9a-f]{12}$|sw[0-9a-fl]|virbr|lx[cd]br|incusbr|podman|cni|flannel|cali|kube-|lo$)")
 
 
-def choose_addresses(hosts: Mapping[str, Sequence[Address]], fixed: Sequence[IPv4Address]) -> dict[str, IPv4Address]:
+def choose_addresses(hosts: Mapping[str, Sequence[Address]], fixed: Sequence[IpAddress]) -> dict[str, IpAddress]:
     """An address for each of `hosts`, from which it should reach the others and the nodes at `fixed`.
 
     A network that all share comes first, a private one before a public one. Without one, the hosts take public addresses,
-    unless all of `fixed` are private. A host without a usable address is left out."""
+    unless all of `fixed` are private. A host without a usable address is left out.
+    All take IPv4 addresses, unless a host or a node has only IPv6."""
     # An address that two hosts have, as behind the NAT of a hypervisor, tells neither from the other.
     count = Counter([*fixed, *(ip for own in hosts.values() for ip in {address.ip for address in own})])
     usable = {
         name: [address for address in own if count[address.ip] == 1 and not _LOCAL.match(address.interface)]
         for name, own in hosts.items()
     }
-    usable = {name: own for name, own in usable.items() if own}
+    needs_ipv6 = any(ip.version == 6 for ip in fixed) or any(
+        own and all(one.ip.version == 6 for one in own) for own in usable.values()
+    )
+    version = 6 if needs_ipv6 else 4
+    usable = {name: [one for one in own if one.ip.version == version] or own for name, own in usable.items() if own}
     # Providers add the private network as a second interface. A private address on the first one may lead nowhere.
     offers = sorted(
         (address for own in usable.values() for address in own), key=lambda one: (one.ip.is_global, one.default)

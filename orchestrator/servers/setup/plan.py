@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from ipaddress import IPv4Address
+from ipaddress import ip_address
 
 from swarm.v1 import types_pb2 as types
 
@@ -70,7 +70,7 @@ def plan(hosts: Mapping[Wish, Facts], swarm: Swarm) -> tuple[dict[Wish, Plan], d
     public = len(reachable) < len(able)
     chosen = choose_addresses(
         {wish.destination: _offered(host, public=public) for wish, host in reachable.items() if not fixed[wish]},
-        [IPv4Address(address) for address in known],
+        [ip_address(address) for address in known],
     )
     managers = sum(node.spec.desired_role == types.NODE_ROLE_MANAGER for node in swarm.nodes)
     roles = choose_roles({wish.destination: wish.role for wish, host in able.items() if not host.node_id}, managers)
@@ -79,7 +79,7 @@ def plan(hosts: Mapping[Wish, Facts], swarm: Swarm) -> tuple[dict[Wish, Plan], d
         if (address := fixed[wish] or chosen.get(wish.destination, "")) or wish.behind_nat:
             plans[wish] = Plan(host, wish, host.role or roles[wish.destination], str(address), swarm.version)
         else:
-            refused[wish] = f"it has no IPv4 address of its own; name one as in {wish.destination},advertise-addr=IP"
+            refused[wish] = f"it has no IP address of its own; name one as in {wish.destination},advertise-addr=IP"
     return plans, refused
 
 

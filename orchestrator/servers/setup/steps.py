@@ -8,6 +8,7 @@ from collections.abc import Collection, Sequence
 
 from swarm.errors import FailedPrecondition
 from swarm.names import SOCKET_GROUP
+from swarm.specs.sources import parse_source
 
 from orchestrator.servers import hosts
 from orchestrator.servers.hosts import Facts
@@ -45,10 +46,10 @@ def create(server: Server, plan: Plan, flags: Sequence[str]) -> None:
 
 def source_address(server: Server, manager: str) -> str:
     """The address from which the host calls the manager at this IP address, as a subnet."""
-    route = server.run(["ip", "-4", "route", "get", manager], check=False).out
-    if not (found := re.search(r" src ([\d.]+)", route)):
+    route = server.run(["ip", "-6" if ":" in manager else "-4", "route", "get", manager], check=False).out
+    if not (found := re.search(r" src ([\da-f:.]+)", route)):
         raise FailedPrecondition(f"it has no route to the manager at {manager}; choose addresses with advertise-addr")
-    return f"{found[1]}/32"
+    return parse_source(found[1], server.name)
 
 
 def join(server: Server, plan: Plan, token: str, managers: Sequence[str]) -> None:

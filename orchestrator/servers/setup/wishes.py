@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ipaddress import IPv4Address, ip_address
+from ipaddress import ip_address
 from typing import NamedTuple
 
 from swarm.errors import InvalidArgument
@@ -42,9 +42,9 @@ def parse_wish(text: str, defaults: Wish) -> Wish:
             name = key.replace("_", "-")
             raise InvalidArgument(f"{destination}: the {name} {value!r} is not known; write one of {', '.join(words)}")
     try:
-        IPv4Address(wish.listen_addr or 0)
+        ip_address(wish.listen_addr or 0)
     except ValueError:
-        raise InvalidArgument(f"{destination}: the listen-addr {wish.listen_addr!r} is no IPv4 address") from None
+        raise InvalidArgument(f"{destination}: the listen-addr {wish.listen_addr!r} is no IP address") from None
     if wish.behind_nat == "true":
         if defaults.behind_nat != "true":  # the flag --data-path-addr is then for the other hosts
             wish = wish._replace(data_path_addr=given.get("data_path_addr", ""))

@@ -23,7 +23,7 @@ JOURNAL_LINES = 2000
 TIMEOUT = 10.0  # seconds for each program
 HIDDEN = "[hidden]"
 
-_LOGS = ("swarmd.log", "manager.log", "resolver.log", "guard.log", "docker-api.log")
+_LOGS = ("swarmd.log", "manager.log", "resolver.log", "guard.log", "ipv6.log", "docker-api.log")
 _PROGRAMS = {
     "ruleset.txt": ["nft list ruleset"],
     "interfaces.txt": ["ip address"],

@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 
-from swarm.addresses import split_address
+from swarm.addresses import join_address, split_address
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
 from swarm.http.messages import Document, Request, plain
 from swarm.http.server import HttpServer
@@ -32,7 +32,7 @@ class HttpListener:
     ) -> None:
         """Raises FailedPrecondition if the token cannot be used, and InvalidArgument if other hosts could read the pages
         without one."""
-        self._host, self._port = split_address(address) if not address.endswith(":0") else (address[:-2], 0)
+        self._host, self._port = split_address(address) if not address.endswith(":0") else (address[:-2].strip("[]"), 0)
         self._pages = pages
         check_reach(address, token_file)
         self._tls = None if is_loopback(self._host) else tls
@@ -50,9 +50,13 @@ class HttpListener:
                 family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
                 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
                 context.sni_callback = self._choose_certificate
-                await self._server.start_socket(socket.create_server((self._host, self._port), family=family), context)
+                listening = socket.create_server(
+                    (self._host, self._port), family=family, dualstack_ipv6=self._host == "::"
+                )
+                await self._server.start_socket(listening, context)
         except OSError as error:
-            raise InternalError(f"metrics cannot be served on {self._host}:{self._port}: {error.strerror}") from error
+            address = join_address(self._host, self._port)
+            raise InternalError(f"metrics cannot be served on {address}: {error.strerror}") from error
 
     def _choose_certificate(self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> int | None:
         """Sets the certificate of a new connection. A node renews its certificate, and has none before it joins."""
@@ -101,7 +105,7 @@ def is_loopback(host: str) -> bool:
 
 def check_reach(address: str, token_file: Path | None) -> None:
     """Raises InvalidArgument if other hosts can reach `address` (HOST:PORT) and there is no token."""
-    if token_file is None and not is_loopback(address.rpartition(":")[0]):
+    if token_file is None and not is_loopback(address.rpartition(":")[0].strip("[]")):
         raise InvalidArgument(
             f"metrics on {address}: other hosts could read them; name a file with a bearer token (--metrics-token) "
             "or serve them on 127.0.0.1"

@@ -7,6 +7,7 @@ import socket
 import ssl
 from collections.abc import Callable
 
+from swarm.addresses import join_address
 from swarm.errors import InvalidArgument, Unavailable
 from swarm.names import MANAGER_TLS_NAME
 
@@ -17,7 +18,7 @@ MAX_CHAIN = 8  # certificates; the rest of a longer chain is ignored
 def shown_chain(host: str, port: int) -> list[bytes]:
     """The server's certificates (DER), leaf first. Raises Unavailable if no TLS server responds, InvalidArgument if
     `host` is not a valid host name or address."""
-    target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    target = join_address(host, port)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.check_hostname = False

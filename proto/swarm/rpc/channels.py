@@ -61,6 +61,8 @@ def open_channel(
 
 def _target(address: str) -> str:
     """gRPC would start its DNS resolver even for an IP address."""
+    if re.fullmatch(r"\[[0-9a-f:]+\]:[0-9]+", address):
+        return f"ipv6:{address}"
     return f"ipv4:{address}" if re.fullmatch(r"[0-9.]+:[0-9]+", address) else address
 
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, TypeVar
 
+from swarm.addresses import bracketed
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT
 from swarm.specs import wording
@@ -120,19 +121,29 @@ def _ranges(  # noqa: PLR0917 – the parts of one port, and their source text
 
 
 def host_ip(text: str, where: str) -> str:
-    """Parses the addresses at which a port is open: `127.0.0.1` or `10.0.0.0/8`. Empty if these are all."""
+    """Parses the addresses at which a port is open: `127.0.0.1`, `10.0.0.0/8` or `[::1]`. Empty if these are all."""
     if text in _EVERYWHERE:
         return ""
     if ":" in text:
-        raise InvalidArgument(
-            f"{where} {text!r} is an IPv6 address, and services have IPv4 only; write an IPv4 address"
-        )
+        return _ipv6_address(text, where)
     try:
         return str(ipaddress.IPv4Network(text)).removesuffix("/32")
     except ValueError as error:
         raise InvalidArgument(
             f"{where} {text!r} is not an IPv4 address or subnet; write it as 127.0.0.1 or 10.0.0.0/8 ({error})"
         ) from None
+
+
+def _ipv6_address(text: str, where: str) -> str:
+    try:
+        address = ipaddress.IPv6Address(text[1:-1] if text.startswith("[") and text.endswith("]") else text)
+    except ValueError:
+        raise InvalidArgument(
+            f"{where} {text!r} is not an IPv6 address; write one like [::1], without a subnet"
+        ) from None
+    if address.is_link_local or address.is_multicast or address.scope_id or address.ipv4_mapped:
+        raise InvalidArgument(f"{where} ports cannot be published on {text!r}; write [::1] or a routable address")
+    return "" if address.is_unspecified else str(address)
 
 
 def _range(word: str, text: str, where: str) -> range:
@@ -153,7 +164,8 @@ def _port(word: str, text: str, where: str) -> int:
 def describe(ports: Iterable[types.PortConfig]) -> str:
     """`*:8080->80/tcp, 127.0.0.1:53->53/udp`. A `?` means that the swarm has not chosen the port yet."""
     return ", ".join(
-        f"{port.host_ip or '*'}:{port.published_port or '?'}->{port.target_port}/{_protocol(port)}" for port in ports
+        f"{bracketed(port.host_ip) or '*'}:{port.published_port or '?'}->{port.target_port}/{_protocol(port)}"
+        for port in ports
     )
 
 
@@ -234,7 +246,7 @@ def _check_port(field: str, port: types.PortConfig) -> None:
 
 def show_port(port: types.PortConfig) -> str:
     mode = wording.enum_word(types.PublishMode.DESCRIPTOR, port.mode) or "ingress"
-    address = f"{port.host_ip}:" if port.host_ip else ""
+    address = f"{bracketed(port.host_ip)}:" if port.host_ip else ""
     return f"{address}{port.published_port or 'to be chosen'} -> {port.target_port}/{_protocol(port)} ({mode})"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 
 from swarm.errors import InvalidArgument
@@ -11,13 +12,13 @@ MAX_SOURCES = 1000
 
 
 def parse_source(text: str, where: str) -> str:
-    """An IPv4 address or subnet in the stored form, such as `192.0.2.7/32`. Raises InvalidArgument."""
-    try:
-        return str(ipaddress.IPv4Network(text.strip()))
-    except ValueError:
-        raise InvalidArgument(
-            f"{where}: {text!r} is not an IPv4 address or subnet; write it like 192.0.2.7 or 192.0.2.0/24"
-        ) from None
+    """An IP address or subnet in the stored form, such as `192.0.2.7/32`. Raises InvalidArgument."""
+    with contextlib.suppress(ValueError):
+        if "%" not in text:  # a zone names an interface of one host
+            return str(ipaddress.ip_network(text.strip()))
+    raise InvalidArgument(
+        f"{where}: {text!r} is not an IP address or subnet; write it like 192.0.2.7, 192.0.2.0/24 or 2001:db8::/32"
+    )
 
 
 def firewall_settings(spec: ClusterSpec) -> FirewallSettings:

@@ -343,6 +343,9 @@ class FakeDataPlane:
         await asyncio.sleep(0)
         self.namespaces.discard(task_id)
 
+    def ipv6_ports(self) -> tuple[()]:
+        return ()
+
     async def port_conflicts(self, ports: Collection[PortKey] | None = None) -> dict[PortKey, str]:
         return {port: program for port, program in self.programs.items() if ports is None or port in ports}
 

@@ -10,6 +10,7 @@ from itertools import chain
 from typing import Annotated, Any
 
 import typer
+from swarm.addresses import join_address
 from swarm.errors import InvalidArgument, NotFound, SwarmError
 from swarm.v1 import containers_pb2 as containers
 
@@ -152,7 +153,7 @@ def ports_text(ports: Iterable[dict[str, Any]]) -> str:
 def _range(row: Sequence[tuple[str, str, int, int]]) -> str:
     (address, protocol, outside, inside), last = row[0], row[-1]
     ranges = [f"{first}-{end}" if end > first else str(first) for first, end in ((outside, last[2]), (inside, last[3]))]
-    return f"{address}:{ranges[0]}->{ranges[1]}/{protocol}" if outside else f"{ranges[1]}/{protocol}"
+    return f"{join_address(address, ranges[0])}->{ranges[1]}/{protocol}" if outside else f"{ranges[1]}/{protocol}"
 
 
 def inspect(
@@ -192,7 +193,7 @@ def port(
     number, _, protocol = wanted.partition("/")
     found = ContainerHost(session(context), node).find(reference)
     places = [
-        (f"{one.container_port}/{one.protocol or 'tcp'}", f"{one.host_ip or '0.0.0.0'}:{one.host_port}")
+        (f"{one.container_port}/{one.protocol or 'tcp'}", join_address(one.host_ip or "0.0.0.0", one.host_port))
         for one in found.ports
     ]
     if wanted:

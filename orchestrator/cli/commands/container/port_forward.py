@@ -8,6 +8,7 @@ import threading
 from typing import Annotated
 
 import typer
+from swarm.addresses import join_address
 
 from orchestrator.cli.container_host import session_caller
 from orchestrator.cli.formatting import output
@@ -40,7 +41,7 @@ def port_forward(
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
             listener = socket.create_server((address, local), family=family)
             waiting.register(listener, selectors.EVENT_READ, remote)
-            output.note(f"Forwarding {address}:{listener.getsockname()[1]} to port {remote} of {target}")
+            output.note(f"Forwarding {join_address(address, listener.getsockname()[1])} to port {remote} of {target}")
         while True:
             for key, _ in waiting.select():
                 assert isinstance(key.fileobj, socket.socket)

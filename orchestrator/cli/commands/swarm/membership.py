@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import dataclass
 from typing import Annotated
 
@@ -66,11 +67,14 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
         listen_address=options.listen_addr,
         data_path_address=options.data_path_addr,
         spec=options.spec(),
+        never_encrypt=options.encrypted is False,
         availability=one_of(AVAILABILITIES, options.availability, "--availability"),
     )
     with Reminders(output.note, "initializing the swarm"):
         response = session(context).local().call(lambda stub: stub.Init, request, timeout=MEMBERSHIP_TIMEOUT)
     output.line(f"Swarm initialized: this host, {response.node_id}, is now a manager.")
+    if response.encrypted_for_ipv6:
+        output.line("The swarm is encrypted, because overlay networks need that between hosts with IPv6 addresses.")
     output.line()
     output.line("To add a worker to this swarm, run on it:")
     output.line()
@@ -84,8 +88,8 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
         show_unlock_key(session(context))
 
 
-def join_command(token: str, address: str) -> str:
-    return f"swarmctl swarm join --token {token} {address}"
+def join_command(token: str, *addresses: str) -> str:
+    return f"swarmctl swarm join --token {token} {shlex.join(addresses)}"  # a shell reads brackets as a pattern
 
 
 @dataclass
@@ -159,7 +163,7 @@ def join_token(
         output.line()
     output.line(f"To add a {role} to this swarm, run on it:")
     output.line()
-    output.line(f"    {join_command(token, ' '.join(response.addresses))}")
+    output.line(f"    {join_command(token, *response.addresses)}")
     if response.firewall:
         output.line(f"\n{_ALLOW_FIRST}")
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
+from swarm.addresses import split_address
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.names import SOCKET_GROUP, VXLAN_PORT
 from swarm.specs.sources import parse_source
@@ -238,7 +239,7 @@ class _Setup:
         newcomers = [server for server in self.plans if server not in self.nodes]
         tokens = managers.call(lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest())
         sources, failures = each(
-            newcomers, lambda one: steps.source_address(one, tokens.addresses[0].partition(":")[0])
+            newcomers, lambda one: steps.source_address(one, split_address(tokens.addresses[0])[0])
         )
         fail(failures, UNFINISHED)
         cluster = _cluster(managers)

@@ -46,7 +46,8 @@ def test_options_have_the_documented_defaults() -> None:
 
 
 def test_a_metrics_token_opens_the_metrics_to_other_hosts() -> None:
-    options = parse(["--metrics-token", "/token"])
+    assert parse(["--metrics-token", "/token", "--ipv6-ports", "on"]).metrics == "[::]:9324"
+    options = parse(["--metrics-token", "/token", "--ipv6-ports", "off"])
     assert (options.metrics, options.manager_metrics) == ("0.0.0.0:9324", "0.0.0.0:9323")
     assert parse(["--metrics-token", "/token", "--metrics", "off"]).metrics == ""
 

@@ -111,7 +111,7 @@ def test_ports(text: str, expected: list[types.PortConfig]) -> None:
     [
         ("", "not a port"), ("x", "not a port"), ("0", "not a port"), ("65536:80", "65536"), ("8080:80/sctp", "tcp or udp"),
         (":80", "lacks the published port"), ("127.0.0.1:80", "'127.0.0.1' is not a port"),
-        ("[::1]:8080:80", "IPv6 address, and services have IPv4 only"),
+        ("[fd00::/8]:8080:80", "not an IPv6 address"),
         ("localhost:8080:80", "'localhost' is not an IPv4 address"),
         ("10.1.2.3/8:8080:80", "write it as 127.0.0.1 or 10.0.0.0/8 .*has host bits set"),
         ("8000-8001:80", "same length"), ("8001-8000:80-81", "ends before"), ("published=80", "target=PORT"),

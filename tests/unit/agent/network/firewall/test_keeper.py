@@ -118,6 +118,7 @@ async def test_the_proxys_ports_are_open_only_while_it_runs(
     members = replace(MEMBERS, public=(80, 443))
     async with running(tmp_path, ON, lambda: members) as firewall:
         before, members = kernel.commands, MEMBERS
+        closed.clear()
         firewall.changed()
         await closed.wait()
     assert "tcp dport 443 " in before

@@ -7,6 +7,7 @@ import pytest
 from agent.network.firewall import openings
 from agent.network.firewall.chains import base_chains
 from agent.network.firewall.table import Access
+from agent.network.ipv6.listeners import Listener
 from tests.unit.agent.network.firewall.rulesets import DROPS_INPUT, KNOWN, OURS, firewalld, table, ufw
 
 PACKETS = openings.needed(Access("192.0.2.1", frozenset()), ["eth0"])
@@ -58,3 +59,18 @@ def test_the_panic_mode_of_firewalld_stays_closed() -> None:
 def test_only_our_rule_is_removed() -> None:
     (chain,) = base_chains(table("ip filter", {"INPUT": [DROPS_INPUT, KNOWN, OURS, "meta mark 0x00000001 accept"]}))
     assert openings.closing(chain) == [["nft", "delete rule ip filter INPUT handle 101"]]
+
+
+@pytest.mark.parametrize(
+    ("access", "opens"),
+    [
+        (Access("192.0.2.1", frozenset()), False),
+        (Access("192.0.2.1", frozenset(), relayed=(Listener("udp", 53),)), True),
+        (Access("192.0.2.1", frozenset(), public=(443,)), True),
+        (Access("192.0.2.1", frozenset({"2001:db8::2"})), True),
+    ],
+)
+def test_rules_for_ipv6_change_only_if_something_listens_there(access: Access, opens: bool) -> None:
+    packets = openings.needed(access, ["eth0"])
+    commands = [each[:6] for chain in base_chains(ufw(family="ip6")) for each in openings.opening(chain, packets)]
+    assert commands == [["ip6tables-nft", "-t", "filter", "-I", "INPUT", "2"]] * opens

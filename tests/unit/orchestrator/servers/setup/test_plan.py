@@ -51,7 +51,7 @@ def wish(text: str) -> Wish:
         ({"ports": {"4789/udp": "the kernel"}}, "", "port 4789/udp"),
         ({"hostname": "a"}, "", "node rm n1"),
         ({"has_record": True}, "", "swarmd does not answer"),
-        ({"addresses": []}, "", "no IPv4 address"),
+        ({"addresses": []}, "", "no IP address"),
         ({}, ",advertise-addr=eth7", "no address or interface eth7; it has 10.0.0.2 (eth0)"),
         ({}, ",listen-addr=10.0.0.9", "no address or interface 10.0.0.9"),
         ({**MEMBER, "cluster_id": "theirs"}, "", "another swarm"),

@@ -159,7 +159,7 @@ def test_restart_no_means_never() -> None:
         ("security_opt: ['seccomp:unconfined']", "services.web.security_opt: 'seccomp:unconfined' is not possible"),
         ("platform: windows/amd64", "services.web.platform: 'windows/amd64' is not a platform of Linux"),
         ("privileged: true", "services.web.privileged: tasks are isolated"),
-        ("ports: ['[::1]:5432:5432']", "services.web.ports: '::1' is an IPv6 address"),
+        ("ports: ['[ff02::1]:5432:5432']", "services.web.ports: ports cannot be published on 'ff02::1'"),
         ("ports: ['9000-9010:90']", "services.web.ports: the swarm cannot choose a port from 9000-9010"),
         ("networks: {default: {ipv4_address: 10.0.0.9}}", "the swarm chooses the addresses"),
         ("volumes: ['./conf:/conf:ro']", "/p/conf does not exist, or has no files"),

@@ -1,0 +1,47 @@
+"""What the relay listens on, and where it connects. Pure.
+
+The relay connects to the host's own published port on IPv4, so balancing and draining stay in the kernel's tables. It uses a
+loopback address that stands for the port's IPv6 address. A port that is bound to an IPv6 address is open on IPv4 only there.
+If the tables are lost, the relay does not expose a process that listens on 127.0.0.1.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable
+from ipaddress import IPv4Address
+from typing import NamedTuple
+
+MODULE = "agent.network.ipv6.relay"
+SOCKET = "ipv6.sock"  # in the run directory
+MAX_MESSAGE = 16 << 20  # bytes
+ANY, LOOPBACK = "::", "::1"
+_STAND_INS, _STAND_IN_COUNT = IPv4Address("127.128.0.0"), (1 << 23) - 1  # without the broadcast address
+
+
+class Listener(NamedTuple):
+    """A published port on one IPv6 address of the host, or on all."""
+
+    protocol: str  # tcp, udp
+    number: int
+    address: str = ANY
+
+    @property
+    def target(self) -> tuple[str, int]:
+        return ipv4_side(self.address), self.number
+
+
+def ipv4_side(address: str) -> str:
+    """Where the kernel's tables open a port that is bound to this address. Only an IPv6 address differs from it."""
+    return str(_STAND_INS + zlib.crc32(address.encode()) % _STAND_IN_COUNT) if ":" in address else address
+
+
+def listeners(ports: Iterable[tuple[str, int, str]], *, on_all: bool) -> list[Listener]:
+    """`ports`: protocol, number, and the bound address or "". `on_all`: whether those without an address are relayed."""
+    return sorted(
+        {
+            Listener(protocol, number, address or ANY)
+            for protocol, number, address in ports
+            if ":" in address or (on_all and not address)
+        }
+    )

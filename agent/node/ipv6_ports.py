@@ -1,0 +1,30 @@
+"""Whether this host opens published ports on IPv6, if `swarmd --ipv6-ports` does not say.
+
+A new host does. A host that ran containers with an earlier release does not, because its operator's rules may protect
+only IPv4. The first start decides, and stores the result.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+FILE_NAME = "ipv6-ports"
+ON, OFF = "on", "off"
+
+
+def default(state: Path) -> str:
+    with contextlib.suppress(OSError):
+        if (stored := (state / FILE_NAME).read_text(errors="replace").strip()) in (ON, OFF):
+            return stored
+    with contextlib.suppress(OSError):  # swarmd refuses such a directory later
+        if (state / "node.json").exists() or any(state.glob("engine/containers/*")):
+            return OFF
+    return ON
+
+
+def store_default(state: Path) -> None:
+    path, value = state / FILE_NAME, default(state)
+    with contextlib.suppress(OSError):  # the disk is full; the next start decides again
+        if not path.exists() or not path.stat().st_size:
+            path.write_text(f"{value}\n")

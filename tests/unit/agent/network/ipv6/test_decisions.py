@@ -1,0 +1,75 @@
+"""Which ports and addresses a host uses on IPv6."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from swarm import older_agents
+from swarm.feature_levels import IPV6_PORTS, needed_level
+from swarm.specs.ports import describe, published
+from swarm.v1.dispatcher_pb2 import AssignedObject, ServiceEndpoint
+from swarm.v1.types_pb2 import ServiceSpec
+
+from agent.network.ipv6 import addresses
+from agent.network.ipv6.listeners import Listener, ipv4_side, listeners
+from agent.node import ipv6_ports
+from agent.node.options import parse
+
+
+def test_a_port_with_an_ipv4_address_is_never_relayed_and_one_with_an_ipv6_address_always() -> None:
+    ports = [("tcp", 1, ""), ("tcp", 2, "127.0.0.1"), ("udp", 3, "10.0.0.0/8"), ("udp", 4, "::1")]
+    assert listeners(ports, on_all=False) == [Listener("udp", 4, "::1")]
+    assert listeners(ports, on_all=True) == [Listener("tcp", 1), Listener("udp", 4, "::1")]
+
+
+def test_each_ipv6_address_has_a_loopback_address_of_its_own() -> None:
+    sides = {ipv4_side(address) for address in ("::", "::1", "2001:db8::1", "2001:db8::2")}
+    assert len(sides - {"127.0.0.1"}) == 4 and all(IPv4Address(one).is_loopback for one in sides)
+    assert [ipv4_side(one) for one in ("", "192.0.2.1")] == ["", "192.0.2.1"]
+
+
+def test_older_nodes_never_get_a_port_with_an_ipv6_address() -> None:
+    ports = published("[2001:DB8:0::1]:8080:80")
+    assert describe(ports) == "[2001:db8::1]:8080->80/tcp"
+    assert needed_level(ServiceSpec(ports=ports)).level == IPV6_PORTS
+    whole = AssignedObject(service=ServiceEndpoint(ports=ports))
+    sent = older_agents.separated(whole)
+    assert not sent.service.ports and not sent.limited_ports
+    assert older_agents.joined(sent) == whole
+
+
+def test_only_a_new_host_opens_its_ports_on_ipv6_by_itself(tmp_path: Path) -> None:
+    def opens(state: Path, *flags: str) -> bool:
+        state.mkdir(exist_ok=True)
+        ipv6_ports.store_default(state)
+        return parse(["--state-dir", str(state), *flags]).ipv6_ports
+
+    new, member, alone = (tmp_path / name for name in ("new", "member", "alone"))
+    assert opens(new) and not opens(new, "--ipv6-ports=off")
+    (alone / "engine/containers/1").mkdir(parents=True)
+    member.mkdir()
+    for state in (new, member):
+        (state / "node.json").touch()
+    assert opens(new) and not opens(member) and not opens(alone)
+    (member / "node.json").unlink()
+    assert not opens(member) and opens(member, "--ipv6-ports=on")
+
+
+def test_only_lasting_addresses_and_real_default_routes_count(tmp_path: Path) -> None:
+    assert (addresses.stable_addresses(tmp_path), addresses.default_routes(tmp_path)) == ([], [])
+    rows = (
+        ("0000", "10 80 lo"),
+        ("fe80", "20 80 eth0"),
+        ("fd00", "00 80 eth0"),
+        ("2a00", "00 01 eth0"),
+        ("2a01", "00 00 eth1"),
+    )
+    (tmp_path / "if_inet6").write_text("".join(f"{start}{1:028x} 02 40 {rest}\n" for start, rest in rows))
+    assert addresses.stable_addresses(tmp_path) == [("2a01::1", "eth1"), ("fd00::1", "eth0")]
+    zero = "0" * 32
+    routes = (("40", "00000100", "eth0"), ("00", "00000400", "eth1"), ("00", "ffffffff", "lo"))
+    (tmp_path / "ipv6_route").write_text(
+        "".join(f"{zero} {n} {zero} 00 {zero} {metric} 1 0 3 {name}\n" for n, metric, name in routes)
+    )
+    assert addresses.default_routes(tmp_path) == [(1024, "eth1")]
