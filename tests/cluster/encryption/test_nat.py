@@ -41,6 +41,10 @@ volumes:
   data:
     x-copies: {count: 3, every: 2s}
 """
+CLOSED_FIREWALL = """table inet filter {
+ chain input { type filter hook input priority 0; policy drop; iif lo accept; ct state established,related accept; }
+ chain forward { type filter hook forward priority 0; policy drop; }
+}"""
 
 
 def run_in(namespace: str, *command: str) -> None:
@@ -66,6 +70,10 @@ def run_everywhere(lab: TestLab, directory: Path) -> None:
     lab.swarmctl("service", "create", "--name=web", "--mode=global", "--network=default", "shop")
 
 
+def rules(lab: TestLab, host: str) -> str:
+    return lab.swarmctl("lab", "exec", host, "--", "nft", "list", "table", "inet", "filter")
+
+
 def connection(lab: TestLab, host: str) -> str:
     return " ".join(lab.swarmctl("node", "inspect", "--pretty", host).split())
 
@@ -82,10 +90,15 @@ def leave(lab: TestLab, host: str) -> None:
 
 @pytest.fixture(scope="module")
 def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestLab]:
-    """w2 and w3 are behind NAT and run `web`. The database begins on w2."""
+    """w2 and w3 are behind NAT and run `web`. The database begins on w2. Each host has a closed firewall."""
     with temporary_lab(1, 3, with_registry=False, nat=2) as lab:
         isolate(lab)
         lab.swarmctl("swarm", "update", "--firewall")
+        with lab.long_heartbeat():
+            for each in lab.layout.hosts:
+                run_in(each.namespace, "nft", CLOSED_FIREWALL)
+            for each in lab.layout.hosts:
+                eventually(lambda name=each.name: "swarmctl" in rules(lab, name))
         for availability in ("pause", "active"):
             for host in ("m1", "w1", "w3"):
                 lab.swarmctl("node", "update", "--availability", availability, host)
