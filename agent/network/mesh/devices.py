@@ -22,10 +22,11 @@ from agent.network.mesh import namespace
 from agent.network.mesh.kernel import KernelWireGuard
 from agent.network.mesh.keys import KeyPair
 from agent.network.mesh.plan import slot_of
-from agent.network.mesh.userspace import PROGRAM, UserspaceWireGuard
+from agent.network.mesh.userspace import UserspaceWireGuard
 from agent.network.mesh.wireguard import Device, Peer, WireGuard
 
-PORT_TIMEOUT = 5.0  # seconds; wireguard-go needs up to one to open or close its port
+OPEN_TIMEOUT = 10.0  # seconds; wireguard-go needs up to one to open its port
+CLOSE_TIMEOUT = 0.5  # for the port of a device that was just deleted
 
 
 @dataclass
@@ -68,16 +69,14 @@ class Devices:
                 if (device.private_key, device.port) != (key.private, port):
                     wireguard.configure(name, key.private, port)
             iproute.start_link(name, mtu)
-        if not _port_becomes(port, used=True):
+        if not _port_becomes(port, used=True, timeout=OPEN_TIMEOUT):
             raise OSError(errno.EIO, f"WireGuard does not open UDP port {port}")
         self.ready[generation] = known or Programmed(key.public, wireguard)
 
     def _create(self, name: str, port: int) -> WireGuard:
         interfaces.remove_ports([name])  # an agent was killed before it had moved the device
-        program = listeners.find_programs([("udp", port)]).get(("udp", port))
-        if program and not (
-            program.startswith(PROGRAM) and _port_becomes(port, used=False)
-        ):  # the last one may be exiting
+        if not _port_becomes(port, used=False, timeout=CLOSE_TIMEOUT):
+            program = listeners.find_programs([("udp", port)]).get(("udp", port), "another program")
             raise OSError(errno.EADDRINUSE, f"{program} uses UDP port {port}, which WireGuard needs; stop that program")
         wireguard: WireGuard = KernelWireGuard()
         try:
@@ -116,9 +115,9 @@ class Devices:
         return [one for one in self.ready if self.name(one) not in links or not links[self.name(one)].up]
 
 
-def _port_becomes(port: int, *, used: bool) -> bool:
+def _port_becomes(port: int, *, used: bool, timeout: float) -> bool:
     """Reads the kernel's list, because a test with a socket could take the port from WireGuard."""
-    deadline = time.monotonic() + PORT_TIMEOUT
+    deadline = time.monotonic() + timeout
     while (f":{port:04X} 00000000" in _udp_sockets()) != used:
         if time.monotonic() > deadline:
             return False

@@ -132,7 +132,7 @@ def test_a_closed_second_port_stops_the_rotation_and_not_the_traffic(swarm: Test
 
 
 def test_doctor_finds_a_node_without_handshakes(swarm: TestLab, pair: Pair) -> None:
-    rule = "type filter hook input priority 0; udp dport { %d, %d } drop;" % WIREGUARD_PORTS
+    rule = "type filter hook input priority 0; udp dport { 7947, 7948 } drop;"
     on(swarm, "w2", "nft", f"add table inet cloud {{ chain input {{ {rule} }}; }}")
     said = swarm.run("doctor").stdout
     on(swarm, "w2", "nft", "delete table inet cloud")

@@ -5,13 +5,13 @@ from __future__ import annotations
 import random
 
 import pytest
+from swarm.v1.dispatcher_pb2 import NodePeer
+from swarm.v1.types_pb2 import MeshPeer
 
 from agent.network.mesh import path_mtu
 from agent.network.mesh.plan import KEEPALIVE, Members, awaited_nodes, peers_of, sightings
 from agent.network.mesh.userspace import parse_device
 from agent.network.mesh.wireguard import Device, Peer
-from swarm.v1.dispatcher_pb2 import NodePeer
-from swarm.v1.types_pb2 import MeshPeer
 
 NOW = 1_000_000.0
 
