@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from swarm.errors import FailedPrecondition
 from swarm.mesh import ENCRYPTED_OPTION, asks_for_encryption
-from swarm.names import WIREGUARD_PORTS
+from swarm.names import WIREGUARD_PORTS, some_of
 from swarm.specs.ports import port_key
 from swarm.v1.types_pb2 import ClusterSpec, NetworkSpec, Node, PortConfig, ServiceSpec
 
@@ -72,6 +72,4 @@ def _mesh_port(ports: Iterable[PortConfig]) -> int | None:
 
 
 def _names(nodes: Iterable[Node]) -> str:
-    names = sorted(map(node_name, nodes))
-    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-    return ", ".join(names[:MAX_NAMED]) + more
+    return some_of(sorted(map(node_name, nodes)), MAX_NAMED)
