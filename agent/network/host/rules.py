@@ -154,9 +154,9 @@ def host_table(
     opened = openings(targets)
     tunnel_port = ordered[0].port if ordered else names.VXLAN_PORT
     chains = {**opened.chains, **_filters(tunnel_port), "source_nat": _postrouting(ordered)}
-    if encrypted := sorted({overlay.subnet for overlay in ordered if overlay.encrypted and overlay.gateway}):
-        # If another program deletes a bridge, the packets of published ports and the proxy would follow the default route.
-        rule = f'ip daddr {{ {", ".join(encrypted)} }} oifname != "{BRIDGE_PREFIX}*" oifname != "lo" drop'
+    if subnet := next((overlay.subnet for overlay in ordered if overlay.encrypted and overlay.ingress), ""):
+        # If another program deletes its bridge, the packets of published ports and the proxy would follow the default route.
+        rule = f'ip daddr {subnet} oifname != "{BRIDGE_PREFIX}*" oifname != "lo" drop'
         chains["astray"] = Chain((rule,), "type filter hook postrouting priority 0; policy accept;")
     return Table(
         "ip",

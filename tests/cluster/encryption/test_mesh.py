@@ -17,6 +17,7 @@ import pytest
 from swarm.mesh import HOSTS, address_in
 from swarm.names import AGENT_PORT, WIREGUARD_PORTS
 
+from agent.network.layout import bridge_name
 from orchestrator.lab import hosts, wiring
 from tests.cluster.encryption.wire import (
     SECRET,
@@ -166,6 +167,19 @@ def test_nothing_is_sent_plain_while_parts_of_a_host_are_broken(swarm: TestLab, 
         swarm.wait_ready()
         eventually(lambda: Pair(swarm, "open", "w1", "w2")).wait_connected()
     assert (seen.plain, seen.vxlan) == (0, 0)
+
+
+def test_packets_of_published_ports_do_not_leave_plain_without_their_bridge(swarm: TestLab, pair: Pair) -> None:
+    (ingress,) = (one for one in swarm.json("network", "ls") if one["spec"]["ingress"])
+    with swarm.long_heartbeat(), socket_in(host_namespace(swarm, "w1"), socket.AF_INET, socket.SOCK_DGRAM) as proxy:
+        with swarm.paused("w1", manager=False):
+            on(swarm, "w1", "ip", "link", "delete", bridge_name(ingress["vni"]))
+            # The lab's switch stands in for the router of the default route.
+            on(swarm, "w1", "ip", "route", "add", ingress["subnet"], "via", swarm.layout.registry_address)
+            with pytest.raises(PermissionError):
+                proxy.sendto(SECRET, (ingress["gateway"][:-1] + "2", 80))
+            on(swarm, "w1", "ip", "route", "delete", ingress["subnet"])
+        eventually(lambda: swarm.who("w1", PORT))
 
 
 def test_other_nodes_reach_only_the_agent_of_a_host_through_the_mesh(swarm: TestLab, pair: Pair) -> None:
