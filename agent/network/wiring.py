@@ -189,8 +189,11 @@ class Wiring:
         """Leaves out what only standalone containers have: earlier releases read the wirings of tasks."""
         fields = asdict(self)
         del fields["owner"]
+        # Earlier releases would write an IPv6 address into their IPv4 rules, so these ports get a key that they skip.
+        fields["ipv6_ports"] = [port for port in fields["ports"] if ":" in port["address"]]
+        fields["ports"] = [port for port in fields["ports"] if ":" not in port["address"]]
         for optional in (fields, *fields["interfaces"]):
-            for name in ("ports", "search", "cidr6", "gateway6", *_LISTS):
+            for name in ("ports", "ipv6_ports", "search", "cidr6", "gateway6", *_LISTS):
                 if not optional.get(name, True):
                     del optional[name]
         return json.dumps(fields)
@@ -209,7 +212,7 @@ class Wiring:
             interfaces,
             tuple(fields["nameservers"]),
             fields.get("stack", ""),
-            tuple(OpenPort(**port) for port in fields.get("ports", ())),
+            tuple(OpenPort(**port) for name in ("ports", "ipv6_ports") for port in fields.get(name, ())),
             tuple(fields.get("search", ())),
             owner,
         )

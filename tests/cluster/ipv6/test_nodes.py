@@ -62,5 +62,4 @@ def test_hosts_with_only_ipv6_form_an_encrypted_swarm_behind_firewalls(tmp_path:
             urllib.request.Request(f"https://[{first.address}]:9323/sd/nodes", headers=token), timeout=30
         ) as page:
             assert f"[{second.address}]:9324" in page.read().decode()
-        doctor = lab.run("doctor").stdout
-        assert not any(word in doctor for word in ("firewall", "reach", "arrive")), doctor
+        assert "No problems" in eventually(lambda: lab.swarmctl("doctor"))

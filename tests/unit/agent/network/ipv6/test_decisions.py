@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from ipaddress import IPv4Address
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from agent.network.ipv6 import addresses
 from agent.network.ipv6.listeners import Listener, ipv4_side, listeners
+from agent.network.wiring import OpenPort, Wiring
 from agent.node import ipv6_ports
 from agent.node.options import parse
 
@@ -37,6 +39,12 @@ def test_older_nodes_never_get_a_port_with_an_ipv6_address() -> None:
     sent = older_agents.separated(whole)
     assert not sent.service.ports and not sent.limited_ports
     assert older_agents.joined(sent) == whole
+
+
+def test_an_older_release_does_not_read_the_ipv6_port_of_a_container() -> None:
+    wiring = Wiring("id", "web", (), ports=(OpenPort("tcp", 1, 80), OpenPort("tcp", 2, 80, "::1")))
+    assert [port["number"] for port in json.loads(wiring.to_json())["ports"]] == [1]
+    assert Wiring.from_json(wiring.to_json()) == wiring
 
 
 def test_only_a_new_host_opens_its_ports_on_ipv6_by_itself(tmp_path: Path) -> None:
