@@ -56,7 +56,6 @@ MISSING = (
         "--external-ca",
         "the swarm is its own CA; `swarm ca --rotate --ca-cert --ca-key` takes one that you made",
     ),
-    ("swarm *", "--data-path-addr", "containers' traffic uses the address of `--advertise-addr`"),
     ("swarm *", "--max-snapshots --snapshot-interval", _RAFT),
     (
         "network create",

@@ -149,7 +149,11 @@ def data_path(text: str, advertised_address: str) -> str:
         raise InvalidArgument(
             f"--data-path-addr {text}: give an IP address of this host without a port, or an interface that has one"
         ) from error
-    return "" if address == advertised_address else address
+    if address == advertised_address:
+        return ""
+    if ipaddress.ip_address(address).is_loopback:
+        raise InvalidArgument(f"--data-path-addr {text}: no other host reaches a loopback address; give another one")
+    return address
 
 
 def check_listening(address: str) -> None:

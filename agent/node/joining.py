@@ -126,7 +126,7 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
             ) from error
     state = membership.local_state()
     if not request.behind_nat and ipaddress.ip_address(address).is_private:
-        source = await joining.source_seen(request.addresses, membership.tls.read().ca)
+        source = await joining.source_seen(joined.managers, membership.tls.read())
         state.warning = _nat_warning(address, source)
     return state
 

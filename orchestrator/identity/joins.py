@@ -25,6 +25,11 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
     check_reachable(snapshot, request.hostname, address)
     if request.data_path_address:
         check_reachable(snapshot, request.hostname, request.data_path_address, flag="--data-path-addr")
+        if ":" in request.data_path_address and not require_cluster(snapshot).spec.encryption.enabled:
+            raise FailedPrecondition(
+                "--data-path-addr: only encrypted tunnels can use IPv6; give an IPv4 address, or run `swarmctl swarm update "
+                "--encrypted` on a manager"
+            )
         # A node that has not connected yet has not reported its version.
         connected = (node for node in snapshot.nodes if node.description.engine_version)
         if older := sorted(node_name(node) for node in connected if level_of_node(node.description) < DATA_PATH):

@@ -29,10 +29,10 @@ from swarm.errors import (
 )
 from swarm.feature_levels import FINISH_UPGRADE, known_to_nodes
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
-from swarm.identity.peers import TlsFiles
+from swarm.identity.peers import TlsFiles, TlsMaterial
 from swarm.identity.tokens import JoinToken, ca_digest, parse_token
 from swarm.names import CLUSTER_PORT, ENROLMENT_PORT, MANAGER_TLS_NAME
-from swarm.rpc.channels import open_enrolment_channel
+from swarm.rpc.channels import open_channel, open_enrolment_channel
 from swarm.rpc.retry import Backoff, retry
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import EnrolmentStub
@@ -106,10 +106,10 @@ async def join(
     return Joined(response.node_id, response.cluster_id, response.role, tuple(response.managers), response.firewall)
 
 
-async def source_seen(addresses: Sequence[str], ca_pem: bytes) -> str:
-    """The address from which this host's calls arrive at a manager. Empty if none of `addresses` says it."""
-    for address in addresses:
-        async with open_enrolment_channel(with_default_port(address), ca_pem, MANAGER_TLS_NAME) as channel:
+async def source_seen(managers: Sequence[str], tls: TlsMaterial) -> str:
+    """The address from which a member's calls arrive at the managers' cluster ports. Empty if no manager says it."""
+    for address in managers:
+        async with open_channel(address, tls, MANAGER_TLS_NAME) as channel:
             with contextlib.suppress(grpc.aio.AioRpcError):
                 response = await EnrolmentStub(channel).GetSource(
                     enrolment_pb2.SourceRequest(), timeout=CONNECT_TIMEOUT

@@ -132,7 +132,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     **{"/swarm.v1.Raft/" + method: _MANAGER for method in ("Exchange", "InstallSnapshot")},
     **{"/swarm.v1.RaftMembership/" + method: _MANAGER for method in ("Join", "Leave", "List")},
     "/swarm.v1.Enrolment/Join": _ANONYMOUS,
-    "/swarm.v1.Enrolment/GetSource": _ANONYMOUS,
+    "/swarm.v1.Enrolment/GetSource": _NODE,
     "/swarm.v1.NodeAgent/TaskLogs": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeProxy/GetTraffic": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeCopies/Receive": _NODE,

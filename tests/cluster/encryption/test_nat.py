@@ -203,6 +203,7 @@ def test_tunnels_take_the_private_network(tmp_path: Path) -> None:
             run_in(host.namespace, "ip", "link", "set", "eth1", "up")
         init = ("swarm", "init", "--advertise-addr", first.address, "--firewall", "--allow-from", second.address)
         assert "an IP address of this host" in lab.refused(*init, "--data-path-addr=10.0.0.2", node="m1")[1]
+        assert "loopback" in lab.refused(*init, "--data-path-addr=lo", node="m1")[1]
         lab.swarmctl(*init, "--data-path-addr=eth1", node="m1")
         done = join(lab, "w1", "--data-path-addr=10.0.0.2")
         assert (done.returncode, done.stderr) == (0, "")

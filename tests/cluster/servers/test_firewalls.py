@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 
 import pytest
+from swarm.mesh import HOSTS, address_in
 
 from tests.support.lab import eventually
 from tests.support.servers import Host, Site, servers
@@ -150,6 +151,12 @@ def test_a_swarm_works_behind_every_firewall_and_only_members_reach_its_ports(si
     site.each(Host.kill)
     site.each(Host.boot)
     assert_swarm_works(site)
+
+    # Encryption needs other ports, and nodes behind NAT call agents at their addresses in the mesh.
+    first.swarmctl("swarm", "update", "--encrypted")
+    assert_swarm_works(site)
+    agents = {f"{address_in(HOSTS, number)}:7946" for number in range(1, len(SERVERS) + 1)}
+    soon(lambda: set(last.run(f"python3 - {' '.join(agents)}", stdin=CONNECT).stdout.split()) == agents)
 
     # A removed node must still hear of it from both managers, or its tasks would keep running.
     third.run("systemctl stop swarmd")

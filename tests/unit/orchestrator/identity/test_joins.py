@@ -99,3 +99,9 @@ def test_data_path_addresses_and_older_nodes_exclude_each_other() -> None:
     snapshot = joined(swarm(), "new", "192.0.2.3", data_path_address="172.16.0.3")
     with pytest.raises(FailedPrecondition, match="update it first"):
         check_join(snapshot, request("192.0.2.2", feature_level=4), WORKER)
+
+
+def test_a_data_path_on_ipv6_needs_encryption() -> None:
+    check_join(swarm(), request(data_path_address="2001:db8::2"), WORKER)
+    with pytest.raises(FailedPrecondition, match="only encrypted tunnels can use IPv6"):
+        check_join(swarm(encrypted=False), request(data_path_address="2001:db8::2"), WORKER)
