@@ -94,6 +94,21 @@ def assert_swarm_works(site: Site) -> None:
     soon(lambda: "firewall" not in site.hosts[0].swarmctl("status", check=False).stdout)
 
 
+def assert_ipv6_works(site: Site) -> None:
+    """Gives the hosts IPv6 addresses. Published ports and the proxy respond there, and a removed port is closed again."""
+    site.laptop.run("ip address add fd00:77::ff/64 dev eth0 nodad")
+
+    def works(host: Host) -> None:
+        address = f"fd00:77::{site.hosts.index(host) + 1}"
+        host.run(f"ip address add {address}/64 dev eth0 nodad; swarmctl run -d --name six -p [{address}]:8086:80 web")
+        for port in (INGRESS, HOST_MODE, STANDALONE, 8086, 80):
+            soon(lambda port=port: site.laptop.run(f"curl -sS -m 2 'http://[{address}]:{port}/'"))
+        host.swarmctl("rm", "--force", "six")
+        soon(lambda: not re.search("dport .*8086", host.run("nft list ruleset").stdout))
+
+    site.each(works)
+
+
 def our_rules(host: Host) -> list[str]:
     patterns = ("swarm_firewall", "mark (?:& .*)?0x53000000.*accept", r"sw\*.*trusted", "dport 7946.*accept")
     return re.findall("|".join(patterns), host.run("nft list ruleset").stdout)
@@ -122,6 +137,7 @@ def test_a_swarm_works_behind_every_firewall_and_only_members_reach_its_ports(si
     first.swarmctl("service", "create", "--name", "web", "--mode", "global", *ports, "web")
     site.each(lambda host: host.run(f"swarmctl run -d --name alone --restart always -p {STANDALONE}:80 web"))
     assert_swarm_works(site)
+    assert_ipv6_works(site)
 
     dockerfile = f"FROM web\nRUN timeout 30 wget -qO- http://{site.laptop.address}:8000/\n"
     for host in (first, second):

@@ -55,3 +55,12 @@ def test_any_fact_may_be_missing() -> None:
     for _ in range(200):
         lines = [line for line in PRINTED.splitlines() if rng.random() < 0.6]
         assert parse_facts("\n".join(lines), 0, 0).hostname == ("shop-1" if "hostname shop-1" in lines else "")
+
+
+def test_lasting_ipv6_addresses_are_facts_too() -> None:
+    text = """address 2: eth0    inet6 2001:db8::7/64 scope global temporary dynamic
+address 2: eth0    inet6 2001:db8::1/64 scope global dynamic mngtmpaddr
+route6 default via fe80::1 dev eth0 proto ra metric 1024
+"""
+    [found] = parse_facts(text, 0.0, 0.0).addresses
+    assert (str(found.ip), found.interface, found.default) == ("2001:db8::1", "eth0", True)

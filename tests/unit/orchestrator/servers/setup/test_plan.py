@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from ipaddress import IPv4Interface
+from ipaddress import ip_interface
 from typing import Any
 
 import pytest
@@ -28,7 +28,7 @@ MEMBER = {"version": "26.1.1", "state": "active", "node_id": "n1", "cluster_id":
 
 def host(name: str, addresses: str = "eth0=10.0.0.2/24", **changes: Any) -> Facts:
     """The interface eth0 has the default route."""
-    parsed = [(word.split("=")[0], IPv4Interface(word.split("=")[1])) for word in addresses.split()]
+    parsed = [(word.split("=")[0], ip_interface(word.split("=")[1])) for word in addresses.split()]
     own = [Address(one.ip, interface, (one.network,), interface == "eth0") for interface, one in parsed]
     return replace(Facts(name, name, "debian 12", "6.1.0-9", "amd64", "3.11", True, 1 << 34, 0, {}, own, []), **changes)
 
@@ -185,3 +185,15 @@ def test_the_settings_of_a_host_override_the_flags() -> None:
     for text in ("a,b", "a,role=", "a,role=boss", "a,destination=b", "a,availability=off", "a,listen-addr=eth0"):
         with pytest.raises(InvalidArgument):
             wish(text)
+
+
+@pytest.mark.parametrize(
+    ("second", "expected"),
+    [
+        ("eth0=192.0.2.2/24 eth0=2001:db8::2/64", ["192.0.2.1", "192.0.2.2"]),
+        ("eth0=2001:db8::2/64", ["2001:db8::1", "2001:db8::2"]),
+    ],
+)
+def test_hosts_take_ipv6_addresses_only_if_one_of_them_has_no_other(second: str, expected: list[str]) -> None:
+    plans, _ = plan({wish("a"): host("a", "eth0=192.0.2.1/24 eth0=2001:db8::1/64"), wish("b"): host("b", second)}, NEW)
+    assert [one.address for one in plans.values()] == expected
