@@ -96,7 +96,7 @@ def assert_swarm_works(site: Site) -> None:
 
 def assert_ipv6_works(site: Site) -> None:
     """Gives the hosts IPv6 addresses. Published ports and the proxy respond there, and a removed port is closed again."""
-    site.laptop.run("ip address add fd00:77::ff/64 dev eth0 nodad")
+    site.laptop.run("ip address add fd00:77::ff/64 dev eth0 nodad", user="root")
 
     def works(host: Host) -> None:
         address = f"fd00:77::{site.hosts.index(host) + 1}"
