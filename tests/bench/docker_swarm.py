@@ -10,12 +10,14 @@ import http.client
 import json
 import os
 import shutil
+import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import time
 import urllib.parse
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -108,6 +110,17 @@ class DockerSwarm:
         for mount in sorted((m for m in mounts if m.startswith(str(self._directory))), key=len, reverse=True):
             subprocess.run(["umount", "-l", mount], capture_output=True, check=False)
         shutil.rmtree(self._directory, ignore_errors=True)
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Pauses all daemons for the block. Containers and networks continue."""
+        for daemon in self._daemons.values():
+            daemon.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            for daemon in self._daemons.values():
+                daemon.send_signal(signal.SIGCONT)
 
     def _get(self, i: int, path: str) -> Any:
         connection = _UnixConnection(self._directory / str(i) / "docker.sock")

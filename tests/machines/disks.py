@@ -16,6 +16,12 @@ apt-get -qq install --no-install-recommends linux-image-cloud-amd64 udev apparmo
 echo update_initramfs=no >/etc/initramfs-tools/update-initramfs.conf  # machines boot from a copy
 """
 
+# For measurements beside Docker, and for a second view of WireGuard's devices.
+TOOLS = """
+apt-get -qq install --no-install-recommends docker.io iperf3 wireguard-tools
+systemctl disable docker docker.socket containerd
+"""
+
 # eth0 leads to QEMU's own network, and eth1 to the other machines. The kernel's command line has the address of eth1.
 SETTINGS = """
 mkdir -p etc/network etc/ssl/certs
@@ -65,6 +71,12 @@ def installed(suite: str) -> Path:
     return _disk(f"{suite}-disk-installed", image)
 
 
+def for_labs() -> Path:
+    """The same for a Debian 12 with the package of this checkout and `TOOLS`."""
+    tools = images.on_top("bookworm-tools", _with_kernel("bookworm", images.prepared("bookworm")), TOOLS)
+    return _disk("bookworm-labs-disk-installed", images.with_package("bookworm", tools))
+
+
 def _with_kernel(suite: str, image: list[Path]) -> list[Path]:
     return images.on_top(f"{suite}-kernel", image, f"SUITE={suite}{KERNEL}")
 
@@ -79,5 +91,6 @@ def _disk(name: str, image: list[Path]) -> Path:
 
 if __name__ == "__main__":
     fresh()
+    for_labs()
     for release in images.PYTHONS:
         installed(release)

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from orchestrator.servers.installation import layout
 from tests.machines import disks
 from tests.support.lab import eventually
 from tests.support.servers.host import execute
@@ -87,6 +88,11 @@ class Machine:
         """What a shell command prints there, also on standard error. Raises AssertionError if it fails."""
         ssh = [f"{self.directory}/ssh", self.name, f"exec 2>&1; {command}"]
         return execute(ssh, f"{self.name}: {command}", stdin=stdin, timeout=timeout).stdout
+
+    def run_module(self, module: str) -> str:
+        """Runs a module of this checkout's `tests` with the installed package. Returns what it prints."""
+        self.copy_project("tests")
+        return self.run(f"cd project && {layout.CURRENT}/bin/python -m {module}", timeout=3600)
 
     def copy_project(self, part: str = ".") -> None:
         """The files that git knows, as they are in this checkout, to /root/project."""

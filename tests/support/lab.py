@@ -14,6 +14,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tarfile
 import tempfile
 import time
 import urllib.request
@@ -411,6 +412,14 @@ class TestLab:
             shutil.copytree(EXAMPLE, context)
             shutil.copy(BUSYBOX, context / "busybox")
             self.swarmctl("image", "build", "-t", tag, str(context), timeout=120)
+
+    def import_busybox(self, tag: str, *programs: str) -> None:
+        """Makes an image that has only these programs of busybox. It needs neither a build nor a registry."""
+        with tempfile.NamedTemporaryFile(suffix=".tar") as file:
+            with tarfile.open(file.name, "w") as archive:
+                for program in programs:
+                    archive.add(BUSYBOX, f"bin/{program}")
+            self.swarmctl("image", "import", file.name, tag, timeout=600)
 
     def log_tails(self, lines: int) -> dict[str, str]:
         """The last lines of all daemons' logs, by HOST/LOG."""

@@ -113,8 +113,8 @@ class Pair:
             eventually(lambda: sender.send(SECRET) and unread(receiver), timeout=60)
 
     @contextlib.contextmanager
-    def lossless(self) -> Iterator[None]:
-        """Sends 100 numbered datagrams a second during the block. All must arrive."""
+    def lossless(self, pause: float = 0.01) -> Iterator[None]:
+        """Sends numbered datagrams during the block, `pause` seconds apart. All must arrive."""
         sent: list[bytes] = []
         received: list[bytes] = []
         with self.datagrams() as (sender, receiver):
@@ -127,7 +127,7 @@ class Pair:
                 received.extend(unread(receiver))
                 return sorted(set(sent) - set(received))
 
-            with repeating(send, 0.01):
+            with repeating(send, pause):
                 yield
             assert sent
             with contextlib.suppress(AssertionError):

@@ -1,0 +1,24 @@
+"""Encryption with the kernel's WireGuard. Cluster tests use wireguard-go if the kernel has none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.machines import disks, machine
+from tests.machines.machine import Machine
+
+
+@pytest.fixture(scope="module")
+def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
+    with machine.running([disks.for_labs()], tmp_path_factory.mktemp("machines")) as [booted]:
+        yield booted
+
+
+def test_the_kernel_has_the_peers_that_we_set_and_read(host: Machine) -> None:
+    assert "remove them" in host.run_module("tests.machines.inside.wireguard_devices")
+
+
+def test_traffic_stays_encrypted_and_complete_through_a_rotation_and_restarts(host: Machine) -> None:
+    assert "Restarts of swarmd lost nothing" in host.run_module("tests.machines.inside.wireguard_lab")
