@@ -132,7 +132,7 @@ class Pair:
             assert sent
             with contextlib.suppress(AssertionError):
                 eventually(lambda: not lost(), timeout=5)
-            assert not lost()
+            assert not lost(), f"{self.address} did not get {lost()} of {len(sent)}"
 
     @contextlib.contextmanager
     def connection(self) -> Iterator[Callable[[], None]]:
