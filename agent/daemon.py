@@ -185,7 +185,7 @@ class Daemon:
         reaping = asyncio.create_task(self._reap(abandoned))
         docker = asyncio.create_task(DockerSocket(self._options).run())
         healing = asyncio.create_task(drift.watch_host(self._keepers, self._repaired, self._engine.backends.clock))
-        relaying = asyncio.create_task(self._data_plane.ipv6.run())
+        relaying = asyncio.create_task(self._data_plane.watch_ipv6())
         checking = asyncio.create_task(self._versions.watch())
         counting, logging_access = asyncio.create_task(self._meter.run()), asyncio.create_task(self._access_log.run())
         log.info("swarmd listens on %s; state in %s", self._options.node_socket, self._options.state)

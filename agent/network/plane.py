@@ -246,6 +246,10 @@ class LinuxDataPlane:
                     await self._overlay_plane.program_host_table(self._view)
                 return dict(self._overlay_plane.claims.conflicts)
 
+    async def watch_ipv6(self) -> None:
+        """Keeps the published ports open on IPv6, until it is cancelled."""
+        await self.ipv6.run()
+
     def ipv6_ports(self) -> tuple[Listener, ...]:
         """See `DataPlane`."""
         return self.ipv6.open

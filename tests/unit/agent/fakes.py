@@ -343,6 +343,9 @@ class FakeDataPlane:
         await asyncio.sleep(0)
         self.namespaces.discard(task_id)
 
+    async def watch_ipv6(self) -> None:
+        await asyncio.Event().wait()
+
     def ipv6_ports(self) -> tuple[()]:
         return ()
 
