@@ -32,6 +32,7 @@ log = logging.getLogger(__name__)
 
 INTERVAL = 1.0  # seconds between two looks
 READS_PER_SECOND = 200  # peers; this limits how often the relay and a rotation read the devices
+DIRECT_TIMEOUT = 30.0  # seconds that a rotation waits for direct paths with the new keys; the relay serves after that
 RETRY_INTERVAL = 10.0  # seconds after a device could not be created
 
 
@@ -71,6 +72,7 @@ class MeshPlane:
         self._error, self._retry_at = "", 0.0
         self._read_at = 0.0  # when the devices may be read again
         self._awaited: frozenset[str] | None = None  # None: not looked at in this step
+        self._direct_until = 0.0
         self._paths: direct.DirectPaths | None = None
 
     # ------------------------------------------------------------------------------------------------------ views
@@ -85,7 +87,7 @@ class MeshPlane:
         async with self._lock:
             before, self._wanted = self._wanted, (layout, members, view.address)
             if before is None or before[0].step != layout.step:
-                self._awaited = None
+                self._awaited, self._direct_until = None, time.monotonic() + DIRECT_TIMEOUT
                 self._changed.beat()
             await self._program(layout, members, view.address)
 
@@ -167,7 +169,9 @@ class MeshPlane:
             return MeshStatus()
         ready, before = self._devices.ready, self.status
         # The rotation must not pass a step that this node cannot follow, while its old key still works.
-        waits = phase_of(layout.step) is Phase.LEARN and self._awaited != frozenset()
+        old, new = layout.generations[0], layout.generations[-1]
+        loses_paths = bool(reached[old] - reached[new]) and time.monotonic() < self._direct_until
+        waits = phase_of(layout.step) is Phase.LEARN and (self._awaited != frozenset() or loses_paths)
         return MeshStatus(
             peer=MeshPeer(
                 keys=[MeshPeer.Key(generation=each, public_key=ready[each].public_key) for each in sorted(ready)],

@@ -153,7 +153,10 @@ def test_nodes_connect_directly_also_with_new_keys_and_a_new_outer_address(shop:
     pair = Pair(shop, "shop_web", "w2", "w3")
     eventually(lambda: "Direct to: w3" in connection(shop, "w2"), timeout=60)
     with pair.connection() as exchange:
-        shop.swarmctl("swarm", "rotate-keys")
+        eventually(lambda: "Direct to: w2" in connection(shop, "w3"))
+        with pair.lossless():
+            shop.swarmctl("swarm", "rotate-keys")
+        assert "Direct to: w3" in connection(shop, "w2")
         exchange()
 
         outer = str(shop.layout.subnet[100])
