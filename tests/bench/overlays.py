@@ -32,16 +32,18 @@ class Overlay:
     address: str  # the server's
 
 
-def overlays(product: str, number: int, command: Callable[..., str], image: str) -> list[Overlay]:
-    """A plain and an encrypted overlay, with a container on each host. `command` is the product's command line."""
+def overlays(product: str, number: int, command: Callable[..., str], *image: str) -> list[Overlay]:
+    """A plain and an encrypted overlay, with a container on each host. `command` is the product's command line.
+
+    `image`: the options that the image needs, and its name."""
     prefixes = {"plain": f"10.77.{number}.", "encrypted": f"10.78.{number}."}
     for kind, prefix in prefixes.items():
         options = ["--opt", "encrypted"] if kind == "encrypted" else []
         command("network", "create", "--driver", "overlay", "--subnet", f"{prefix}0/24", *options, kind)
     mark = f"{os.getpid()}{number}00000"  # an argument that no other process has
     command(
-        "service", "create", "--detach", "--no-resolve-image", "--name", "ends", "--mode", "global", "--stop-signal", "KILL",
-        "--endpoint-mode", "dnsrr", "--network", "plain", "--network", "encrypted", image, "/bin/sleep", mark,
+        "service", "create", "--detach", "--name", "ends", "--mode", "global", "--stop-signal", "KILL",
+        "--endpoint-mode", "dnsrr", "--network", "plain", "--network", "encrypted", *image, "/bin/sleep", mark,
     )  # fmt: skip
 
     def containers() -> list[int]:
@@ -87,7 +89,8 @@ def prepared() -> Iterator[list[Overlay]]:
         swarmctl = partial(lab.swarmctl, timeout=TIMEOUT)
         swarmctl("swarm", "update", "--dispatcher-heartbeat", "60s")  # for a slow machine
         lab.import_busybox("idle", "sleep")
-        found = overlays("swarmctl", 1, swarmctl, "idle") + overlays("docker", 2, partial(docker.docker, 1), IMAGE)
+        found = overlays("swarmctl", 1, swarmctl, "idle")
+        found += overlays("docker", 2, partial(docker.docker, 1), "--no-resolve-image", IMAGE)
         for overlay in found:
             command = inside(overlay.server, "iperf3", "--server", "--bind", overlay.address)
             stack.callback(stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL)).kill)

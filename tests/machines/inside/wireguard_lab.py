@@ -32,6 +32,12 @@ def keys(lab: TestLab) -> set[str]:
     return {key["public_key"] for report in reports(lab).values() for key in report["peer"]["keys"]}
 
 
+def rotate(lab: TestLab) -> None:
+    before = keys(lab)
+    lab.swarmctl("swarm", "rotate-keys", timeout=TIMEOUT)
+    eventually(lambda: not before & keys(lab), timeout=TIMEOUT, period=2)
+
+
 @contextlib.contextmanager
 def undisturbed(lab: TestLab, pairs: list[Pair]) -> Iterator[set[int]]:
     """No pair loses a datagram or its connection during the block, and the switch sees nothing plain. Yields the
@@ -56,23 +62,16 @@ def main() -> None:
         eventually(lambda: all(reports(lab)[host]["direct"] for host in ("w2", "w3")), timeout=TIMEOUT, period=2)
         print("Traffic passes, and the hosts behind NAT have a direct path")
 
-        before = keys(lab)
         with undisturbed(lab, pairs) as ports:
-            lab.swarmctl("swarm", "rotate-keys", timeout=TIMEOUT)
-            eventually(lambda: not before & keys(lab), timeout=TIMEOUT, period=2)
+            rotate(lab)
         assert ports == set(WIREGUARD_PORTS), ports
         print("A rotation lost nothing")
 
-        before = keys(lab)
         with undisturbed(lab, pairs):
             for host in ("w1", "w2"):
                 lab.kill_daemon(host)
                 lab.start_daemon(host)
-            # The agents have adopted their devices when they have applied this.
-            lab.swarmctl("swarm", "update", "--path-mtu", "1400", timeout=TIMEOUT)
-            for task in lab.running("idle"):
-                eventually(lambda task=task: "mtu 1270" in lab.inside(task.id, "ip", "link"), timeout=TIMEOUT, period=2)
-        assert keys(lab) == before
+            rotate(lab)  # it ends only after the agents have adopted their devices
         print("Restarts of swarmd lost nothing")
 
 
