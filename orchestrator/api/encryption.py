@@ -11,6 +11,7 @@ from swarm.specs.ports import port_key
 from swarm.v1.types_pb2 import ClusterSpec, NetworkSpec, Node, PortConfig, ServiceSpec
 
 from orchestrator.controllers.mesh import needs_mesh
+from orchestrator.findings.paths import has_ipv6_tunnel
 from orchestrator.store import Snapshot, features
 from orchestrator.store.mesh_keys import is_too_old
 from orchestrator.store.tables import node_name
@@ -31,6 +32,11 @@ def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: Clus
     if is_turned_off and (names := _names(node for node in snapshot.nodes if node.behind_nat)):
         raise FailedPrecondition(
             f"encryption cannot be turned off, because nodes behind NAT need it ({names}); remove them first"
+        )
+    if is_turned_off and len(snapshot.nodes) > 1 and (names := _names(filter(has_ipv6_tunnel, snapshot.nodes))):
+        raise FailedPrecondition(
+            f"encryption cannot be turned off, because overlay networks need it on nodes with IPv6 addresses ({names}); "
+            "remove them first"
         )
 
 

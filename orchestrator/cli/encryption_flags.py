@@ -6,6 +6,9 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
+from swarm.clock import seconds_of
+from swarm.errors import InvalidArgument
+from swarm.mesh import SHORTEST_KEY_ROTATION, SMALLEST_PATH_MTU
 from swarm.specs import quantities
 from swarm.specs.networks import MAX_MTU
 from swarm.v1 import types_pb2 as types
@@ -36,7 +39,13 @@ class EncryptionFlags:
             encryption.enabled = self.encrypted
         if self.path_mtu is not None:
             encryption.path_mtu = quantities.count(self.path_mtu, "--path-mtu", MAX_MTU)
+            if 0 < encryption.path_mtu < SMALLEST_PATH_MTU:
+                raise InvalidArgument(
+                    f"--path-mtu {self.path_mtu}: give at least {SMALLEST_PATH_MTU}, or 0 to detect it"
+                )
         if self.key_rotation is not None:
             encryption.key_rotation.CopyFrom(quantities.duration(self.key_rotation, "--key-rotation"))
+            if seconds_of(encryption.key_rotation) < SHORTEST_KEY_ROTATION:
+                raise InvalidArgument(f"--key-rotation {self.key_rotation}: give at least 1m; keys always rotate")
         if encryption != spec.encryption:  # even an empty message needs managers that know it
             spec.encryption.CopyFrom(encryption)

@@ -15,8 +15,9 @@ from orchestrator.controllers.mesh import awaited_nodes
 from orchestrator.findings.finding import NOTE, finding
 from orchestrator.findings.paths import MAX_NAMED, has_ipv6_tunnel, has_keys
 from orchestrator.store import Snapshot
-from orchestrator.store.mesh_keys import is_too_old
+from orchestrator.store.mesh_keys import is_too_old, key_for_tasks
 from orchestrator.store.tables import node_name
+from orchestrator.store.task_networks import needs_ingress
 
 STEP_TIMEOUT = 120.0  # seconds for all nodes to apply a step of the mesh
 
@@ -33,6 +34,7 @@ def encryption_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         yield from _stuck(snapshot, cluster.mesh, now)
         yield from _relay(ready, cluster.mesh)
         yield from _userspace(ready)
+        yield from _plain_ingress(snapshot)
 
 
 def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
@@ -90,6 +92,20 @@ def _userspace(ready: Iterable[types.Node]) -> Iterator[Finding]:
     if names := _listed(node for node in ready if node.description.mesh.userspace and not node.description.mesh.error):
         problem = f"Encryption is slow on {names}: the kernel lacks WireGuard, so wireguard-go is in use"
         yield finding("swarm", "", "wireguard-go", problem, "use a kernel with the module wireguard", severity=NOTE)
+
+
+def _plain_ingress(snapshot: Snapshot) -> Iterator[Finding]:
+    """Only a note, because the clients of these services may use TLS."""
+    ingress = snapshot.networks.ingress()
+    if ingress is None or ingress.encrypted:
+        return
+    entered = (service for service in snapshot.services if needs_ingress(service) and not service.removing)
+    if names := sorted(one.spec.name for one in entered if key_for_tasks(snapshot, one.id, one.spec.task)):
+        problem = (
+            "Published ports and routes cross between hosts in clear text, although their services are on encrypted "
+            f"networks: {some_of(names, MAX_NAMED)}"
+        )
+        yield finding("swarm", "", "plain-ingress", problem, "swarmctl swarm update --encrypted", severity=NOTE)
 
 
 def _ready(snapshot: Snapshot) -> list[types.Node]:

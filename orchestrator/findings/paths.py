@@ -37,7 +37,7 @@ _MESH_FINDINGS = {
     MESH: (
         "has no WireGuard handshake with {}",
         f"open {MESH_PORTS} between all hosts, also in the provider's firewall. Both are needed, because each key "
-        "rotation changes to the other one",
+        "rotation changes to the other one. A host behind NAT must join with --behind-nat",
     ),
     MESH_MTU: (
         "exchanges small encrypted packets with {}, but large ones are lost",

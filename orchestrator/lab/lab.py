@@ -21,7 +21,17 @@ from swarm.v1 import control_pb2, types_pb2
 from orchestrator.client import labs
 from orchestrator.lab import forwarder, hosts, registry, wiring
 from orchestrator.lab.formation import CALL_TIMEOUT, Say, ask_managers, errors_ungrouped, form_swarm, reasons
-from orchestrator.lab.layout import RUN_ROOT, STATE_ROOT, LabHost, LabLayout, LabOptions, known_labs, load, plan
+from orchestrator.lab.layout import (
+    RUN_ROOT,
+    STATE_ROOT,
+    LabHost,
+    LabLayout,
+    LabOptions,
+    address6,
+    known_labs,
+    load,
+    plan,
+)
 
 READY_TIMEOUT = 300.0  # seconds; long for the same reason as in `formation`
 LOCK_TIMEOUT = 300.0
@@ -63,7 +73,9 @@ async def up(
         if layout is None:
             await _remove(name, say)  # without its description, a lab cannot be used
             layout = plan(name, managers, workers, [*await wiring.taken_subnets(), *_subnets_of_labs()], options)
-            say(f"Lab {name!r}: {layout.size} in {layout.subnet}")
+            say(
+                f"Lab {name!r}: {layout.size} in {address6(layout.number, 0) + '/64' if layout.options.ipv6 else layout.subnet}"
+            )
         elif (len(layout.managers), len(layout.hosts)) != (managers, managers + workers):
             raise AlreadyExists(
                 f"lab {name!r} exists with {layout.size}; remove it with `swarmctl lab down --name {name}`"

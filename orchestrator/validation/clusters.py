@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.mesh import SMALLEST_PATH_MTU
+from swarm.mesh import SHORTEST_KEY_ROTATION, SMALLEST_PATH_MTU
 from swarm.names import WIREGUARD_PORTS
 from swarm.specs.checks import (
     check_count,
@@ -24,7 +24,6 @@ MAX_POOLS = 64
 SMALLEST_HEARTBEAT, LARGEST_HEARTBEAT = 0.1, 60.0  # seconds
 SHORTEST_VALIDITY = 3600.0  # seconds; certificates are renewed after half of their validity
 MAX_HISTORY = 1000
-SHORTEST_KEY_ROTATION = 60.0  # seconds
 
 
 def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:

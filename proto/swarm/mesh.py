@@ -13,6 +13,7 @@ from swarm.v1.types_pb2 import NetworkSpec
 MESH_KEY = "mesh"  # of the `Mesh` among a node's assignments
 ENCRYPTED_OPTION = "encrypted"  # of a network, as in Docker: `--opt encrypted`
 KEY_ROTATION = 12 * 3600.0  # seconds between two rotations, as in Docker
+SHORTEST_KEY_ROTATION = 60.0
 WIREGUARD_OVERHEAD = 80  # bytes: IPv6 40, UDP 8, WireGuard 32
 SMALLEST_PATH_MTU = 1280
 

@@ -35,6 +35,7 @@ class Programmed:
 
     public_key: bytes
     wireguard: WireGuard
+    since: float  # monotonic
     peers: Mapping[bytes, Peer] | None = None  # None: unknown, read the device
 
 
@@ -71,7 +72,7 @@ class Devices:
             iproute.start_link(name, mtu)
         if not _port_becomes(port, used=True, timeout=OPEN_TIMEOUT):
             raise OSError(errno.EIO, f"WireGuard does not open UDP port {port}")
-        self.ready[generation] = known or Programmed(key.public, wireguard)
+        self.ready[generation] = known or Programmed(key.public, wireguard, time.monotonic())
 
     def _create(self, name: str, port: int) -> WireGuard:
         interfaces.remove_ports([name])  # an agent was killed before it had moved the device

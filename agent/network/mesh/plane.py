@@ -33,6 +33,7 @@ log = logging.getLogger(__name__)
 INTERVAL = 1.0  # seconds between two looks
 READS_PER_SECOND = 200  # peers; this limits how often the relay and a rotation read the devices
 DIRECT_TIMEOUT = 30.0  # seconds that a rotation waits for direct paths with the new keys; the relay serves after that
+KEY_DELAY = 1.0  # seconds in which the other nodes learn a new key
 RETRY_INTERVAL = 10.0  # seconds after a device could not be created
 
 
@@ -125,9 +126,12 @@ class MeshPlane:
                 log.error("this host cannot encrypt: %s", error)
             self._laid_out, self._error, self._retry_at = layout, error, time.monotonic() + RETRY_INTERVAL
         reached = self._reached_directly(members, layout)
-        source = (members, reached, self._awaited)
+        # A node behind NAT begins its handshakes at once. One that comes before its key is repeated only after 5 s.
+        known_before = time.monotonic() - (KEY_DELAY if members.behind_nat else 0)
+        generations = [each for each, device in self._devices.ready.items() if device.since <= known_before]
+        source = (members, generations, reached, self._awaited)
         if source != self._planned:
-            for generation in self._devices.ready:
+            for generation in generations:
                 awaited = self._awaited if generation > layout.generations[0] else None
                 peers = plan.peers_of(members, generation, direct=reached[generation], awaited=awaited or ())
                 await self._threads.run(self._devices.set_peers, generation, peers)

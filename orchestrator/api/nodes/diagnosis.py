@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 
 from swarm.addresses import join_address
 from swarm.clock import seconds_of
-from swarm.names import VXLAN_PORT
+from swarm.names import VXLAN_PORT, some_of
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 
@@ -58,6 +58,20 @@ def closed_mesh_paths(received: Mapping[str, Iterable[system.ReceivedProbes]]) -
         for probes in all_probes
         if probes.node_id in received and not (probes.small and probes.large)
     }
+
+
+def spare_port_findings(
+    received: Mapping[str, Iterable[system.ReceivedProbes]], name_of: Callable[[str], str], port: int
+) -> Iterator[Finding]:
+    """`received` has the probes that arrived at the mesh's unused port, for each node that took part."""
+    for node_id, all_probes in received.items():
+        if silent := sorted(name_of(one.node_id) for one in all_probes if one.node_id in received and not one.small):
+            yield Finding(
+                type="encryption",
+                name=name_of(node_id),
+                problem=f"gets no packets from {some_of(silent)} at UDP port {port}, which the next key rotation needs",
+                advice=f"open UDP port {port} between all hosts, also in the provider's firewall",
+            )
 
 
 def tunnel_findings(

@@ -13,8 +13,8 @@ from swarm.addresses import join_address
 from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.ids import IdSource
-from swarm.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in
-from swarm.names import AGENT_PORT
+from swarm.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in, sending_generation
+from swarm.names import AGENT_PORT, NODE_LEFT, WIREGUARD_PORTS
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
 from swarm.v1.overview_pb2 import Finding
@@ -22,7 +22,14 @@ from swarm.v1.system_pb2_grpc import NodeSystemStub, SystemServicer
 
 from orchestrator.api.lookup import find_node
 from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents, map_limited
-from orchestrator.api.nodes.diagnosis import among, clock_findings, closed_mesh_paths, partners, tunnel_findings
+from orchestrator.api.nodes.diagnosis import (
+    among,
+    clock_findings,
+    closed_mesh_paths,
+    partners,
+    spare_port_findings,
+    tunnel_findings,
+)
 from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.findings.encryption import inability
 from orchestrator.findings.paths import MESH_PORTS, has_ipv6_tunnel, has_keys, path_findings, tunnel_address
@@ -76,13 +83,14 @@ class SystemService(SystemServicer):
         diagnoses = map_limited(sorted(chosen), lambda id_: self._diagnose(snapshot.nodes[id_], fix=request.fix))
         ready = sorted(node.id for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY)
         peers = partners(ready, chosen)  # ids are random, so each group has nodes of all racks
-        of_tunnels, of_mesh, of_ports, of_nodes = await asyncio.gather(
+        of_tunnels, of_mesh, of_spare, of_ports, of_nodes = await asyncio.gather(
             self._probe_tunnels(snapshot, peers),
             self._probe_mesh(snapshot, chosen, peers),
+            self._probe_spare_port(snapshot, peers),
             self._connect(snapshot, chosen, peers),
             diagnoses,
         )
-        for findings in (of_tunnels, of_mesh, of_ports, *of_nodes):
+        for findings in (of_tunnels, of_mesh, of_spare, of_ports, *of_nodes):
             response.findings.extend(findings)
         response.findings.sort(key=lambda finding: (finding.name, finding.type, finding.problem))
         return response
@@ -101,7 +109,9 @@ class SystemService(SystemServicer):
         )
         address = join_address(node.description.address, node.description.agent_port or AGENT_PORT)
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
-        if node.behind_nat:
+        if node.status.message == NODE_LEFT:
+            advice = f"swarmctl node rm {node.id}"
+        elif node.behind_nat:
             advice = f"start swarmd there, or let it reach {MESH_PORTS} of the other hosts"
         findings = [Finding(type="swarmd", problem=each, advice=advice) for each in missing]
         for _, diagnosis in responses:
@@ -128,7 +138,7 @@ class SystemService(SystemServicer):
             return []
         nodes = snapshot.nodes
         addresses = {id_: tunnel_address(nodes[id_]) for id_ in peers if not has_ipv6_tunnel(nodes[id_])}
-        received = await self._exchange(snapshot, peers, addresses)
+        received = await self._exchange(snapshot, peers, addresses, spec.data_path_port)
         names, answered = {id_: nodes.name_of(id_) for id_ in peers}, dict.fromkeys(received, True)
         findings = []
         for id_, probes in received.items():
@@ -146,7 +156,7 @@ class SystemService(SystemServicer):
         nodes = snapshot.nodes
         addresses = {id_: address_in(TUNNELS, nodes[id_].number) for id_ in peers if has_keys(nodes[id_])}
         mtu = (snapshot.cluster.mesh.path_mtu or SMALLEST_PATH_MTU) - WIREGUARD_OVERHEAD
-        received = await self._exchange(snapshot, peers, addresses, mesh_mtu=mtu)
+        received = await self._exchange(snapshot, peers, addresses, snapshot.cluster.spec.data_path_port, mesh_mtu=mtu)
         findings = [
             *filter(None, (inability(nodes[id_]) for id_ in chosen)),
             *path_findings(snapshot, closed_mesh_paths(received)),
@@ -155,15 +165,29 @@ class SystemService(SystemServicer):
             finding.type = "encryption"
         return findings
 
+    async def _probe_spare_port(self, snapshot: Snapshot, peers: Mapping[str, Sequence[str]]) -> list[Finding]:
+        """Checks the UDP port that the mesh will use after the next rotation of its keys."""
+        if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
+            return []
+        port = WIREGUARD_PORTS[(sending_generation(snapshot.cluster.mesh.step) + 1) % len(WIREGUARD_PORTS)]
+        nodes = [node for id_ in peers if has_keys(node := snapshot.nodes[id_])]
+        addresses = {node.id: tunnel_address(node) for node in nodes if not (node.behind_nat or has_ipv6_tunnel(node))}
+        received = await self._exchange(snapshot, peers, addresses, port)
+        return list(spare_port_findings(received, snapshot.nodes.name_of, port))
+
     async def _exchange(
-        self, snapshot: Snapshot, peers: Mapping[str, Sequence[str]], addresses: Mapping[str, str], mesh_mtu: int = 0
+        self,
+        snapshot: Snapshot,
+        peers: Mapping[str, Sequence[str]],
+        addresses: Mapping[str, str],
+        port: int,
+        mesh_mtu: int = 0,
     ) -> dict[str, Sequence[system.ReceivedProbes]]:
         """Makes the nodes in `addresses` exchange probes with their `partners`; with `mesh_mtu`, through the mesh.
 
         Returns what each node received. Leaves out the nodes that did not take part."""
         able = among(peers, addresses)
         exchange_id = self._ids()
-        port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
 
         def exchange(node: types_pb2.Node) -> Awaitable[system.ProbesResponse]:
             others = {id_: addresses[id_] for id_ in able[node.id]}

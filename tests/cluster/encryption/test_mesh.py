@@ -85,6 +85,7 @@ def test_the_option_protects_one_network_and_leaves_the_others_plain(swarm: Test
             exchange()
         assert bool(seen.plain) == is_plain
         assert forged_packet_arrives(swarm, pair, name, sender="m1", target="w2") == is_plain
+    assert "did you mean encrypted" in swarm.refused("network", "create", "--opt", "encrypt", "typo")[1]
     assert (mtu(swarm, "open"), mtu(swarm, "closed")) == ({1450}, {1370})
 
     swarm.swarmctl("service", "rm", "closed")
@@ -124,6 +125,8 @@ def test_a_closed_second_port_stops_the_rotation_and_not_the_traffic(swarm: Test
     (generation,) = (int(key["generation"]) for key in swarm.nodes()["w2"]["description"]["mesh"]["peer"]["keys"])
     rule = f"type filter hook input priority 0; udp dport {WIREGUARD_PORTS[(generation + 1) % 2]} counter drop;"
     on(swarm, "w2", "nft", f"add table inet cloud {{ chain input {{ {rule} }}; }}")
+    assert "which the next key rotation needs" in " ".join(swarm.run("doctor").stdout.split())
+    on(swarm, "w2", "nft", f"flush table inet cloud; add table inet cloud {{ chain input {{ {rule} }}; }}")
     with pair.lossless():
         swarm.swarmctl("swarm", "rotate-keys", "--detach")
         eventually(lambda: int(on(swarm, "w2", "nft", "list table inet cloud").split("packets ")[1].split()[0]) > 4)

@@ -20,6 +20,7 @@ from orchestrator.cli.swarm_settings import edit_cluster
 
 POLL_INTERVAL = 0.5  # seconds
 PROGRESS_DELAY = 2.0  # seconds without progress before the awaited nodes are named
+HINT_DELAY = 30.0  # seconds without progress before the likely cause is named
 TIMEOUT = 120.0  # seconds without progress
 MAX_NAMED = 5  # nodes in one sentence
 _PAUSE = "Traffic between hosts pauses for a few seconds"
@@ -92,9 +93,12 @@ def _wait(managers: Managers, is_done: Callable[[types.Cluster], bool], what: st
             raise DeadlineExceeded(
                 f"{what} still waits for {names}, and continues in the background; `swarmctl status` says what to do"
             )
-        if idle >= PROGRESS_DELAY and names != shown:
-            shown = names
-            _say(f"Waiting for {names}…")
+        line = f"Waiting for {names}…"
+        if idle >= HINT_DELAY and phase_of(response.cluster.mesh.step) is Phase.LEARN:
+            line += " The UDP port of the new keys may be closed; `swarmctl doctor` tests it."
+        if idle >= PROGRESS_DELAY and line != shown:
+            shown = line
+            _say(line)
         time.sleep(POLL_INTERVAL)
     if progress.unable:
         _say(

@@ -58,6 +58,23 @@ async def test_old_nodes_keep_encryption_off_and_nodes_behind_nat_keep_it_on() -
     assert not (await update(api, enabled=False)).enabled
 
 
+async def test_nodes_with_ipv6_addresses_keep_encryption_on() -> None:
+    api = await Api().start()
+    await update(api, enabled=True)
+    nodes = [types.Node(id=name, description={"hostname": name, "address": "2001:db8::1", "mesh": {}}) for name in "ab"]
+    await api.transactions.commit([Create(node) for node in nodes])
+    with pytest.raises(FailedPrecondition, match=r"IPv6 addresses \(a, b\)"):
+        await update(api, enabled=False)
+
+
+@pytest.mark.parametrize("option", ["encrypt", "encrytped", "Encrypted", "encryption"])
+async def test_a_misspelt_option_creates_no_plain_network(option: str) -> None:
+    api = await Api().start()
+    spec = types.NetworkSpec(name="closed", options={option: ""})
+    with pytest.raises(InvalidArgument, match="did you mean encrypted"):
+        await api.service.CreateNetwork(control.CreateNetworkRequest(spec=spec), CONTEXT)
+
+
 async def test_a_client_that_does_not_know_encryption_leaves_it_as_it_is() -> None:
     api = await Api().start()
     await update(api, enabled=True, path_mtu=1400)

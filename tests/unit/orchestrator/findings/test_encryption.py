@@ -143,12 +143,32 @@ async def test_doctor_checks_handshakes_and_large_packets(monkeypatch: pytest.Mo
     members[3].behind_nat, members[3].description.address = True, "240.0.0.4"
     agents.largest = lambda _: 1320
     assert await agents.doctor(cluster(), *members) == []
-    assert agents.probed == {f"241.0.0.{number}" for number in (1, 2, 3, 4)}
+    spare = {f"10.0.0.{number}" for number in (1, 2, 3)}
+    assert agents.probed == {f"241.0.0.{number}" for number in (1, 2, 3, 4)} | spare
     assert agents.connected == {f"10.0.0.{number}:7946" for number in (1, 2, 3)}
     agents.largest = lambda ends: 0 if "241.0.0.2" in ends else 1319 if "241.0.0.4" in ends else 9000
     silent, cut = await agents.doctor(cluster(), *members)
     assert silent.startswith("w1 has no WireGuard handshake with m1, w2, w3 → open UDP ports 7947 and 7948")
     assert cut.startswith("w3 exchanges small encrypted packets with m1, w2,") and "--path-mtu" in cut
+
+
+async def test_doctor_checks_the_port_of_the_next_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    agents = Agents(monkeypatch)
+    agents.largest = lambda ends: 0 if "10.0.0.2" in ends else 9000
+    (closed,) = await agents.doctor(cluster(), *nodes()[:2])
+    assert closed.startswith("m1 gets no packets from w1 at UDP port 7947, which the next key rotation needs")
+
+
+def test_a_published_port_of_an_encrypted_network_is_plain_until_the_swarm_is_encrypted() -> None:
+    closed = types.Network(id="closed", encrypted=True, spec={"name": "closed"})
+    ingress = types.Network(id="ingress", spec={"name": "ingress", "ingress": True})
+    task = {"networks": [{"network": "closed"}]}
+    web = types.Service(id="web", spec={"name": "web", "task": task, "ports": [{"target_port": 80}]})
+    services = web, types.Service(id="db", spec={"name": "db", "task": task})
+    (found,) = encryption_findings(swarm(cluster(enabled=False), *nodes(), closed, ingress, *services), NOW)
+    assert found.note and found.problem.endswith("encrypted networks: web")
+    ingress.encrypted = True
+    assert not list(encryption_findings(swarm(cluster(), *nodes(), closed, ingress, *services), NOW))
 
 
 async def test_doctor_checks_both_paths_if_only_some_networks_are_encrypted(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -41,6 +41,14 @@ def play(script: Script, before: control.GetClusterResponse, *after: control.Get
     )
 
 
+@pytest.mark.parametrize("flag", ["--key-rotation=0", "--key-rotation=59s", "--path-mtu=1279"])
+def test_a_value_that_is_too_small_is_refused_with_its_flag(script: Script, swarmctl: Run, flag: str) -> None:
+    play(script, state(), state())
+    done = swarmctl("swarm", "update", flag)
+    assert done.code and f"{flag.replace('=', ' ')}: give at least" in done.err
+    assert not script.asked("UpdateCluster")
+
+
 def test_turning_it_on_says_what_it_interrupts_and_waits_for_keys(script: Script, swarmctl: Run) -> None:
     play(script, state(), state(), *[state(4, waiting_for=["w1"])] * 9, state(4))
     done = swarmctl("swarm", "update", "--encrypted", "--path-mtu", "1400", "--key-rotation", "1h")
