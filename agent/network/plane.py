@@ -337,6 +337,7 @@ class LinuxDataPlane:
         if task_id not in self._containers.attached:
             if task_id in self._containers.building:
                 raise FailedPrecondition(f"{subject(task_id, owner)} is being attached already")
+            self._overlay_plane.check_key(attachment.network_id for attachment in attachments)
             nameservers = tuple(dns.nameservers) if dns is not None else ()
             await self.bridges.provide({attachment.network_id for attachment in attachments})
             async with self._changing_bridges:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from swarm.errors import FailedPrecondition
+
 from agent.network.bridge.plane import BridgePlane
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
@@ -83,6 +85,17 @@ class OverlayPlane:
             self._usage_table = None
             await self._threads.run(interfaces.program_host, self._tools, traffic.installation(table))
             self._usage_table = table
+
+    def check_key(self, network_ids: Iterable[str]) -> None:
+        """Raises FailedPrecondition if a container on these networks would be cut off, because this host cannot encrypt.
+
+        The scheduler checks this too, but after a reboot it may still know the node's last key."""
+        status = self._mesh.status
+        for overlay in filter(None, map(self.overlays.get, network_ids)):
+            if overlay.encrypted and status.error and not status.peer.keys:
+                raise FailedPrecondition(
+                    f'network "{overlay.name}" is encrypted, and this node cannot encrypt: {status.error}'
+                )
 
     async def fit_mtus(self, container_ids: Iterable[str]) -> None:
         """Gives running containers the MTUs of their networks. A bridge would drop their larger frames without a word."""

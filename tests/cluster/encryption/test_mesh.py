@@ -220,18 +220,24 @@ def test_the_mtu_follows_the_smallest_path_or_the_setting(swarm: TestLab, pair: 
 
 
 def test_a_node_that_cannot_encrypt_gets_no_task(swarm: TestLab, pair: Pair) -> None:
-    swarm.kill("w1")
     with contextlib.ExitStack() as taken:
+        taken.enter_context(swarm.long_heartbeat())
+        swarm.kill("w1")
+        # The scheduler still knows the node's last key. So the agent rejects this task, and then gets no other.
+        swarm.swarmctl("service", "create", "--detach", "--name=late", "--constraint=node.hostname==w1", "web")
         asyncio.run(wiring.wire_host(swarm.layout, swarm.host("w1")))
         for port in WIREGUARD_PORTS:
             other = taken.enter_context(socket_in(host_namespace(swarm, "w1"), socket.AF_INET, socket.SOCK_DGRAM))
             other.bind(("0.0.0.0", port))
         swarm.start("w1")
-        swarm.wait_ready()
-        swarm.swarmctl("service", "create", "--detach", "--name=late", "--constraint=node.hostname==w1", "web")
-        eventually(
-            lambda: "which WireGuard needs" in " ".join(swarm.swarmctl("service", "ps", "--no-trunc", "late").split())
-        )
+
+        def says_why() -> bool:
+            said = " ".join(swarm.swarmctl("service", "ps", "--no-trunc", "late").split())
+            assert "Pending" in said and "cannot encrypt (w1: " in said and "which WireGuard needs" in said
+            return True
+
+        eventually(says_why)
+        assert not swarm.running("late")
     swarm.wait_running("late", 1, timeout=60)
 
 
