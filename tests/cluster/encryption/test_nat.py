@@ -83,6 +83,11 @@ def join(lab: TestLab, host: str, *flags: str, role: str = "worker") -> subproce
     return lab.run("swarm", "join", "--token", token, *flags, lab.host("m1").address, node=host)
 
 
+def key_files(lab: TestLab) -> set[Path]:
+    """Their names are the generations."""
+    return {path for host in lab.layout.hosts for path in host.run_directory.glob("wireguard/*.key")}
+
+
 def leave(lab: TestLab, host: str) -> None:
     lab.swarmctl("swarm", "leave", node=host)
     lab.swarmctl("node", "rm", "--force", host)
@@ -188,11 +193,19 @@ def test_random_ports_need_the_relay(tmp_path: Path) -> None:
         run_everywhere(lab, tmp_path)
         pair = Pair(lab, "web", "w1", "w2")
         pair.wait_connected()
+        lab.swarmctl("swarm", "snapshot", "save", str(tmp_path / "state"))
+        saved = key_files(lab)
         with pair.connection() as exchange:
             exchange()
             lab.swarmctl("swarm", "rotate-keys")
             exchange()
         assert "Relay: m1 Relayed to: w2" in connection(lab, "w1")
+
+        # The snapshot has keys that the nodes have deleted.
+        lab.swarmctl("swarm", "snapshot", "restore", "--force", str(tmp_path / "state"), node="m1")
+        lab.wait_ready()
+        eventually(lambda: key_files(lab) == saved)
+        eventually(lambda: Pair(lab, "web", "w1", "w2")).wait_connected()
 
 
 def test_tunnels_take_the_private_network(tmp_path: Path) -> None:
