@@ -39,6 +39,7 @@ table inet filter {
         ct state established,related accept
         iif lo accept
         tcp dport 22 accept
+        icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
     }
     chain forward {
         type filter hook forward priority filter; policy drop;
