@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -83,16 +84,21 @@ def test_the_swarm_is_backed_up_over_sftp_and_a_failure_is_a_finding(lab: TestLa
     files.mkdir()
     for name in ("host", "user"):
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / name], check=True, timeout=60)
+
+    def status() -> str:
+        return " ".join(lab.run("status").stdout.split())
+
     keys = ("--key", tmp_path / "host", "--authorized-keys", tmp_path / "user.pub")
     with (
         server(lab, program(tmp_path, "rclone"), "serve", "sftp", "--addr", address, *keys, files, HOME=str(tmp_path)),
         secret(lab, f"{PASSWORD}SSH_HOST_KEY={(tmp_path / 'host.pub').read_text()}{(tmp_path / 'user').read_text()}"),
     ):
         lab.swarmctl("swarm", "update", "--backup-to", "/not/mounted", "--backup-secret", "vault")
-        eventually(lambda: "never backed up: there is no directory" in lab.run("status").stdout, timeout=60, period=0.5)
+        # Another test may have backed up this lab before.
+        eventually(lambda: re.search("backed up.*: there is no directory", status()), timeout=60, period=0.5)
         assert "is used by backups" in lab.refused("secret", "rm", "vault")[1]
         lab.swarmctl("swarm", "update", "--backup-to", f"sftp://ann@{address}/vault")
-        eventually(lambda: "backed up" not in lab.run("status").stdout, timeout=120, period=1)
+        eventually(lambda: "backed up" not in status(), timeout=120, period=1)
     restore = ["restic", "--no-cache", "-r", files / "vault/swarm", "restore", "latest", "--target", tmp_path]
     subprocess.run(restore, env={**os.environ, "RESTIC_PASSWORD": "open sesame"}, check=True, timeout=90)
     assert "5 nodes" in lab.swarmctl("swarm", "snapshot", "inspect", str(tmp_path / "snapshot"))
