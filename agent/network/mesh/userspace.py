@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import socket
 import subprocess
 from collections.abc import Iterable, Iterator
@@ -15,6 +16,7 @@ from agent.network.mesh.wireguard import Device, Peer
 PROGRAM = "wireguard-go"
 SOCKETS = Path("/var/run/wireguard")  # the program's choice
 TIMEOUT = 20.0  # seconds
+_LOG_PREFIX = re.compile(r"^ERROR: \(\w+\) [\d/]+ [\d:]+ ")  # with the time, each attempt would be a new error
 
 
 class UserspaceWireGuard:
@@ -38,7 +40,7 @@ class UserspaceWireGuard:
             raise OSError(errno.ETIMEDOUT, f"{PROGRAM} did not start within {TIMEOUT:g} s") from error
         if done.returncode:
             complaint = (done.stdout.strip() or done.stderr.strip()).decode(errors="replace").rpartition("\n")[2]
-            raise OSError(errno.EIO, f"{PROGRAM} failed: {complaint}")
+            raise OSError(errno.EIO, f"{PROGRAM} failed: {_LOG_PREFIX.sub('', complaint).replace('; ', ', ')}")
         self.read(name)  # the child looks for its device in the host's namespace, before it answers
         iproute.move_link(name, namespace)
 
