@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from swarm.clock import seconds_of
-from swarm.mesh import Phase, held_generations, phase_of
-from swarm.names import WIREGUARD_PORTS, some_of
+from swarm.mesh import Phase, held_generations, phase_of, port_of
+from swarm.names import some_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import MeshProgress
 from swarm.v1.overview_pb2 import Finding
@@ -75,7 +75,7 @@ def _stuck(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding
         problem = f"The rotation of the encryption keys waits for {names}"
         advice = "see the log of swarmd there"
         if phase_of(mesh.step) is Phase.LEARN:  # nodes wait for handshakes with the next keys
-            port = WIREGUARD_PORTS[held_generations(mesh.step)[-1] % len(WIREGUARD_PORTS)]
+            port = port_of(held_generations(mesh.step)[-1])
             advice = f"open UDP port {port} between all hosts, also in the provider's firewall; the next keys use it"
         yield finding("swarm", "", "key-rotation", problem, advice, since=since)
 

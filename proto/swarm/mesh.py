@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 import ipaddress
 
+from swarm.names import WIREGUARD_PORTS
 from swarm.v1.types_pb2 import NetworkSpec
 
 MESH_KEY = "mesh"  # of the `Mesh` among a node's assignments
@@ -44,6 +45,16 @@ def held_generations(step: int) -> tuple[int, ...]:
 def sending_generation(step: int) -> int:
     """The generation of the key with which a node sends at this step."""
     return (step + 1) // len(Phase)
+
+
+def slot_of(generation: int) -> int:
+    """Which of a node's two WireGuard devices has the keys of this generation."""
+    return generation % len(WIREGUARD_PORTS)
+
+
+def port_of(generation: int) -> int:
+    """The UDP port of that device."""
+    return WIREGUARD_PORTS[slot_of(generation)]
 
 
 def address_in(subnet: str, node_number: int) -> str:

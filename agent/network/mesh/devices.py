@@ -13,6 +13,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.mesh import port_of, slot_of
 from swarm.names import WIREGUARD_PORTS
 
 from agent.network.container import interfaces
@@ -21,7 +22,6 @@ from agent.network.kernel import iproute, listeners
 from agent.network.mesh import namespace
 from agent.network.mesh.kernel import KernelWireGuard
 from agent.network.mesh.keys import KeyPair
-from agent.network.mesh.plan import slot_of
 from agent.network.mesh.userspace import UserspaceWireGuard
 from agent.network.mesh.wireguard import Device, Peer, WireGuard
 
@@ -57,7 +57,7 @@ class Devices:
 
     def provide(self, generation: int, key: KeyPair, mtu: int) -> None:
         """Creates the device, or adopts the one that is in its slot."""
-        name, port = self.name(generation), WIREGUARD_PORTS[slot_of(generation)]
+        name, port = self.name(generation), port_of(generation)
         known = self.ready.pop(generation, None)
         link = namespace.links(self._tools, self._path).get(name)
         if link is None:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from swarm.addresses import split_address
+from swarm.addresses import join_address, split_address
 
 from agent.network.kernel.iproute import as_os_error
 from agent.network.mesh.wireguard import Device, Peer
@@ -87,7 +87,7 @@ def _changes(peer: Peer) -> Iterator[dict[str, object]]:
 def _peer(found: Any) -> Peer:
     endpoint = ""
     if end := found.get_attr("WGPEER_A_ENDPOINT"):
-        endpoint = f"[{end['addr']}]:{end['port']}" if ":" in end["addr"] else f"{end['addr']}:{end['port']}"
+        endpoint = join_address(end["addr"], end["port"])
     return Peer(
         base64.b64decode(found.get_attr("WGPEER_A_PUBLIC_KEY")),
         frozenset(allowed["addr"].removesuffix("/32") for allowed in found.get_attr("WGPEER_A_ALLOWEDIPS") or ()),

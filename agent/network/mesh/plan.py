@@ -13,8 +13,8 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
-from swarm.mesh import HOSTS, TUNNELS, address_in
-from swarm.names import WIREGUARD_PORTS
+from swarm.addresses import join_address
+from swarm.mesh import HOSTS, TUNNELS, address_in, port_of, slot_of
 from swarm.v1.dispatcher_pb2 import NodePeer
 from swarm.v1.types_pb2 import MeshPeer
 
@@ -55,11 +55,6 @@ class Members:
         return peer.address if self.behind_nat else peer.data_path_address or peer.address
 
 
-def slot_of(generation: int) -> int:
-    """Which of the two devices, with its port, has the keys of this generation."""
-    return generation % len(WIREGUARD_PORTS)
-
-
 def probe_address(generation: int, node_number: int) -> str:
     return address_in(PROBES[slot_of(generation)], node_number)
 
@@ -71,7 +66,7 @@ def peers_of(
 
     `direct`: the nodes behind NAT that this one reaches without the relay. `awaited`: see `awaited_nodes`.
     """
-    port = WIREGUARD_PORTS[slot_of(generation)]
+    port = port_of(generation)
     outer = _outer_endpoints(members, generation)
     found: dict[bytes, Peer] = {}
     relayed: set[str] = set()
@@ -143,7 +138,7 @@ def _endpoint(host: str, port: int) -> str:
         return ""
     if "%" in host or not 0 < port < 1 << 16:
         return ""
-    return f"[{address}]:{port}" if address.version == 6 else f"{address}:{port}"
+    return join_address(str(address), port)
 
 
 @lru_cache(maxsize=4096)

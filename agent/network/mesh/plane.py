@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import SwarmError
-from swarm.mesh import Phase, held_generations, phase_of, sending_generation
+from swarm.mesh import Phase, held_generations, phase_of, sending_generation, slot_of
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1.types_pb2 import MeshPeer, MeshStatus
@@ -150,9 +150,9 @@ class MeshPlane:
             except OSError as error:
                 reason = error.strerror or str(error)
         if layout.step is not None:
-            names = {plan.slot_of(generation): self._devices.name(generation) for generation in self._devices.ready}
+            names = {slot_of(generation): self._devices.name(generation) for generation in self._devices.ready}
             with self._threads.inside(self.path):
-                namespace.route(names, plan.slot_of(sending_generation(layout.step)), layout.node_number)
+                namespace.route(names, slot_of(sending_generation(layout.step)), layout.node_number)
         return reason
 
     def _reached_directly(self, members: plan.Members, layout: Layout) -> dict[int, frozenset[str]]:

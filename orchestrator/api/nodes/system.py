@@ -13,8 +13,8 @@ from swarm.addresses import join_address
 from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.ids import IdSource
-from swarm.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in, sending_generation
-from swarm.names import AGENT_PORT, NODE_LEFT, WIREGUARD_PORTS
+from swarm.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in, port_of, sending_generation
+from swarm.names import AGENT_PORT, NODE_LEFT
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
 from swarm.v1.overview_pb2 import Finding
@@ -169,7 +169,7 @@ class SystemService(SystemServicer):
         """Checks the UDP port that the mesh will use after the next rotation of its keys."""
         if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
             return []
-        port = WIREGUARD_PORTS[(sending_generation(snapshot.cluster.mesh.step) + 1) % len(WIREGUARD_PORTS)]
+        port = port_of(sending_generation(snapshot.cluster.mesh.step) + 1)
         nodes = [node for id_ in peers if has_keys(node := snapshot.nodes[id_])]
         addresses = {node.id: tunnel_address(node) for node in nodes if not (node.behind_nat or has_ipv6_tunnel(node))}
         received = await self._exchange(snapshot, peers, addresses, port)
