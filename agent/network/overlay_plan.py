@@ -107,7 +107,7 @@ def _prefix_length(subnet: str) -> int:
 
 @dataclass(frozen=True)
 class Ends:
-    """Where the tunnels to the other nodes end."""
+    """The remote addresses of the tunnels to the other nodes."""
 
     nodes: Mapping[str, str]  # by node id
     bridges: Mapping[str, str]  # by the MAC of the node's bridges

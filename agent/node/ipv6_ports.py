@@ -17,7 +17,7 @@ def default(state: Path) -> str:
     with contextlib.suppress(OSError):
         if (stored := (state / FILE_NAME).read_text(errors="replace").strip()) in (ON, OFF):
             return stored
-    with contextlib.suppress(OSError):  # swarmd refuses such a directory later
+    with contextlib.suppress(OSError):  # if the directory is not readable, swarmd reports that later
         if (state / "node.json").exists() or any(state.glob("engine/containers/*")):
             return OFF
     return ON

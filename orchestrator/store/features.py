@@ -24,7 +24,7 @@ NOTIFICATIONS = 4  # `Cluster.notifications`: an older manager would show the UR
 CONTENTS = 5  # `VolumeHome.removed` and promotions of other contents than a copy: an older leader would start empty
 IMAGES = OWN_IMAGES  # objects of the kind `image`
 ROUTES = 5  # objects of the kind `site_certificate`
-ENCRYPTION = 5  # `Network.encrypted` and `Cluster.mesh`: an older manager would send such a network as a plain one
+ENCRYPTION = 5  # `Network.encrypted` and `Cluster.mesh`: an older manager would send encrypted networks as plain ones
 SUPPORTED = 5  # the highest level that this program reads and writes
 
 

@@ -68,7 +68,7 @@ def is_mesh_address(address: str) -> bool:
 
 
 def agent_host(address: str, node_number: int, *, from_behind_nat: bool) -> str:
-    """Where to call a node's agent. Callers behind NAT use the mesh, because firewalls do not know their addresses."""
+    """The address of a node's agent. Callers behind NAT use the mesh, because firewalls do not know their addresses."""
     return address_in(HOSTS, node_number) if from_behind_nat else address
 
 

@@ -166,7 +166,7 @@ def _as_wanted(overlay: Overlay, links: dict[str, Link], addresses: list[tuple[i
 def apply_changes(changes: HostChanges, in_mesh: InNamespace) -> None:
     """Applies the changes to the kernel. Raises OSError or its subclass KernelRefused.
 
-    `in_mesh` enters the namespace of the mesh, where the tunnels of encrypted networks begin."""
+    `in_mesh` enters the namespace of the mesh. The tunnels of encrypted networks have their sockets there."""
     with NetlinkSocket() as netlink:
         reshaped = changes.removed_overlays or changes.changed_overlays or changes.added_overlays
         links = {link.name: link for link in rtnetlink.list_links(netlink)} if reshaped else {}

@@ -1,4 +1,4 @@
-"""What the relay listens on, and where it connects. Pure.
+"""Computes the relay's listening addresses and their targets. Pure.
 
 The relay connects to the host's own published port on IPv4, so balancing and draining stay in the kernel's tables. It uses a
 loopback address that stands for the port's IPv6 address. A port that is bound to an IPv6 address is open on IPv4 only there.
@@ -32,7 +32,7 @@ class Listener(NamedTuple):
 
 
 def ipv4_side(address: str) -> str:
-    """Where the kernel's tables open a port that is bound to this address. Only an IPv6 address differs from it."""
+    """The IPv4 address at which the kernel's tables open a port that is bound to `address`."""
     return str(_STAND_INS + zlib.crc32(address.encode()) % _STAND_IN_COUNT) if ":" in address else address
 
 

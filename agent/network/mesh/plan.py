@@ -107,7 +107,7 @@ def awaited_nodes(members: Members, generation: int, old: Device, new: Device, n
 
 
 def sightings(members: Members, devices: Mapping[int, Device]) -> list[MeshPeer.Sighting]:
-    """Where the relay's devices, by generation, have last seen the nodes behind NAT."""
+    """The outer endpoints of the nodes behind NAT. `devices`: those of the relay, by generation."""
     return [
         MeshPeer.Sighting(node_id=peer.node_id, generation=generation, endpoint=device.peers[key].endpoint)
         for generation, device in sorted(devices.items())
