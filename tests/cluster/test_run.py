@@ -68,12 +68,11 @@ def node(lab: TestLab) -> Iterator[TestLab]:
 
 def test_a_shell_in_a_terminal(node: TestLab) -> None:
     swarmctl = (str(SWARMCTL), "--lab", node.name)
-    script = "stty size; while read line; do echo got $line; [ $line = size ] && stty size; done; exit 5"
+    resized = 'while [ "$(stty size)" = "24 80" ]; do sleep 0.05; done'
+    script = f"stty size; {resized}; stty size; while read line; do echo got $line; done; exit 5"
     first = Terminal(*swarmctl, "run", "-it", "--name", "shell", "--node", "w1", "web", "sh", "-c", script)
     assert b"24 80" in first.until(b"24 80\r\n"), "the first output is there"
     first.resize(30, 100)
-    time.sleep(0.3)  # the size takes another way than the keys
-    first.type(b"size\n")
     first.until(b"30 100\r\n")
     first.type(b"\x10\x11")  # ctrl-p ctrl-q
     assert first.exit_code() == 0

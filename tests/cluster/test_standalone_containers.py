@@ -139,18 +139,20 @@ async def test_an_exit_is_known_although_no_daemon_watched(bench: Bench) -> None
 
 
 async def test_a_paused_container_stands_still_until_it_is_resumed_or_killed(bench: Bench) -> None:
-    settings = bench.settings("c", "sh", "-c", "while true; do echo tick; sleep 0.02; done")
+    settings = bench.settings("c", "sh", "-c", "while true; do echo tick >>/tmp/ticks; sleep 0.02; done")
+    ticks = settings.rootfs / "tmp" / "ticks"  # not the log: conmon is not paused, and may write that late
     await bench.run(settings)
+    eventually(ticks.exists)
     await bench.runtime.pause("c")
     state = await bench.restarted().state("c")
     assert state is not None and state.paused and state.phase is ContainerPhase.RUNNING
-    size = settings.log_path.stat().st_size
+    size = ticks.stat().st_size
     with pytest.raises(FailedPrecondition, match="paused"):
         await bench.runtime.exec("c", ("true",), timeout=5)
     await asyncio.sleep(0.1)
-    assert settings.log_path.stat().st_size == size
+    assert ticks.stat().st_size == size
     await bench.runtime.resume("c")
-    eventually(lambda: settings.log_path.stat().st_size > size)
+    eventually(lambda: ticks.stat().st_size > size)
     await bench.runtime.pause("c")
     await bench.runtime.signal("c", signal.SIGKILL)
     async with asyncio.timeout(10):
