@@ -15,7 +15,7 @@ from orchestrator.controllers.mesh import awaited_nodes
 from orchestrator.findings.finding import NOTE, finding
 from orchestrator.findings.paths import MAX_NAMED, has_ipv6_tunnel, has_keys
 from orchestrator.store import Snapshot
-from orchestrator.store.mesh_keys import is_too_old, key_for_tasks
+from orchestrator.store.mesh_keys import cannot_encrypt, is_too_old, key_for_tasks
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_networks import needs_ingress
 
@@ -42,7 +42,7 @@ def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
     if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
         return None
     awaited = awaited_nodes(snapshot.cluster.mesh, snapshot.nodes)
-    unable = (node for node in _ready(snapshot) if not has_keys(node) and inability(node))
+    unable = (node for node in _ready(snapshot) if cannot_encrypt(node))
     return MeshProgress(waiting_for=_names(awaited), unable=_names(unable))
 
 
@@ -76,7 +76,10 @@ def _stuck(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding
         advice = "see the log of swarmd there"
         if phase_of(mesh.step) is Phase.LEARN:  # nodes wait for handshakes with the next keys
             port = port_of(held_generations(mesh.step)[-1])
-            advice = f"open UDP port {port} between all hosts, also in the provider's firewall; the next keys use it"
+            advice = (
+                f"open UDP port {port} between all hosts, also in the provider's firewall; "
+                "`swarmctl doctor` shows where it is closed"
+            )
         yield finding("swarm", "", "key-rotation", problem, advice, since=since)
 
 

@@ -37,6 +37,12 @@ def key_for_tasks(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> KeyNee
     return next(filter(None, (key_for_network(snapshot, network) for network in networks)), None)
 
 
+def cannot_encrypt(node: Node) -> bool:
+    """Whether the node has no key, and will not get one by itself."""
+    status = node.description.mesh
+    return not status.peer.keys and (bool(status.error) or is_too_old(node))
+
+
 def is_too_old(node: Node) -> bool:
     """Whether the node's agent does not know encryption. False for a node that has never connected."""
     return bool(node.description.os) and not node.description.HasField("mesh")

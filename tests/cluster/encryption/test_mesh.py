@@ -241,6 +241,22 @@ def test_a_node_that_cannot_encrypt_gets_no_task(swarm: TestLab, pair: Pair) -> 
     swarm.wait_running("late", 1, timeout=60)
 
 
+def test_requests_avoid_the_tasks_of_a_node_that_loses_its_key(swarm: TestLab, pair: Pair) -> None:
+    def answering() -> set[str]:
+        return {swarm.who("w2", PORT) for _ in range(6)}
+
+    eventually(lambda: len(answering()) == 3)
+    with contextlib.ExitStack() as taken:
+        with swarm.long_heartbeat(), swarm.paused("w1", manager=False):
+            hosts.kill(wireguard_processes(swarm, "w1"))
+            for port in WIREGUARD_PORTS:
+                other = taken.enter_context(socket_in(host_namespace(swarm, "w1"), socket.AF_INET, socket.SOCK_DGRAM))
+                eventually(lambda other=other, port=port: other.bind(("0.0.0.0", port)) is None)
+        eventually(lambda: len(answering()) == 2)
+        assert len(swarm.running("open")) == 3
+    eventually(lambda: len(answering()) == 3, timeout=60)
+
+
 def test_a_removed_node_loses_access_and_one_that_leaves_keeps_nothing(swarm: TestLab, pair: Pair) -> None:
     with pair.datagrams() as (sender, receiver):
         swarm.kill_daemon("w1")  # so it keeps its key, its peers and its task

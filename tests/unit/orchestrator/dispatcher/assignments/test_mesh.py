@@ -13,8 +13,8 @@ from agent.session.mirror import Mirror
 from agent.session.mirror_file import MirrorFile
 from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.tracker import Mirrors
-from orchestrator.store import Update, copy_of, kinds
-from tests.unit.orchestrator.dispatcher.worlds import INGRESS, World
+from orchestrator.store import Create, Update, copy_of, kinds
+from tests.unit.orchestrator.dispatcher.worlds import BACK, FRONT, INGRESS, World, revision, task
 
 
 def as_set(fragments: list[bytes], index: int, *, complete: bool = False) -> dispatcher.Assignments:
@@ -55,6 +55,47 @@ async def test_only_changes_that_agents_need_are_sent() -> None:
     changed.ClearField("mesh")
     assert await sent(changed) == {wire.MESH}
     assert not any(change.HasField("mesh") for change in as_set(mirrors.complete("n1"), 1).changes)
+
+
+@pytest.mark.parametrize("downgraded", [False, True])
+async def test_tasks_of_a_node_that_cannot_encrypt_serve_only_if_no_other_does(downgraded: bool) -> None:
+    world, mirror = World(), Mirror()
+    await world.initialize()
+    plain = task("plain", "n2", FRONT, address=7)
+    plain.service_id = "other"
+    tasks = task("t1", "n1", BACK), task("t2", "n2", BACK, address=6), plain
+    mirrors = Mirrors(await world.commit(Create(revision("r1", "web")), *map(Create, tasks)))
+    mirror.receive(as_set(mirrors.complete("n2"), mirrors.index, complete=True))
+
+    async def serving(changed: types.Network | types.Node) -> set[str]:
+        kind = kinds.NODE if isinstance(changed, types.Node) else kinds.NETWORK
+        diff = mirrors.apply(await world.commit(Update(changed)), [(kind, changed.id)])
+        assert diff is not None
+        mirror.receive(as_set(list(diff.of("n2").values()), mirrors.index))
+        fresh = Mirror()
+        fresh.receive(as_set(Mirrors(mirrors.snapshot).complete("n2"), mirrors.index, complete=True))
+        assert mirror.endpoints == fresh.endpoints
+        return {one.task_id for one in mirror.endpoints.values() if one.serving}
+
+    def network(*, encrypted: bool) -> types.Network:
+        changed = copy_of(mirrors.snapshot.networks[BACK])
+        changed.encrypted = encrypted
+        return changed
+
+    def node(node_id: str, *, able: bool) -> types.Node:
+        changed = copy_of(mirrors.snapshot.nodes[node_id])
+        changed.description.os, changed.description.mesh.error = "linux", "" if able else "no WireGuard"
+        if downgraded and not able:
+            changed.description.ClearField("mesh")
+        return changed
+
+    assert await serving(network(encrypted=True)) == {"t1", "t2", "plain"}, "the keys are on their way"
+    assert await serving(node("n2", able=False)) == {"t1", "plain"}
+    assert await serving(node("n1", able=False)) == {"t1", "t2", "plain"}
+    assert await serving(node("n1", able=True)) == {"t1", "plain"}
+    assert await serving(network(encrypted=False)) == {"t1", "t2", "plain"}
+    assert await serving(network(encrypted=True)) == {"t1", "plain"}
+    assert await serving(node("n2", able=True)) == {"t1", "t2", "plain"}
 
 
 @pytest.mark.parametrize("compact_above", [0, 1 << 20])
