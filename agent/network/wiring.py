@@ -55,6 +55,9 @@ class BridgeNetwork:
 Networks = Mapping[str, Overlay | BridgeNetwork]  # by id
 
 
+ALL_IPV4 = "0.0.0.0/0"  # earlier releases read this as all addresses, too
+
+
 @dataclass(frozen=True, order=True)
 class OpenPort:
     """A port of the host that leads to a standalone container."""
@@ -62,7 +65,12 @@ class OpenPort:
     protocol: str  # tcp, udp
     number: int
     target: int
-    address: str = ""  # of the host; empty: all
+    address: str = ""  # of the host, or `ALL_IPV4`; empty: all
+
+    @property
+    def ip(self) -> str:
+        """The address without a prefix length."""
+        return self.address.partition("/")[0]
 
 
 @dataclass(frozen=True)

@@ -38,6 +38,7 @@ _RENAMED = {"host": "add-host", "group": "group-add", "container-label": "label"
 _SHORT = {"hostname": "h", "label": "l", "memory": "m"}
 _NOT_INHERITED = ("image", "args", "stop-grace-period", "no-new-privileges", "secret", "config")
 _TASK = re.compile(r"(a|the) (tasks?|containers)\b")  # in the help of services' flags
+_ONLY_IPV4 = re.compile(r"(^|host_ip=)0\.0\.0\.0\b")  # for a service, this address means IPv6 too
 _ONE_OF_A_RANGE = re.compile(r"(?P<address>.*:)?(?P<range>[0-9]+-[0-9]+):(?P<target>[0-9]+(/\w+)?)")
 
 
@@ -97,7 +98,7 @@ def _ports(text: str, where: str) -> list[containers.LocalPort]:
             protocol="udp" if port.protocol == types.PORT_PROTOCOL_UDP else "tcp",
             container_port=port.target_port,
             host_port=port.published_port,
-            host_ip=port.host_ip,
+            host_ip="0.0.0.0" if _ONLY_IPV4.search(text) else port.host_ip,
         )
         for port in published(f"{choice['address'] or ''}0:{choice['target']}" if choice else text, where)
     ]

@@ -14,7 +14,7 @@ from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, Res
 from swarm.specs.ports import host_ip
 from swarm.v1 import containers_pb2 as containers
 
-from agent.network.wiring import OpenPort
+from agent.network.wiring import ALL_IPV4, OpenPort
 
 Pool = containers.LocalNetworkSpec | containers.AddressPool
 
@@ -25,7 +25,7 @@ POOLS = (
 )
 SMALLEST_SUBNET = 4  # addresses: network, gateway, container, broadcast
 EPHEMERAL_PORTS = range(32768, 61000)
-EVERYWHERE = ("", "0.0.0.0", "::")
+_WILDCARDS = {"": "", "::": "", "0.0.0.0": ALL_IPV4}
 _EXAMPLES = {4: "172.30.0.0/16", 6: "fd00:1::/64"}
 _MAC = re.compile("([0-9a-f]{2}:){5}[0-9a-f]{2}")
 _NAME = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]*( [a-zA-Z0-9_.-]+)*")
@@ -178,22 +178,23 @@ def check_ports(ports: Iterable[containers.LocalPort]) -> Iterator[OpenPort]:
             raise InvalidArgument(f"invalid port: {port.host_port}:{port.container_port}")
         if port.last_host_port and not 0 < port.host_port <= port.last_host_port < 1 << 16:
             raise InvalidArgument(f"invalid range of ports: {port.host_port}-{port.last_host_port}")
-        address = "" if port.host_ip in EVERYWHERE else _host_address(port.host_ip)
-        yield OpenPort(port.protocol or "tcp", port.host_port, port.container_port, address)
+        yield OpenPort(port.protocol or "tcp", port.host_port, port.container_port, _host_address(port.host_ip))
 
 
 def _host_address(text: str) -> str:
+    if text in _WILDCARDS:
+        return _WILDCARDS[text]
     return host_ip(text, "the host address") if ":" in text else str(_address(text))
 
 
 def collide(first: OpenPort, second: OpenPort) -> bool:
     """Whether two containers cannot both have their port."""
     return (first.protocol, first.number) == (second.protocol, second.number) and (
-        first.address == second.address or not (first.address and second.address)
+        first.address == second.address or not {first.address, second.address}.isdisjoint(_WILDCARDS.values())
     )
 
 
 def refuse_port(port: OpenPort, why: str = "") -> InUse:
     """The error for a port that is taken. `why`: who has it, if that is no container."""
-    text = f"Bind for {join_address(port.address or '0.0.0.0', port.number)} failed: port is already allocated"
+    text = f"Bind for {join_address(port.ip or '0.0.0.0', port.number)} failed: port is already allocated"
     return InUse(f"{text}: {why}" if why else text)

@@ -51,7 +51,7 @@ def port_users(ports: Iterable[OpenPort]) -> dict[OpenPort, str]:
     found: dict[OpenPort, str] = {}
     for port in ports:
         try:
-            if not can_listen(port.protocol, port.number, port.address):
+            if not can_listen(port.protocol, port.number, port.ip):
                 program = find_programs({(port.protocol, port.number)}).get((port.protocol, port.number))
                 found[port] = f"{program or 'another program'} uses it"
         except OSError as error:

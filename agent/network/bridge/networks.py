@@ -384,5 +384,5 @@ def _overlay_message(overlay: Overlay) -> containers.LocalNetwork:
 
 def _port_message(port: OpenPort) -> containers.LocalPort:
     return containers.LocalPort(
-        protocol=port.protocol, container_port=port.target, host_port=port.number, host_ip=port.address
+        protocol=port.protocol, container_port=port.target, host_port=port.number, host_ip=port.ip
     )

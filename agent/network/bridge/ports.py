@@ -14,7 +14,7 @@ from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.allocation import EPHEMERAL_PORTS, check_ports, collide, refuse_port
 from agent.network.bridge.endpoints import Allocation, Allocations
-from agent.network.wiring import OpenPort
+from agent.network.wiring import ALL_IPV4, OpenPort
 
 PortUsers = Callable[[Collection[OpenPort]], Awaitable[Mapping[OpenPort, str]]]  # see `StandalonePlane.port_users`
 
@@ -46,8 +46,13 @@ class HostPorts:
 
     async def hold(self, held: Allocation, asked: Sequence[containers.LocalPort]) -> None:
         """Adds the ports to `held`. Raises InvalidArgument, InUse, ResourceExhausted."""
+        each = dict.fromkeys(zip(check_ports(asked), (port.last_host_port for port in asked), strict=True))
         # `0.0.0.0:80:80` and `[::]:80:80` together are one port here.
-        wanted = dict.fromkeys(zip(check_ports(asked), (port.last_host_port for port in asked), strict=True))
+        wanted = [
+            (port, last)
+            for port, last in each
+            if port.address != ALL_IPV4 or (replace(port, address=""), last) not in each
+        ]
         given = [port for port, last in wanted if port.number and not last]
         self._check_free(given)
         held.ports += tuple(given)

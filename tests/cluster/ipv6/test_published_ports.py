@@ -43,11 +43,14 @@ def test_ports_answer_on_ipv6_through_a_relay_that_outlives_swarmd() -> None:
         assert "gets no connections" not in lab.run("doctor").stdout
 
         lab.swarmctl("service", "update", "--quiet", "--publish-add=[::1]:8004:7", "echo")
-        bound = ("-p", f"[{SECOND}]:9000:7", "-p", "[::1]:9000:7/udp", "-p", "9001:7")
+        bound = ("-p", f"[{SECOND}]:9000:7", "-p", "[::1]:9000:7/udp", "-p", "9001:7", "-p", "0.0.0.0:9002:7")
         lab.swarmctl("run", "-d", "--name=alone", *bound, *ECHO, node="m1")
         assert f"[{SECOND}]:9000" in lab.swarmctl("port", "alone", node="m1")
         open_ = [("::1", 8004, TCP), (SECOND, 9000, TCP), ("::1", 9000, UDP), (FIRST, 9001, TCP), (FIRST, 8000, UDP)]
         eventually(lambda: all(answers(host, *one) for one in open_))
+        assert answers(other, host.address, 9002) and answers(host, "127.0.0.1", 9002)
+        assert not answers(other, FIRST, 9002), "as in Docker, 0.0.0.0 means IPv4"
+        assert "0.0.0.0:9002" in lab.swarmctl("port", "alone", node="m1")
         for address, port in (("127.0.0.1", 8004), (FIRST, 8004), (FIRST, 9000), (host.address, 9000)):
             assert not answers(host, address, port), (address, port)
 

@@ -99,7 +99,7 @@ def test_a_port_is_taken_at_its_address() -> None:
 
 def test_ports_that_cannot_be_opened_are_refused() -> None:
     given = containers.LocalPort(container_port=53, protocol="udp", host_port=5353, host_ip="0.0.0.0")
-    assert list(check_ports([given])) == [OpenPort("udp", 5353, 53)]
+    assert list(check_ports([given])) == [OpenPort("udp", 5353, 53, "0.0.0.0/0")]
     for port in ({"protocol": "sctp", "container_port": 1}, {}, {"container_port": 1, "host_ip": "fe80::1"}):
         with pytest.raises(InvalidArgument):
             list(check_ports([containers.LocalPort(**port)]))

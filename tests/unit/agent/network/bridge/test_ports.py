@@ -62,6 +62,14 @@ async def test_a_port_for_both_versions_of_ip_does_not_collide_with_itself(tmp_p
     assert await Host(tmp_path).start(*both) == [80]
 
 
+@pytest.mark.parametrize("other", ["", "::", "0.0.0.0", "127.0.0.1"])
+async def test_a_port_on_all_ipv4_addresses_collides_with_those_of_other_containers(tmp_path: Path, other: str) -> None:
+    host = Host(tmp_path)
+    await host.start(LocalPort(container_port=80, host_port=80, host_ip=other))
+    with pytest.raises(InUse, match=r"Bind for 0\.0\.0\.0:80 failed"):
+        await host.start(LocalPort(container_port=80, host_port=80, host_ip="0.0.0.0"))
+
+
 async def test_chosen_ports_go_in_turn_and_taken_ones_are_refused(tmp_path: Path) -> None:
     host = Host(tmp_path)
     assert await host.start(LocalPort(container_port=80), LocalPort(container_port=81)) == [32768, 32769]
