@@ -54,6 +54,7 @@ async def restore(membership: Membership, request: node.RestoreRequest) -> node.
     same swarm, whose current state is lost. Raises InvalidArgument, FailedPrecondition."""
     _check_path(request.path)
     if membership.member is not None:
+        _check_same_data_path(request, membership.member.record)
         async with membership.change("restoring a snapshot"):
             member, manager = _manager(membership, request.unlock_key)
             await _refuse_if_leader_exists(manager)
@@ -63,8 +64,9 @@ async def restore(membership: Membership, request: node.RestoreRequest) -> node.
         return _restored(result)
     address = advertised_address(request.advertise_address)
     description.check_listening(request.listen_address)
+    data_path = description.data_path(request.data_path_address, address)
     async with membership.entering("restoring a snapshot"), membership.initializing():
-        result = await run_offline("restore", membership.options, address, request.path)
+        result = await run_offline("restore", membership.options, address, request.path, "--data-path-addr", data_path)
         member = membership.begin(
             NodeRecord(
                 result["node_id"],
@@ -72,6 +74,7 @@ async def restore(membership: Membership, request: node.RestoreRequest) -> node.
                 address,
                 listen_address=request.listen_address or NodeRecord.listen_address,
                 managers=(cluster_address(address),),
+                data_path_address=data_path,
             )
         )
         await membership.manager_ready(member)
@@ -83,11 +86,12 @@ async def check_restore(membership: Membership, request: node.RestoreRequest) ->
     """Raises what `restore` would raise for this host and this file, and changes nothing."""
     _check_path(request.path)
     if membership.member is None:
-        advertised_address(request.advertise_address)
+        description.data_path(request.data_path_address, advertised_address(request.advertise_address))
         description.check_listening(request.listen_address)
         await inspect_snapshot(request.path)
         return
     member, manager = _manager(membership, request.unlock_key)
+    _check_same_data_path(request, member.record)
     saved = await inspect_snapshot(request.path)
     if saved["cluster_id"] != member.record.cluster_id:
         raise FailedPrecondition(
@@ -100,6 +104,15 @@ async def check_restore(membership: Membership, request: node.RestoreRequest) ->
 def _check_path(path: str) -> None:
     if not Path(path).is_absolute():
         raise InvalidArgument(f"{path!r} is not an absolute path")
+
+
+def _check_same_data_path(request: node.RestoreRequest, record: NodeRecord) -> None:
+    wanted = request.data_path_address
+    if wanted and description.data_path(wanted, record.address) != record.data_path_address:
+        raise FailedPrecondition(
+            f"this member keeps its data path {record.data_path_address or record.address}; leave out --data-path-addr, "
+            "or run `swarmctl swarm leave --force` first"
+        )
 
 
 def _manager(membership: Membership, unlock_key: str) -> tuple[Member, ManagerProcess]:

@@ -13,8 +13,6 @@ from orchestrator.identity.membership import check_reachable, other_subnet_advic
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
-MAX_NAMED = 5  # nodes in one sentence
-
 
 def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.ValueType) -> None:
     """Raises FailedPrecondition or InvalidArgument if other nodes could not work with the host."""
@@ -24,22 +22,27 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
         return
     check_reachable(snapshot, request.hostname, address)
     if request.data_path_address:
-        check_reachable(snapshot, request.hostname, request.data_path_address, flag="--data-path-addr")
-        if ":" in request.data_path_address and not require_cluster(snapshot).spec.encryption.enabled:
-            raise FailedPrecondition(
-                "--data-path-addr: only encrypted tunnels can use IPv6; give an IPv4 address, or run `swarmctl swarm update "
-                "--encrypted` on a manager"
-            )
-        # A node that has not connected yet has not reported its version.
-        connected = (node for node in snapshot.nodes if node.description.engine_version)
-        if older := sorted(node_name(node) for node in connected if level_of_node(node.description) < DATA_PATH):
-            raise FailedPrecondition(
-                f"--data-path-addr cannot be used yet: the version on {some_of(older, MAX_NAMED)} does not know it; "
-                "upgrade or remove these nodes first"
-            )
+        check_data_path(snapshot, request.hostname, request.data_path_address)
     if request.feature_level < DATA_PATH and any(node.description.data_path_address for node in snapshot.nodes):
         raise FailedPrecondition(
             f'host "{request.hostname}" runs a version that cannot reach nodes with --data-path-addr; update it first'
+        )
+
+
+def check_data_path(snapshot: Snapshot, hostname: str, address: str) -> None:
+    """Raises FailedPrecondition or InvalidArgument if the tunnels of other nodes could not end at this address."""
+    check_reachable(snapshot, hostname, address, flag="--data-path-addr")
+    if ":" in address and not require_cluster(snapshot).spec.encryption.enabled:
+        raise FailedPrecondition(
+            "--data-path-addr: only encrypted tunnels can use IPv6; give an IPv4 address, or run `swarmctl swarm update "
+            "--encrypted` on a manager"
+        )
+    # A node that has not connected yet has not reported its version.
+    connected = (node for node in snapshot.nodes if node.description.engine_version)
+    if older := sorted(node_name(node) for node in connected if level_of_node(node.description) < DATA_PATH):
+        raise FailedPrecondition(
+            f"--data-path-addr cannot be used yet: the version on {some_of(older)} does not know it; "
+            "upgrade or remove these nodes first"
         )
 
 

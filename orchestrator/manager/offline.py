@@ -35,6 +35,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.consensus import Member
 from orchestrator.controllers.volumes.removed_nodes import remember_volumes
 from orchestrator.identity import unlock_key
+from orchestrator.identity.joins import check_data_path
 from orchestrator.identity.membership import new_node, require_cluster, split_advertised
 from orchestrator.identity.revocation import revoke
 from orchestrator.manager.keys import ManagerKeys, has_log
@@ -204,6 +205,8 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
                     "(`swarmctl swarm leave`)"
                 )
         else:
+            if options.data_path_address:
+                check_data_path(snapshot, options.hostname, options.data_path_address)
             member = _new_identity(options, cluster, clock, ids)
             keys = _keys(paths)
         paths.manager.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -109,6 +109,7 @@ class OfflineOptions:
     dry_run: bool
     file: Path | None
     seen_epoch: int = 0  # the highest epoch that this host's agent has seen
+    data_path_address: str = ""  # of a new host
 
 
 def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | OfflineOptions:
@@ -143,6 +144,7 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
             getattr(options, "dry_run", False),
             getattr(options, "file", None),
             options.seen_epoch,
+            getattr(options, "data_path_addr", ""),
         )
     return RunOptions(
         paths=paths,
@@ -183,6 +185,7 @@ def _add_offline(commands: argparse._SubParsersAction[argparse.ArgumentParser]) 
     restore = commands.add_parser("restore", help="create a cluster of one manager with the state of a snapshot")
     inspect = commands.add_parser("inspect", help="describe a snapshot")
     recover.add_argument("--dry-run", action="store_true", help="only report the effect")
+    restore.add_argument("--data-path-addr", default="", metavar="IP")
     for parser in (restore, inspect):
         parser.add_argument("file", type=Path, metavar="FILE")
     for parser in (recover, restore):

@@ -234,3 +234,15 @@ def test_tunnels_take_the_private_network(tmp_path: Path) -> None:
                     exchange()
                 assert lab.run("doctor").returncode == 0, lab.run("doctor").stdout
             assert (public.plain, public.vxlan, public.ports) == (0, 0, set())
+
+        restore = ("swarm", "snapshot", "restore", str(tmp_path / "state"), "--advertise-addr", first.address)
+        lab.swarmctl("swarm", "snapshot", "save", str(tmp_path / "state"), node="m1")
+        refusal = lab.refused(*restore, "--force", f"--data-path-addr={first.address}", node="m1")[1]
+        assert "keeps its data path 10.0.0.1" in " ".join(refusal.split())
+        lab.swarmctl("swarm", "leave", "--force", node="m1")
+        lab.swarmctl(*restore, "--data-path-addr=eth1", node="m1")
+        lab.wait_ready()
+        lab.wait_running("web", 2)
+        with capture(lab) as public:
+            eventually(lambda: Pair(lab, "web", "m1", "w1")).wait_connected()
+        assert (public.plain, public.vxlan, public.ports) == (0, 0, set())

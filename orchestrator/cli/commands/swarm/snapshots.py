@@ -19,7 +19,7 @@ from swarm.v1 import node_pb2 as node
 
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.invocation import Managers, session
-from orchestrator.cli.swarm_settings import Advertise, Listen, ask_for_key
+from orchestrator.cli.swarm_settings import Advertise, DataPath, Listen, ask_for_key
 from orchestrator.client.session import Session
 
 TRANSFER_TIMEOUT = 600.0  # seconds
@@ -135,6 +135,7 @@ def restore(
         typer.Option("--images", metavar="ARCHIVE", help="The saved images (default: FILE.images, if it exists)"),
     ] = None,
     advertise_addr: Advertise = "",
+    data_path_addr: DataPath = "",
     listen_addr: Listen = "",
 ) -> None:
     """Initialize a swarm on this host from a snapshot.
@@ -147,7 +148,10 @@ def restore(
     if state.node_id and not force:
         raise FailedPrecondition("this host is part of a swarm, whose state would be replaced; use --force to do that")
     request = node.RestoreRequest(
-        path=str(file.absolute()), advertise_address=advertise_addr, listen_address=listen_addr
+        path=str(file.absolute()),
+        advertise_address=advertise_addr,
+        data_path_address=data_path_addr,
+        listen_address=listen_addr,
     )
 
     def call(method: Callable[[Any], Any]) -> Any:
