@@ -12,11 +12,11 @@ import logging
 import socket
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from swarm.errors import SwarmError
-from swarm.mesh import Phase, held_generations, phase_of, sending_generation, slot_of
+from swarm.mesh import held_generations, sending_generation, slot_of
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1.types_pb2 import MeshPeer, MeshStatus
@@ -26,13 +26,13 @@ from agent.network.layout import mesh_mtu, mesh_namespace
 from agent.network.mesh import direct, namespace, path_mtu, plan
 from agent.network.mesh.devices import Devices
 from agent.network.mesh.keys import KeyFiles
+from agent.network.mesh.steps import Progress
 from agent.network.view import NetworkView
 
 log = logging.getLogger(__name__)
 
 INTERVAL = 1.0  # seconds between two looks
 READS_PER_SECOND = 200  # peers; this limits how often the relay and a rotation read the devices
-DIRECT_TIMEOUT = 30.0  # seconds that a rotation waits for direct paths with the new keys; the relay serves after that
 KEY_DELAY = 1.0  # seconds in which the other nodes learn a new key
 RETRY_INTERVAL = 10.0  # seconds after a device could not be created
 
@@ -72,8 +72,7 @@ class MeshPlane:
         self._planned: object = None  # what the programmed peers follow from
         self._error, self._retry_at = "", 0.0
         self._read_at = 0.0  # when the devices may be read again
-        self._awaited: frozenset[str] | None = None  # None: not looked at in this step
-        self._direct_until = 0.0
+        self._progress = Progress(0, 0.0)
         self._paths: direct.DirectPaths | None = None
 
     # ------------------------------------------------------------------------------------------------------ views
@@ -88,7 +87,7 @@ class MeshPlane:
         async with self._lock:
             before, self._wanted = self._wanted, (layout, members, view.address)
             if before is None or before[0].step != layout.step:
-                self._awaited, self._direct_until = None, time.monotonic() + DIRECT_TIMEOUT
+                self._progress = Progress(layout.step or 0, time.monotonic())
                 self._changed.beat()
             await self._program(layout, members, view.address)
 
@@ -129,10 +128,10 @@ class MeshPlane:
         # A node behind NAT begins its handshakes at once. One that comes before its key is repeated only after 5 s.
         known_before = time.monotonic() - (KEY_DELAY if members.behind_nat else 0)
         generations = [each for each, device in self._devices.ready.items() if device.since <= known_before]
-        source = (members, generations, reached, self._awaited)
+        source = (members, generations, reached, self._progress.awaited)
         if source != self._planned:
             for generation in generations:
-                awaited = self._awaited if generation > layout.generations[0] else None
+                awaited = self._progress.awaited if generation > layout.generations[0] else None
                 peers = plan.peers_of(members, generation, direct=reached[generation], awaited=awaited or ())
                 await self._threads.run(self._devices.set_peers, generation, peers)
             self._planned = source
@@ -173,16 +172,14 @@ class MeshPlane:
             return MeshStatus()
         ready, before = self._devices.ready, self.status
         # The rotation must not pass a step that this node cannot follow, while its old key still works.
-        old, new = layout.generations[0], layout.generations[-1]
-        loses_paths = bool(reached[old] - reached[new]) and time.monotonic() < self._direct_until
-        waits = phase_of(layout.step) is Phase.LEARN and (self._awaited != frozenset() or loses_paths)
+        waits = bool(self._error) or not self._progress.is_finished(reached, time.monotonic())
         return MeshStatus(
             peer=MeshPeer(
                 keys=[MeshPeer.Key(generation=each, public_key=ready[each].public_key) for each in sorted(ready)],
                 local_address=address if members.behind_nat else "",
                 sightings=before.peer.sightings if members.relay_id == members.node_id else (),
             ),
-            step=before.step if ready and (waits or self._error) else layout.step,
+            step=before.step if ready and waits else layout.step,
             path_mtu=before.path_mtu,
             userspace=self._devices.userspace,
             error=self._error,
@@ -258,7 +255,7 @@ class MeshPlane:
         status.CopyFrom(self.status)
         status.path_mtu = smallest or status.path_mtu
         is_relay = members.relay_id == members.node_id
-        waits = phase_of(layout.step) is Phase.LEARN and self._awaited != frozenset() and not self._error
+        waits = self._progress.needs_handshakes and not self._error
         if (is_relay or waits) and time.monotonic() >= self._read_at:
             self._read_at = time.monotonic() + len(members.peers) / READS_PER_SECOND
             read = {each: await self._threads.run(self._devices.read, each) for each in self._devices.ready}
@@ -267,7 +264,8 @@ class MeshPlane:
                 status.peer.sightings.extend(plan.sightings(members, read))
             if waits:
                 old, new = layout.generations
-                self._awaited = plan.awaited_nodes(members, new, read[old], read[new], time.time())
+                awaited = plan.awaited_nodes(members, new, read[old], read[new], time.time())
+                self._progress = replace(self._progress, awaited=awaited)
         await self._publish(status)
 
 

@@ -1,0 +1,34 @@
+"""Decides when this node has finished a step of the mesh. Pure: `now` is a monotonic clock.
+
+Only `Phase.LEARN` takes time. It ends when the next keys reach all nodes that the old ones reach.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from swarm.mesh import Phase, held_generations, phase_of
+
+DIRECT_TIMEOUT = 30.0  # seconds that a rotation waits for direct paths with the new keys; the relay serves after that
+
+
+@dataclass(frozen=True)
+class Progress:
+    """How far this node is in one step."""
+
+    step: int
+    since: float
+    awaited: frozenset[str] | None = None  # see `plan.awaited_nodes`; None until the devices were read
+
+    @property
+    def needs_handshakes(self) -> bool:
+        return phase_of(self.step) is Phase.LEARN and self.awaited != frozenset()
+
+    def is_finished(self, direct: Mapping[int, frozenset[str]], now: float) -> bool:
+        """`direct`: by generation, the nodes behind NAT that this one reaches without the relay."""
+        if phase_of(self.step) is not Phase.LEARN:
+            return True
+        old, new = held_generations(self.step)
+        loses_paths = bool(direct[old] - direct[new]) and now < self.since + DIRECT_TIMEOUT
+        return not (self.needs_handshakes or loses_paths)

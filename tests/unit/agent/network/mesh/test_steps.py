@@ -1,0 +1,29 @@
+"""When a node reports a step of a rotation as finished."""
+
+from __future__ import annotations
+
+import pytest
+from swarm.mesh import Phase
+
+from agent.network.mesh.steps import DIRECT_TIMEOUT, Progress
+
+NOBODY = frozenset()
+
+
+@pytest.mark.parametrize("phase", [Phase.STEADY, Phase.CREATE, Phase.SWITCH])
+def test_most_steps_wait_for_nothing(phase: Phase) -> None:
+    progress = Progress(phase, since=0)
+    assert not progress.needs_handshakes and progress.is_finished({0: frozenset({"n2"}), 1: NOBODY}, now=0)
+
+
+@pytest.mark.parametrize(("awaited", "finished"), [(None, False), (frozenset({"n2"}), False), (NOBODY, True)])
+def test_handshakes_are_awaited_however_long_they_take(awaited, finished: bool) -> None:
+    assert Progress(Phase.LEARN, 0, awaited).is_finished({0: NOBODY, 1: NOBODY}, now=86400) is finished
+
+
+def test_direct_paths_are_awaited_for_a_while() -> None:
+    progress, both = Progress(Phase.LEARN, 100, NOBODY), frozenset({"n2", "n3"})
+    assert progress.is_finished({0: both, 1: both}, now=100)
+    lacking = {0: both, 1: frozenset({"n2"})}
+    assert not progress.is_finished(lacking, now=99 + DIRECT_TIMEOUT)
+    assert progress.is_finished(lacking, now=100 + DIRECT_TIMEOUT)
