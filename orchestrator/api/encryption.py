@@ -16,8 +16,6 @@ from orchestrator.store import Snapshot, features
 from orchestrator.store.mesh_keys import is_too_old
 from orchestrator.store.tables import node_name
 
-MAX_NAMED = 5  # nodes in one message
-
 
 def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: ClusterSpec) -> None:
     """Raises FailedPrecondition if the change would cut nodes off, or if the mesh's ports are in use."""
@@ -78,4 +76,4 @@ def _mesh_port(ports: Iterable[PortConfig]) -> int | None:
 
 
 def _names(nodes: Iterable[Node]) -> str:
-    return some_of(sorted(map(node_name, nodes)), MAX_NAMED)
+    return some_of(sorted(map(node_name, nodes)))

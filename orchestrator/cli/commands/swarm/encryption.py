@@ -22,7 +22,6 @@ POLL_INTERVAL = 0.5  # seconds
 PROGRESS_DELAY = 2.0  # seconds without progress before the awaited nodes are named
 HINT_DELAY = 30.0  # seconds without progress before the likely cause is named
 TIMEOUT = 120.0  # seconds without progress
-MAX_NAMED = 5  # nodes in one sentence
 _PAUSE = "Traffic between hosts pauses for a few seconds"
 
 
@@ -88,7 +87,7 @@ def _wait(managers: Managers, is_done: Callable[[types.Cluster], bool], what: st
             break
         if state != (current := (response.cluster.mesh.step, len(progress.waiting_for))):
             state, since = current, time.monotonic()
-        names, idle = some_of(progress.waiting_for, MAX_NAMED) or "the leader", time.monotonic() - since
+        names, idle = some_of(progress.waiting_for) or "the leader", time.monotonic() - since
         if idle >= TIMEOUT:
             raise DeadlineExceeded(
                 f"{what} still waits for {names}, and continues in the background; `swarmctl status` says what to do"
@@ -102,7 +101,7 @@ def _wait(managers: Managers, is_done: Callable[[types.Cluster], bool], what: st
         time.sleep(POLL_INTERVAL)
     if progress.unable:
         _say(
-            f"These nodes cannot encrypt, and are cut off from encrypted networks: {some_of(progress.unable, MAX_NAMED)}. "
+            f"These nodes cannot encrypt, and are cut off from encrypted networks: {some_of(progress.unable)}. "
             "`swarmctl status` says why."
         )
     return progress

@@ -44,10 +44,10 @@ async def publish(
 
 async def test_old_nodes_keep_encryption_off_and_nodes_behind_nat_keep_it_on() -> None:
     api = await Api().start()
-    old = [types.Node(id=f"o{n}", description={"hostname": f"old{n}", "os": "linux"}) for n in range(7)]
+    old = [types.Node(id=f"o{n}", description={"hostname": f"old{n}", "os": "linux"}) for n in range(12)]
     home = types.Node(id="h", behind_nat=True, description={"hostname": "home", "os": "linux", "mesh": {}})
     await api.transactions.commit([Create(node) for node in (*old, home)])
-    with pytest.raises(FailedPrecondition, match=r"without encryption \(old0, old1, old2, old3, old4 and 2 more\)"):
+    with pytest.raises(FailedPrecondition, match=r"without encryption \(old0, old1, .* and 2 more\)"):
         await update(api, enabled=True)
     await api.transactions.commit([Remove(kinds.NODE, node.id) for node in old])
     assert (await update(api, enabled=True)).enabled
