@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import enum
 import ipaddress
+from functools import lru_cache
 
 from swarm.names import WIREGUARD_PORTS
 from swarm.v1.types_pb2 import NetworkSpec
@@ -57,6 +58,7 @@ def port_of(generation: int) -> int:
     return WIREGUARD_PORTS[slot_of(generation)]
 
 
+@lru_cache(maxsize=8192)  # each change of a node needs those of all nodes
 def address_in(subnet: str, node_number: int) -> str:
     """A node's address in a subnet of the mesh, such as `HOSTS`."""
     return str(ipaddress.IPv4Address(subnet.partition("/")[0]) + node_number)

@@ -21,6 +21,7 @@ from tests.support.servers.host import execute
 from tests.support.servers.images import PROJECT
 
 ACCELERATOR = os.environ.get("SWARM_MACHINES_ACCELERATOR", "tcg,thread=multi")
+CPU = os.environ.get("SWARM_MACHINES_CPU", "max")  # QEMU's model; `qemu64` has no AES and AVX instructions
 BOOT_TIMEOUT = 1200.0  # a booting machine competes with the others for the host's CPUs
 
 
@@ -61,7 +62,7 @@ class Machine:
         )
         return subprocess.Popen(
             [
-                "qemu-system-x86_64", "-accel", ACCELERATOR, "-cpu", "max", "-smp", "2", "-m", "3072",
+                "qemu-system-x86_64", "-accel", ACCELERATOR, "-cpu", CPU, "-smp", "2", "-m", "3072",
                 "-display", "none", "-monitor", "none", "-serial", f"file:{self.directory}/{self.name}.log",
                 "-kernel", f"{image}/vmlinuz", "-initrd", f"{image}/initrd.img", "-append", options,
                 "-drive", f"file={disk},if=virtio,format=qcow2,cache=unsafe",  # it is not kept

@@ -27,6 +27,7 @@ from pathlib import Path
 from swarm.assignment_digests import digest, peer_section
 from swarm.clock import SystemClock, timestamp
 from swarm.identity.peers import TlsMaterial
+from swarm.mesh import held_generations
 from swarm.rpc.channels import open_session_channel
 from swarm.rpc.loop import run
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -112,6 +113,9 @@ class Host:
             holdings=dispatcher.Holdings(sections=self.sections, interest=dispatcher.Interest()),
         )
 
+    def described(self):
+        return self.description
+
     def settings(self, settings): ...
 
     def watermark(self, index): ...
@@ -130,6 +134,8 @@ class Host:
                 if self.fresh is not None:
                     self.fresh.add(change.task.id)
                 self.take(change.task)
+            elif change.HasField("mesh"):
+                self.follow(change.mesh.step)
         for removal in message.removals:
             if removal.kind == dispatcher.ASSIGNED_KIND_TASK:
                 self.forget(removal.key)
@@ -139,6 +145,17 @@ class Host:
             self.forget(task_id)
         self.fresh, self.seen = None, (message.epoch, message.index)
         self.client.networks_applied(message.index)
+
+    def follow(self, step):
+        """Applies a step of the mesh."""
+        status = self.description.mesh
+        held = {key.generation: key.public_key for key in status.peer.keys}
+        keys = [
+            types.MeshPeer.Key(generation=one, public_key=held.get(one) or os.urandom(32))
+            for one in held_generations(step)
+        ]
+        status.CopyFrom(types.MeshStatus(step=step, peer=types.MeshPeer(keys=keys)))
+        self.client.describe()
 
     def take(self, task):
         known = self.tasks.get(task.id)

@@ -164,6 +164,7 @@ class Swarm:
                     architecture="amd64",
                     resources=resources,
                     feature_level=known_to_nodes(),
+                    mesh=types.MeshStatus(),
                 )
             )
             hosts.append((node.id, tls, node.description.SerializeToString()))

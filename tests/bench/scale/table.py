@@ -179,9 +179,24 @@ def losses(swarm, tasks):
     yield "healthy hosts declared down", swarm.verdicts() - 1
 
 
+def encryption(swarm, tasks):
+    for figure, words in (("encryption is turned on", "update --encrypted"), ("keys rotate", "rotate-keys")):
+        meter, verdicts = Meter(swarm), swarm.verdicts()
+        with api_waits(swarm) as waits:
+            done = swarm.swarmctl(meter.leader, "swarm", *words.split())
+            assert done.returncode == 0, done.stderr
+            yield f"{figure}, s", meter.seconds()
+            meter.until_quiet()
+        assert swarm.verdicts() == verdicts, "healthy hosts were declared down"
+    yield "  leader's CPU to rotate, s", meter.cpu()
+    yield "  kB to each agent to rotate", meter.count("bytes") / swarm.hosts / 1000
+    yield "  messages to each agent to rotate", meter.count("messages") / swarm.hosts
+    yield "  longest wait for the API in it, s", max(waits)
+
+
 def measure(hosts, tasks, managers):
     with large_swarm(hosts, managers) as swarm:
-        for step in (connect, overlay, deploy, idle, commands, crash, losses):
+        for step in (connect, overlay, deploy, idle, commands, crash, losses, encryption):
             yield from step(swarm, tasks)
     placed, failure = decide_alone(tasks)
     yield "placing alone, tasks per CPU second", placed
