@@ -98,7 +98,7 @@ def _ports(text: str, where: str) -> list[containers.LocalPort]:
             protocol="udp" if port.protocol == types.PORT_PROTOCOL_UDP else "tcp",
             container_port=port.target_port,
             host_port=port.published_port,
-            host_ip="0.0.0.0" if _ONLY_IPV4.search(text) else port.host_ip,
+            host_ip=port.host_ip or ("0.0.0.0" if _ONLY_IPV4.search(text) else ""),
         )
         for port in published(f"{choice['address'] or ''}0:{choice['target']}" if choice else text, where)
     ]
