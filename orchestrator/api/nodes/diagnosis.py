@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
 from swarm.addresses import join_address
 from swarm.clock import seconds_of
 from swarm.names import VXLAN_PORT, some_of
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Node
 
 from orchestrator.findings.paths import MESH, MESH_MTU, MTU_ADVICE, Path
+from orchestrator.store.tables import node_name
 
 MAX_SKEW = 1.0  # seconds
 GROUP = 50  # nodes that exchange packets with each other, at most
@@ -61,16 +63,27 @@ def closed_mesh_paths(received: Mapping[str, Iterable[system.ReceivedProbes]]) -
 
 
 def spare_port_findings(
-    received: Mapping[str, Iterable[system.ReceivedProbes]], name_of: Callable[[str], str], port: int
+    received: Mapping[str, Iterable[system.ReceivedProbes]], nodes: Mapping[str, Node], port: int
 ) -> Iterator[Finding]:
-    """`received` has the probes that arrived at the mesh's unused port, for each node that took part."""
+    """`received` has the probes that arrived at the mesh's unused port, for each node that took part.
+
+    Nodes behind NAT only send, and their probes cannot reach a data path."""
     for node_id, all_probes in received.items():
-        if silent := sorted(name_of(one.node_id) for one in all_probes if one.node_id in received and not one.small):
+        node = nodes[node_id]
+        senders = (nodes[one.node_id] for one in all_probes if one.node_id in received and not one.small)
+        silent = [one for one in senders if not (one.behind_nat and node.description.data_path_address)]
+        if silent and not node.behind_nat:
+            names = some_of(sorted(map(node_name, silent)))
+            where = (
+                "the routers of hosts behind NAT"
+                if all(one.behind_nat for one in silent)
+                else "the provider's firewall"
+            )
             yield Finding(
                 type="encryption",
-                name=name_of(node_id),
-                problem=f"gets no packets from {some_of(silent)} at UDP port {port}, which the next key rotation needs",
-                advice=f"open UDP port {port} between all hosts, also in the provider's firewall",
+                name=node_name(node),
+                problem=f"gets no packets from {names} at UDP port {port}, which the next keys need",
+                advice=f"open UDP port {port} between all hosts, also in {where}",
             )
 
 

@@ -170,10 +170,9 @@ class SystemService(SystemServicer):
         if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
             return []
         port = port_of(sending_generation(snapshot.cluster.mesh.step) + 1)
-        nodes = [node for id_ in peers if has_keys(node := snapshot.nodes[id_])]
-        addresses = {node.id: tunnel_address(node) for node in nodes if not (node.behind_nat or has_ipv6_tunnel(node))}
-        received = await self._exchange(snapshot, peers, addresses, port)
-        return list(spare_port_findings(received, snapshot.nodes.name_of, port))
+        nodes = {id_: node for id_ in peers if has_keys(node := snapshot.nodes[id_]) and not has_ipv6_tunnel(node)}
+        addresses = {id_: tunnel_address(node) for id_, node in nodes.items()}
+        return list(spare_port_findings(await self._exchange(snapshot, peers, addresses, port), nodes, port))
 
     async def _exchange(
         self,

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from swarm.mesh import port_of
 from swarm.names import AGENT_METRICS_PORT
 
 from orchestrator.lab.quickstart import BUSYBOX
@@ -152,6 +153,20 @@ def test_an_image_of_a_node_behind_nat_reaches_the_others(shop: TestLab, tmp_pat
     shop.swarmctl("image", "push", "--node", "w3", "home")
     shop.swarmctl("service", "create", "--name=home", "--mode=global", "home")
     assert len(shop.running("home")) == 4
+
+
+def test_doctor_finds_a_router_that_blocks_the_port_of_the_next_keys(shop: TestLab) -> None:
+    (key,) = shop.nodes()["w2"]["description"]["mesh"]["peer"]["keys"]
+    router, port = shop.host("w2").router_namespace, port_of(int(key["generation"]) + 1)
+    rule = f"type filter hook forward priority 0; udp dport {port} drop;"
+    run_in(router, "nft", f"add table inet home {{ chain outgoing {{ {rule} }}; }}")
+    try:
+        said = " ".join(shop.run("doctor").stdout.split())
+    finally:
+        run_in(router, "nft", "delete table inet home")
+    assert said.count(f"gets no packets from w2 at UDP port {port}") == 2 and "routers of hosts behind NAT" in said, (
+        said
+    )
 
 
 def test_nodes_connect_directly_also_with_new_keys_and_a_new_outer_address(shop: TestLab) -> None:

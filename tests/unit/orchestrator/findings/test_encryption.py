@@ -143,7 +143,7 @@ async def test_doctor_checks_handshakes_and_large_packets(monkeypatch: pytest.Mo
     members[3].behind_nat, members[3].description.address = True, "240.0.0.4"
     agents.largest = lambda _: 1320
     assert await agents.doctor(cluster(), *members) == []
-    spare = {f"10.0.0.{number}" for number in (1, 2, 3)}
+    spare = {"10.0.0.1", "10.0.0.2", "10.0.0.3", "240.0.0.4"}
     assert agents.probed == {f"241.0.0.{number}" for number in (1, 2, 3, 4)} | spare
     assert agents.connected == {f"10.0.0.{number}:7946" for number in (1, 2, 3)}
     agents.largest = lambda ends: 0 if "241.0.0.2" in ends else 1319 if "241.0.0.4" in ends else 9000
@@ -156,7 +156,15 @@ async def test_doctor_checks_the_port_of_the_next_keys(monkeypatch: pytest.Monke
     agents = Agents(monkeypatch)
     agents.largest = lambda ends: 0 if "10.0.0.2" in ends else 9000
     (closed,) = await agents.doctor(cluster(), *nodes()[:2])
-    assert closed.startswith("m1 gets no packets from w1 at UDP port 7947, which the next key rotation needs")
+    assert closed.startswith("m1 gets no packets from w1 at UDP port 7947, which the next keys need")
+
+    public, home = nodes()[:2]
+    home.behind_nat = True
+    agents.largest = lambda ends: 9000 if "" not in ends else 0  # nothing arrives outside the mesh
+    (closed,) = await agents.doctor(cluster(), public, home)
+    assert closed.startswith("m1 gets no packets from w1") and closed.endswith("the routers of hosts behind NAT")
+    public.description.data_path_address = "10.9.0.1"
+    assert await agents.doctor(cluster(), public, home) == []
 
 
 def test_a_published_port_of_an_encrypted_network_is_plain_until_the_swarm_is_encrypted() -> None:
