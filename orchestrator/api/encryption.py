@@ -34,7 +34,7 @@ def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: Clus
     if is_turned_off and len(snapshot.nodes) > 1 and (names := _names(filter(has_ipv6_tunnel, snapshot.nodes))):
         raise FailedPrecondition(
             f"encryption cannot be turned off, because overlay networks need it on nodes with IPv6 addresses ({names}); "
-            "remove them first"
+            "leave it on, or join these nodes again with IPv4 addresses"
         )
 
 

@@ -54,11 +54,13 @@ def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
 
 
 def _check_registry(registry: str) -> None:
+    if registry.count(":") > 1 and "/" not in registry:
+        raise refuse(
+            "default_registry", f"nodes cannot pull from an IPv6 address like {registry!r}; give it a host name"
+        )
     # A valid registry is one that the parser recognises in front of an image's path.
     if "/" in registry or parse_image_reference(f"{registry}/image").domain != registry:
         raise refuse("default_registry", f"{registry!r} is not a registry as HOST.DOMAIN or HOST:PORT")
-    if registry.startswith("["):
-        raise refuse("default_registry", f"nodes cannot pull from the IPv6 address {registry}; give it a host name")
 
 
 def _check_pools(spec: types_pb2.ClusterSpec) -> None:

@@ -50,6 +50,10 @@ CASES: list[tuple[dict[str, Any], str, Any]] = [
         {"protocol": "tcp", "container_port": 80, "host_port": 8080, "host_ip": "127.0.0.1"},
         {"protocol": "udp", "container_port": 53},
     ]),
+    ({"publish": ["0.0.0.0:8080:80", "target=81,host_ip=0.0.0.0"]}, "ports", [
+        {"protocol": "tcp", "container_port": 80, "host_port": 8080, "host_ip": "0.0.0.0"},
+        {"protocol": "tcp", "container_port": 81, "host_ip": "0.0.0.0"},
+    ]),
     ({"publish": ["8080-8089:80", "127.0.0.1:53-54:53/udp"]}, "ports", [
         {"protocol": "tcp", "container_port": 80, "host_port": 8080, "last_host_port": 8089},
         {"protocol": "udp", "container_port": 53, "host_port": 53, "last_host_port": 54, "host_ip": "127.0.0.1"},

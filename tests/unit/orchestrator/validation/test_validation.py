@@ -341,6 +341,7 @@ def test_bad_networks(fields: dict[str, object], sentence: str) -> None:
         ({"default_registry": "registry"}, "default_registry: 'registry' is not a registry"),
         ({"default_registry": "a.b/c"}, "is not a registry"),
         ({"default_registry": "[fd00::1]:5000"}, "give it a host name"),
+        ({"default_registry": "fd00::1"}, "give it a host name"),
         ({"address_pools": ["10.0.0.0/8", "10.1.0.0/16"]}, "10.1.0.0/16 and 10.0.0.0/8 overlap"),
         ({"address_pools": ["x"]}, "address_pools: 'x' is not an IPv4 network"),
         ({"allow_from": ["192.0.2.7/24"]}, "allow_from: '192.0.2.7/24' is not an IP address or subnet"),
