@@ -58,6 +58,7 @@ class Assigned:
         self.mirror = Mirror()
         self.networks = NetworkApplier(data_plane, rng, self._networks_applied)
         self.proxy = ProxyApplier(
+            me,
             apply_proxy,
             lambda index: self.networks.reached(index, NETWORKS_TIMEOUT),
             lambda: self._networks_applied(self.networks.applied_index),

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import zlib
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import groupby, islice
 from typing import Any, TypeVar
@@ -223,9 +223,22 @@ class Mirror:
                 whole.changes.append(separated(dispatcher.AssignedObject(**{name: message})))
         return whole
 
+    def endpoints_for(self, me: Self) -> Mapping[str, dispatcher.Endpoint]:
+        """`endpoints`, but those do not serve that this node cannot reach, because it or their node cannot encrypt."""
+        numbers = set(self.meshes[MESH_KEY].cut_off) if self.meshes else set()
+        if not numbers:
+            return self.endpoints
+        nodes = {id_ for id_, peer in self.peers.items() if peer.number in numbers or me.number in numbers}
+        networks = {id_ for id_, network in self.networks.items() if network.encrypted}
+        return {
+            key: _not_serving(one) if one.node_id in nodes and one.network_id in networks else one
+            for key, one in self.endpoints.items()
+        }
+
     def network_view(self, me: Self) -> NetworkView:
         """All networks of this node, sorted, so that equal mirrors give equal views."""
-        endpoints, services, large = _by_network(self.endpoints), _by_network(self.services), _by_network(self.large)
+        endpoints = _by_network(self.endpoints_for(me))
+        services, large = _by_network(self.services), _by_network(self.large)
         return NetworkView(
             index=self.index,
             node_id=me.node_id,
@@ -243,7 +256,14 @@ class Mirror:
         )
 
 
-def _by_network(table: dict[str, MessageT]) -> dict[str, tuple[MessageT, ...]]:
+def _not_serving(endpoint: dispatcher.Endpoint) -> dispatcher.Endpoint:
+    changed = dispatcher.Endpoint()
+    changed.CopyFrom(endpoint)
+    changed.serving = False
+    return changed
+
+
+def _by_network(table: Mapping[str, MessageT]) -> dict[str, tuple[MessageT, ...]]:
     groups = groupby(sorted(table), key=lambda key: key.partition("/")[0])
     return {network_id: tuple(map(table.__getitem__, keys)) for network_id, keys in groups}
 

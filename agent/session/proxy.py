@@ -19,20 +19,20 @@ from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from agent.proxy.snapshot import ProxySnapshot
-from agent.session.mirror import Mirror
+from agent.session.mirror import Mirror, Self
 
 log = logging.getLogger(__name__)
 
 ApplySnapshot = Callable[[ProxySnapshot | None], Awaitable[None]]
 
 
-def snapshot_of(mirror: Mirror) -> ProxySnapshot | None:
+def snapshot_of(mirror: Mirror, me: Self) -> ProxySnapshot | None:
     """None if this node must run no proxy. Equal mirrors give equal snapshots."""
     settings = next(iter(mirror.every(ProxySettings)), None)
     if settings is None:
         return None
     services = {service.id: service for service in mirror.every(RoutedService)}
-    endpoints = (each for each in mirror.endpoints.values() if each.service_id in services)
+    endpoints = (each for each in mirror.endpoints_for(me).values() if each.service_id in services)
     secret_ids = {secret.id for service in services.values() for secret in route_secrets(service.routes)}
     ingress_id = _ingress_id(mirror)
     return ProxySnapshot(
@@ -64,13 +64,14 @@ class ProxyApplier:
 
     def __init__(
         self,
+        me: Callable[[], Self],
         apply: ApplySnapshot,
         until_networks: Callable[[int], Awaitable[object]],
         on_progress: Callable[[], None],
         timeout: float,
     ) -> None:
         self._apply, self._until_networks, self._on_progress = apply, until_networks, on_progress
-        self._timeout = timeout
+        self._me, self._timeout = me, timeout
         self._mirror = Mirror()
         self._submitted = asyncio.Event()
         self._inputs: object = None  # the parts of the mirror that the newest snapshot is made of
@@ -99,7 +100,7 @@ class ProxyApplier:
             mirror = self._mirror
             position, inputs = (mirror.epoch, mirror.index), (mirror.revision, tuple(mirror.others.values()))
             if inputs != self._inputs or not self._applied:
-                self._inputs, snapshot = inputs, snapshot_of(mirror)
+                self._inputs, snapshot = inputs, snapshot_of(mirror, self._me())
                 if self._applied != [snapshot]:
                     await self._until_networks(position[1])
                     await self._change(snapshot)

@@ -1,4 +1,5 @@
-"""Keeps `Cluster.mesh`: creates and removes it, rotates the keys, and chooses the path MTU and the relay. Pure.
+"""Keeps `Cluster.mesh`: creates and removes it, rotates the keys, chooses the path MTU and the relay, and lists
+the nodes that cannot encrypt. Pure.
 
 A rotation raises `Mesh.step` through the phases of `swarm.mesh.Phase`. The step rises only when all live nodes have applied
 it. So two live nodes are at most one step apart, and each holds the key with which the other sends. All of this state is in
@@ -18,6 +19,7 @@ from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, NODE_STATE_RE
 
 from orchestrator.allocator.networks import is_encrypted
 from orchestrator.store import Decision, Snapshot, Update, copy_of
+from orchestrator.store.mesh_keys import cannot_encrypt
 
 
 def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
@@ -34,6 +36,7 @@ def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
             _rotate(changed.mesh, spec, snapshot.nodes, now)
         changed.mesh.path_mtu = _path_mtu(spec, snapshot.nodes) or changed.mesh.path_mtu
         changed.mesh.relay_id = _relay(changed.mesh.relay_id, snapshot.nodes)
+        changed.mesh.cut_off[:] = sorted(node.number for node in snapshot.nodes if cannot_encrypt(node))
         if phase_of(changed.mesh.step) is Phase.STEADY and (due_at := _due_at(changed.mesh, spec)) > now:
             wake_at = due_at
     elif cluster.HasField("mesh"):
@@ -62,7 +65,14 @@ def mesh_traits(node: object) -> tuple[object, ...] | None:
     if not isinstance(node, Node):
         return None
     status = node.description.mesh
-    return _takes_part(node), _can_relay(node), status.step, status.path_mtu, len(status.peer.keys)
+    return (
+        _takes_part(node),
+        _can_relay(node),
+        cannot_encrypt(node),
+        status.step,
+        status.path_mtu,
+        len(status.peer.keys),
+    )
 
 
 def _takes_part(node: Node) -> bool:

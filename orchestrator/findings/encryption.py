@@ -55,7 +55,7 @@ def inability(node: types.Node) -> Finding | None:
     else:
         return None
     effect = (
-        "cannot create its next key" if has_keys(node) else "cannot encrypt, so it gets no tasks on encrypted networks"
+        "cannot create its next key" if has_keys(node) else "cannot encrypt, so it is cut off from encrypted networks"
     )
     problem = f"{effect}: {reason}"
     return finding("node", node_name(node), "cannot-encrypt", problem, advice or "see the log of swarmd there")

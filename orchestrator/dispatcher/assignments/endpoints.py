@@ -3,8 +3,7 @@
 These are an endpoint for each network of a task, a service's name and virtual IP, and a peer for each end of a tunnel.
 An endpoint exists as long as its task has addresses and a node and has not ended. So other nodes can program it before
 the task starts, and keep it while the task drains. Names and virtual IPs lead to it only while `serving` is set. A stopping
-task does not serve, unless it is the last one of its service and a successor is prepared (`Phase.last_resort`). A task
-that is cut off from an encrypted network is also a last resort: its own node still reaches it.
+task does not serve, unless it is the last one of its service and a successor is prepared (`Phase.leaving`).
 
 All functions are pure.
 """
@@ -39,13 +38,13 @@ class Phase(NamedTuple):
     stopping: bool  # it should stop, and its agent has not reported the end yet
     serving: bool  # names and virtual IPs lead to it
     coming: bool  # it is wanted, but does not serve
-    last_resort: bool  # it should stop or is cut off, but could take connections
+    leaving: bool  # it should stop, but could take connections until it gets its stop signal
 
 
-def phase_of(task: types.Task, *, node_is_live: bool, cut_off: bool) -> Phase | None:
+def phase_of(task: types.Task, *, node_is_live: bool) -> Phase | None:
     """The phase of a task that names a node. None if it is not assigned yet."""
     status = task.status
-    return _phase(status.state, status.health, task.desired_state, node_is_live, cut_off)
+    return _phase(status.state, status.health, task.desired_state, node_is_live)
 
 
 @lru_cache(maxsize=1024)
@@ -54,21 +53,20 @@ def _phase(
     health: types.HealthState.ValueType,
     desired: types.TaskState.ValueType,
     node_is_live: bool,
-    cut_off: bool,
 ) -> Phase | None:
     if state < types.TASK_STATE_ASSIGNED:
         return None
     task = types.Task(desired_state=desired, status=types.TaskStatus(state=state, health=health))
     placed = not states.is_ended(task)
     stopping = placed and not states.is_wanted(task)
-    serving = node_is_live and not cut_off and states.is_serving(task)
+    serving = node_is_live and states.is_serving(task)
     return Phase(
         placed=placed,
         starting=placed and desired == types.TASK_STATE_RUNNING and not states.is_serving(task),
         stopping=stopping,
         serving=serving,
         coming=states.is_live(task) and not serving,
-        last_resort=node_is_live and (stopping or (cut_off and states.is_serving(task))) and states.is_healthy(task),
+        leaving=node_is_live and stopping and states.is_healthy(task),
     )
 
 

@@ -20,7 +20,6 @@ from orchestrator.dispatcher.assignments.needs import Needs
 from orchestrator.dispatcher.assignments.networks import Contents
 from orchestrator.store import Key, Snapshot, copy_of, kinds
 from orchestrator.store.collector import acyclic
-from orchestrator.store.mesh_keys import cannot_encrypt
 
 
 class _Uses(NamedTuple):
@@ -44,8 +43,8 @@ class _Tally:
 
     def __init__(self) -> None:
         self.tasks = self.starting = self.coming = self.serving = 0
-        self.last_resorts: set[str] = set()
-        self.serve_on = False  # these serve, because no other task does and one is wanted
+        self.leaving: set[str] = set()
+        self.serve_on = False  # the leaving tasks serve, because no other task does and one soon will
 
 
 class TaskRecords:
@@ -59,19 +58,12 @@ class TaskRecords:
         self._tallies: dict[str, _Tally] = {}  # by service
         self._stopping: dict[str, int] = {}  # node → number of stopping tasks
         self._live_nodes: set[str] = set()
-        self._keyless_nodes: set[str] = set()  # they cannot encrypt
-        self._encrypted: set[str] = set()  # networks
         self._counted: dict[str, _Tally] = {}  # the tallies that this batch changed
         self._uses: dict[tuple[object, ...], _Uses] = {}  # found in this batch
 
     @property
     def stopping_nodes(self) -> Collection[str]:
         return self._stopping.keys()
-
-    def follow_networks(self, snapshot: Snapshot) -> list[str]:
-        """Call it if networks have changed. Returns the nodes whose tasks this concerns, for `apply`."""
-        before, self._encrypted = self._encrypted, {network.id for network in snapshot.networks if network.encrypted}
-        return sorted(self._keyless_nodes) if before != self._encrypted else []
 
     def apply(
         self, snapshot: Snapshot, task_ids: Iterable[str], node_ids: Iterable[str], diff: MirrorDiff | None
@@ -82,8 +74,6 @@ class TaskRecords:
             node = snapshot.nodes.get(node_id)
             is_live = node is not None and node.status.state != types.NODE_STATE_DOWN
             (self._live_nodes.add if is_live else self._live_nodes.discard)(node_id)
-            is_keyless = node is not None and cannot_encrypt(node)
-            (self._keyless_nodes.add if is_keyless else self._keyless_nodes.discard)(node_id)
             for task in tasks.on_node(node_id):
                 if task.id in self._records:
                     self._apply(snapshot, task.id, task, diff)
@@ -96,12 +86,12 @@ class TaskRecords:
             diff.begin_serving = {key: id_ for key, id_ in diff.begin_serving.items() if self._tallies[id_].starting}
 
     def _settle(self, snapshot: Snapshot) -> None:
-        """Decides whether the tasks of last resort serve. This depends on all other tasks of their service."""
+        """Decides whether leaving tasks serve on. This depends on all other tasks of their service."""
         for service_id, tally in self._counted.items():
             serve_on = tally.coming > 0 and tally.serving == 0
             if serve_on != tally.serve_on:
                 tally.serve_on = serve_on
-                for task_id in sorted(tally.last_resorts):
+                for task_id in sorted(tally.leaving):
                     self._put_endpoints(snapshot, snapshot.tasks[task_id])
             if not tally.tasks:
                 del self._tallies[service_id]
@@ -110,7 +100,7 @@ class TaskRecords:
     def _apply(self, snapshot: Snapshot, task_id: str, task: types.Task | None, diff: MirrorDiff | None) -> None:
         old = self._records.get(task_id)
         node_id = task.node_id if task is not None else ""
-        phase = self._phase_of(task) if task is not None and node_id else None
+        phase = phase_of(task, node_is_live=node_id in self._live_nodes) if task is not None and node_id else None
         if old is not None and (phase is None or node_id != old.node_id):
             self._remove(task_id, old, diff)
             old = None
@@ -133,12 +123,6 @@ class TaskRecords:
             if diff is not None and old is not None and phase.serving:
                 for network_id in old.uses.networks:
                     diff.begin_serving[wire.endpoint_key(network_id, task_id)] = new.uses.service_id
-
-    def _phase_of(self, task: types.Task) -> Phase | None:
-        cut_off = task.node_id in self._keyless_nodes and any(
-            one.network_id in self._encrypted for one in task.attachments
-        )
-        return phase_of(task, node_is_live=task.node_id in self._live_nodes, cut_off=cut_off)
 
     def _replace(self, task_id: str, old: _Record | None, new: _Record) -> None:
         self._records[task_id] = new
@@ -173,8 +157,8 @@ class TaskRecords:
         tally.starting += step * phase.starting
         tally.coming += step * phase.coming
         tally.serving += step * phase.serving
-        if phase.last_resort:
-            (tally.last_resorts.add if step > 0 else tally.last_resorts.discard)(task_id)
+        if phase.leaving:
+            (tally.leaving.add if step > 0 else tally.leaving.discard)(task_id)
         if phase.stopping:
             self._stopping[node_id] = self._stopping.get(node_id, 0) + step
             if not self._stopping[node_id]:
@@ -184,7 +168,7 @@ class TaskRecords:
         record = self._records.get(task.id)
         if record is None or not record.uses.networks:
             return
-        serving = record.phase.serving or (record.phase.last_resort and self._tallies[record.uses.service_id].serve_on)
+        serving = record.phase.serving or (record.phase.leaving and self._tallies[record.uses.service_id].serve_on)
         node, revision = snapshot.nodes.get(record.node_id), snapshot.revisions.get(task.revision_id)
         named = revision is not None and bool(revision.spec.task.container.hostname)
         for endpoint in endpoints_of(task, node, revision, self._ingress_id, serving=serving):

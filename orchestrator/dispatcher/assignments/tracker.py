@@ -81,7 +81,6 @@ class Mirrors:
         self._image_holders: dict[str, set[str]] = {}
         followed: list[Kind[Any]] = [
             kinds.NODE,
-            kinds.NETWORK,
             kinds.VOLUME,
             kinds.IMAGE,
             kinds.SERVICE,
@@ -172,8 +171,7 @@ class Mirrors:
             self._follow_image(digest)
         for service_id in touched.get(kinds.SERVICE, ()):
             self._follow_service(service_id)
-        keyless = self._tasks.follow_networks(self.snapshot) if kinds.NETWORK in touched else ()
-        self._tasks.apply(self.snapshot, touched.get(kinds.TASK, ()), [*node_ids, *keyless], diff)
+        self._tasks.apply(self.snapshot, touched.get(kinds.TASK, ()), node_ids, diff)
         for node_id, fragments in self._proxies.apply(self.snapshot, touched).items():
             if diff is not None:
                 _send(fragments, [node_id], diff)

@@ -102,7 +102,8 @@ def changed_mesh(cluster: types.Cluster | None) -> bytes | None:
     """The part of the mesh that agents need. None if the swarm has no mesh."""
     if cluster is None or not cluster.HasField("mesh"):
         return None
-    mesh = types.Mesh(step=cluster.mesh.step, path_mtu=cluster.mesh.path_mtu, relay_id=cluster.mesh.relay_id)
+    whole = cluster.mesh
+    mesh = types.Mesh(step=whole.step, path_mtu=whole.path_mtu, relay_id=whole.relay_id, cut_off=whole.cut_off)
     return changed(dispatcher.AssignedObject(mesh=mesh))
 
 

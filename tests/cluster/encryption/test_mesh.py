@@ -125,7 +125,7 @@ def test_a_closed_second_port_stops_the_rotation_and_not_the_traffic(swarm: Test
     (generation,) = (int(key["generation"]) for key in swarm.nodes()["w2"]["description"]["mesh"]["peer"]["keys"])
     rule = f"type filter hook input priority 0; udp dport {WIREGUARD_PORTS[(generation + 1) % 2]} counter drop;"
     on(swarm, "w2", "nft", f"add table inet cloud {{ chain input {{ {rule} }}; }}")
-    assert "which the next key rotation needs" in " ".join(swarm.run("doctor").stdout.split())
+    assert "which the next keys need" in " ".join(swarm.run("doctor").stdout.split())
     on(swarm, "w2", "nft", f"flush table inet cloud; add table inet cloud {{ chain input {{ {rule} }}; }}")
     with pair.lossless():
         swarm.swarmctl("swarm", "rotate-keys", "--detach")
@@ -242,19 +242,20 @@ def test_a_node_that_cannot_encrypt_gets_no_task(swarm: TestLab, pair: Pair) -> 
 
 
 def test_requests_avoid_the_tasks_of_a_node_that_loses_its_key(swarm: TestLab, pair: Pair) -> None:
-    def answering() -> set[str]:
-        return {swarm.who("w2", PORT) for _ in range(6)}
+    def answering(host: str) -> set[str]:
+        return {swarm.who(host, PORT) for _ in range(6)}
 
-    eventually(lambda: len(answering()) == 3)
+    eventually(lambda: len(answering("w2")) == 3)
+    everywhere = answering("w2")
     with contextlib.ExitStack() as taken:
         with swarm.long_heartbeat(), swarm.paused("w1", manager=False):
             hosts.kill(wireguard_processes(swarm, "w1"))
             for port in WIREGUARD_PORTS:
                 other = taken.enter_context(socket_in(host_namespace(swarm, "w1"), socket.AF_INET, socket.SOCK_DGRAM))
                 eventually(lambda other=other, port=port: other.bind(("0.0.0.0", port)) is None)
-        eventually(lambda: len(answering()) == 2)
-        assert len(swarm.running("open")) == 3
-    eventually(lambda: len(answering()) == 3, timeout=60)
+        eventually(lambda: len(answering("w2")) == 2)
+        eventually(lambda: answering("w1") == everywhere - answering("w2"))
+    eventually(lambda: answering("w1") == answering("w2") == everywhere, timeout=60)
 
 
 def test_a_removed_node_loses_access_and_one_that_leaves_keeps_nothing(swarm: TestLab, pair: Pair) -> None:

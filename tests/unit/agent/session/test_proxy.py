@@ -89,6 +89,17 @@ async def running(path: Path) -> AsyncIterator[Node]:
         await cancelled(*tasks)
 
 
+async def test_the_proxy_skips_the_tasks_of_a_node_that_cannot_encrypt(tmp_path: Path) -> None:
+    ingress = types.Network(id="in", encrypted=True, spec=types.NetworkSpec(ingress=True))
+    far = dispatcher.Endpoint(network_id="in", task_id="t1", service_id="web", node_id="n2", serving=True)
+    changes = Object(network=ingress), Object(endpoint=far), Object(peer=dispatcher.NodePeer(node_id="n2", number=2))
+    async with running(tmp_path) as node:
+        await node.receive(1, *PROXY_NODE, *changes, complete=True)
+        await node.receive(2, Object(mesh=types.Mesh(cut_off=[2])))
+        await node.receive(3, Object(mesh=types.Mesh()))
+        assert [each.endpoints[0].serving for each in node.snapshots] == [True, False, True]
+
+
 async def test_the_proxy_gets_only_what_its_routes_need_and_each_change_of_that(tmp_path: Path) -> None:
     async with running(tmp_path) as node:
         await node.receive(1, *PROXY_NODE, complete=True)
@@ -134,7 +145,7 @@ async def test_a_proxy_that_hangs_holds_acknowledgements_back_only_for_a_while(t
     node.may_finish.clear()
     node.assigned.mirror.receive(dispatcher.Assignments(epoch=1, index=1, changes=PROXY_NODE, complete=True))
     progress = asyncio.Event()
-    applier = ProxyApplier(node.apply, lambda _: asyncio.sleep(0), progress.set, timeout=0)
+    applier = ProxyApplier(lambda: Self("n1", 1, ""), node.apply, lambda _: asyncio.sleep(0), progress.set, timeout=0)
     applier.submit(node.assigned.mirror)
     assert applier.confirmed(1) == 0
     task = asyncio.create_task(applier.run())

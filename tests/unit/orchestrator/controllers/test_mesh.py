@@ -57,6 +57,13 @@ def test_nodes_behind_nat_get_a_relay_that_stays_until_it_fails() -> None:
     assert kept(swarm(behind, relay="n2")).relay_id == ""
 
 
+def test_nodes_are_cut_off_if_they_cannot_get_a_key() -> None:
+    starting, broken, older, rotating = node(1, key=False), node(2, key=False), node(3), node(4)
+    broken.description.mesh.error = rotating.description.mesh.error = "the port is in use"
+    older.description.CopyFrom(types.NodeDescription(os="linux"))
+    assert kept(swarm(starting, broken, older, rotating)).cut_off == [2, 3]
+
+
 def test_a_rotation_waits_for_a_node_with_an_error_while_it_has_a_key() -> None:
     for key, step in ((True, STEP + 1), (False, STEP + 2)):
         failing, ahead = node(1, key=key), node(2)

@@ -9,12 +9,12 @@ from swarm.mesh import MESH_KEY
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.session.mirror import Mirror
+from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import MirrorFile
 from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.tracker import Mirrors
 from orchestrator.store import Create, Update, copy_of, kinds
-from tests.unit.orchestrator.dispatcher.worlds import BACK, FRONT, INGRESS, World, revision, task
+from tests.unit.orchestrator.dispatcher.worlds import BACK, INGRESS, World, revision, task
 
 
 def as_set(fragments: list[bytes], index: int, *, complete: bool = False) -> dispatcher.Assignments:
@@ -57,45 +57,21 @@ async def test_only_changes_that_agents_need_are_sent() -> None:
     assert not any(change.HasField("mesh") for change in as_set(mirrors.complete("n1"), 1).changes)
 
 
-@pytest.mark.parametrize("downgraded", [False, True])
-async def test_tasks_of_a_node_that_cannot_encrypt_serve_only_if_no_other_does(downgraded: bool) -> None:
-    world, mirror = World(), Mirror()
-    await world.initialize()
-    plain = task("plain", "n2", FRONT, address=7)
-    plain.service_id = "other"
-    tasks = task("t1", "n1", BACK), task("t2", "n2", BACK, address=6), plain
-    mirrors = Mirrors(await world.commit(Create(revision("r1", "web")), *map(Create, tasks)))
-    mirror.receive(as_set(mirrors.complete("n2"), mirrors.index, complete=True))
-
-    async def serving(changed: types.Network | types.Node) -> set[str]:
-        kind = kinds.NODE if isinstance(changed, types.Node) else kinds.NETWORK
-        diff = mirrors.apply(await world.commit(Update(changed)), [(kind, changed.id)])
-        assert diff is not None
-        mirror.receive(as_set(list(diff.of("n2").values()), mirrors.index))
-        fresh = Mirror()
-        fresh.receive(as_set(Mirrors(mirrors.snapshot).complete("n2"), mirrors.index, complete=True))
-        assert mirror.endpoints == fresh.endpoints
-        return {one.task_id for one in mirror.endpoints.values() if one.serving}
-
-    def network(*, encrypted: bool) -> types.Network:
-        changed = copy_of(mirrors.snapshot.networks[BACK])
-        changed.encrypted = encrypted
-        return changed
-
-    def node(node_id: str, *, able: bool) -> types.Node:
-        changed = copy_of(mirrors.snapshot.nodes[node_id])
-        changed.description.os, changed.description.mesh.error = "linux", "" if able else "no WireGuard"
-        if downgraded and not able:
-            changed.description.ClearField("mesh")
-        return changed
-
-    assert await serving(network(encrypted=True)) == {"t1", "t2", "plain"}, "the keys are on their way"
-    assert await serving(node("n2", able=False)) == {"t1", "plain"}
-    assert await serving(node("n1", able=False)) == {"t1", "t2", "plain"}
-    assert await serving(node("n1", able=True)) == {"t1", "plain"}
-    assert await serving(network(encrypted=False)) == {"t1", "t2", "plain"}
-    assert await serving(network(encrypted=True)) == {"t1", "plain"}
-    assert await serving(node("n2", able=True)) == {"t1", "t2", "plain"}
+@pytest.mark.parametrize(("number", "reached"), [(1, {"t1", "t3"}), (2, {"t2"})])
+async def test_a_node_uses_only_the_tasks_that_it_can_reach(number: int, reached: set[str]) -> None:
+    world, mirror, me = World(), Mirror(), Self(f"n{number}", number, "")
+    snapshot = await world.initialize()
+    cluster, ingress = copy_of(snapshot.cluster), copy_of(snapshot.networks[INGRESS])
+    cluster.mesh.cut_off[:], ingress.encrypted = [2], True
+    tasks = [Create(task(f"t{each}", f"n{each}", INGRESS, BACK, address=each)) for each in (1, 2, 3)]
+    mirrors = Mirrors(await world.commit(Update(cluster), Update(ingress), Create(revision("r1", "web")), *tasks))
+    mirror.receive(as_set(mirrors.complete(me.node_id), mirrors.index, complete=True))
+    serving = {
+        overlay.network.id: {one.task_id for one in overlay.endpoints if one.serving}
+        for overlay in mirror.network_view(me).overlays
+    }
+    assert serving == {INGRESS: reached, BACK: {"t1", "t2", "t3"}}
+    assert all(one.serving for one in mirror.endpoints.values()), "the managers compare these with theirs"
 
 
 @pytest.mark.parametrize("compact_above", [0, 1 << 20])
