@@ -60,11 +60,17 @@ def probe_address(generation: int, node_number: int) -> str:
 
 
 def peers_of(
-    members: Members, generation: int, *, direct: Collection[str] = (), awaited: Collection[str] = ()
+    members: Members,
+    generation: int,
+    *,
+    direct: Collection[str] = (),
+    awaited: Collection[str] = (),
+    overdue: bool = False,
 ) -> dict[bytes, Peer]:
     """The peers of a generation's device, by key.
 
     `direct`: the nodes behind NAT that this one reaches without the relay. `awaited`: see `awaited_nodes`.
+    `overdue`: this node begins the awaited handshakes, even if that is the peer's turn.
     """
     port = port_of(generation)
     outer = _outer_endpoints(members, generation)
@@ -81,7 +87,7 @@ def peers_of(
         else:
             endpoint = "" if peer.behind_nat else _endpoint(members.reachable_address(peer), port)
         # WireGuard begins a handshake when it gets a keepalive interval, and repeats it until it succeeds.
-        keeps_alive = members.behind_nat or (peer.node_id in awaited and members.calls(peer))
+        keeps_alive = members.behind_nat or (peer.node_id in awaited and (overdue or members.calls(peer)))
         found[key] = Peer(key, allowed, endpoint, KEEPALIVE if keeps_alive else 0)
         relay_key = key if peer.node_id == members.relay_id else relay_key
     if relay_key is not None:

@@ -128,11 +128,14 @@ class MeshPlane:
         # A node behind NAT begins its handshakes at once. One that comes before its key is repeated only after 5 s.
         known_before = time.monotonic() - (KEY_DELAY if members.behind_nat else 0)
         generations = [each for each, device in self._devices.ready.items() if device.since <= known_before]
-        source = (members, generations, reached, self._progress.awaited)
+        overdue = self._progress.is_overdue(time.monotonic())
+        source = (members, generations, reached, self._progress.awaited, overdue)
         if source != self._planned:
             for generation in generations:
                 awaited = self._progress.awaited if generation > layout.generations[0] else None
-                peers = plan.peers_of(members, generation, direct=reached[generation], awaited=awaited or ())
+                peers = plan.peers_of(
+                    members, generation, direct=reached[generation], awaited=awaited or (), overdue=overdue
+                )
                 await self._threads.run(self._devices.set_peers, generation, peers)
             self._planned = source
         await self._publish(self._status_of(layout, members, address, reached))

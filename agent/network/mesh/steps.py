@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from swarm.mesh import Phase, held_generations, phase_of
 
+CALL_TIMEOUT = 8.0  # seconds that a peer has to begin a handshake; it tries at 0, 5 and 10
 DIRECT_TIMEOUT = 30.0  # seconds that a rotation waits for direct paths with the new keys; the relay serves after that
 
 
@@ -24,6 +25,10 @@ class Progress:
     @property
     def needs_handshakes(self) -> bool:
         return phase_of(self.step) is Phase.LEARN and self.awaited != frozenset()
+
+    def is_overdue(self, now: float) -> bool:
+        """Whether to stop waiting for peers to begin. One that finished the step before the first traffic never does."""
+        return self.needs_handshakes and now >= self.since + CALL_TIMEOUT
 
     def is_finished(self, direct: Mapping[int, frozenset[str]], now: float) -> bool:
         """`direct`: by generation, the nodes behind NAT that this one reaches without the relay."""

@@ -106,6 +106,8 @@ def test_a_rotation_waits_for_new_sessions_with_the_nodes_in_use() -> None:
     assert awaited == {"n1", "n6"}
     # The node with the lower number begins.
     assert [each for each, peer in peers_of(swarm, 3, awaited=awaited).items() if peer.keepalive] == [key(6, 3)]
+    late = peers_of(swarm, 3, awaited=awaited, overdue=True)
+    assert [each for each, peer in late.items() if peer.keepalive] == [key(1, 3), key(6, 3)]
 
 
 def test_a_rotation_does_not_wait_for_a_direct_path() -> None:

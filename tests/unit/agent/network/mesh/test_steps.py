@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from swarm.mesh import Phase
 
-from agent.network.mesh.steps import DIRECT_TIMEOUT, Progress
+from agent.network.mesh.steps import CALL_TIMEOUT, DIRECT_TIMEOUT, Progress
 
 NOBODY = frozenset()
 
@@ -19,6 +19,12 @@ def test_most_steps_wait_for_nothing(phase: Phase) -> None:
 @pytest.mark.parametrize(("awaited", "finished"), [(None, False), (frozenset({"n2"}), False), (NOBODY, True)])
 def test_handshakes_are_awaited_however_long_they_take(awaited, finished: bool) -> None:
     assert Progress(Phase.LEARN, 0, awaited).is_finished({0: NOBODY, 1: NOBODY}, now=86400) is finished
+
+
+def test_a_peer_that_does_not_begin_its_handshake_is_called() -> None:
+    progress = Progress(Phase.LEARN, 100, frozenset({"n2"}))
+    assert [progress.is_overdue(now + CALL_TIMEOUT) for now in (99, 100)] == [False, True]
+    assert not Progress(Phase.LEARN, 100, NOBODY).is_overdue(86400)
 
 
 def test_direct_paths_are_awaited_for_a_while() -> None:
