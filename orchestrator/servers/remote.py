@@ -29,6 +29,7 @@ T = TypeVar("T")
 PARALLEL = 8  # servers at a time; by default, sshd of a jump host drops logins if more than ten are under way
 PASSWORD_ATTEMPTS = 3
 UPLOAD_TIMEOUT = 1800.0  # seconds
+WAKE_INTERVAL = 0.2  # seconds
 _SHELL = """sh -c 'read -r line; eval "$(printf %b "$line")"'"""
 _START = "swarm-script-starts"  # banners and the output of the login shell's own files come before it
 _PREAMBLE = f"""echo {_START}; echo {_START} >&2
@@ -231,7 +232,9 @@ def each(
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join()
+        # A thread that is starting a process may receive the signal of Ctrl-C. Python acts on it when this one wakes.
+        while thread.is_alive():
+            thread.join(WAKE_INTERVAL)
     failures = {}
     for server in filter(errors.__contains__, servers):
         if not isinstance(error := errors[server], SwarmError):
