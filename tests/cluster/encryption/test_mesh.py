@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from swarm.mesh import HOSTS, address_in
+from swarm.mesh import HOSTS, Phase, address_in, held_generations, port_of
 from swarm.names import AGENT_PORT, WIREGUARD_PORTS
 
 from agent.network.layout import bridge_name
@@ -133,6 +133,35 @@ def test_a_closed_second_port_stops_the_rotation_and_not_the_traffic(swarm: Test
         assert all(len(held) == 2 for held in keys(swarm).values())
         on(swarm, "w2", "nft", "delete table inet cloud")
         eventually(lambda: all(len(held) == 1 for held in keys(swarm).values()), timeout=60)
+
+
+def test_a_rotation_ends_if_two_nodes_begin_to_talk_during_it(swarm: TestLab) -> None:
+    def refuse_on_w2(*matches: str) -> None:
+        rules = "".join(f"{match} drop; " for match in matches)
+        chain = f"chain input {{ type filter hook input priority 0; {rules}}};"
+        on(swarm, "w2", "nft", f"add table inet cloud; flush table inet cloud; add table inet cloud {{ {chain} }}")
+
+    def step_of(host: str) -> int:
+        return int(swarm.nodes()[host]["description"]["mesh"]["step"])
+
+    # A new mesh, in which m1 and w2 have no session.
+    swarm.swarmctl("swarm", "update", "--encrypted=false")
+    eventually(lambda: not any(keys(swarm).values()))
+    from_m1 = f"ip saddr {swarm.host('m1').address} udp dport {{ 7947, 7948 }}"
+    refuse_on_w2(from_m1)
+    swarm.swarmctl("swarm", "update", "--encrypted")
+    Pair(swarm, "open", "w1", "w2").wait_connected()
+
+    # m1 finishes the step with the handshakes, while w2 still waits for w1.
+    learn = step_of("m1") + Phase.LEARN
+    next_port = f"udp dport {port_of(held_generations(learn)[1])}"
+    refuse_on_w2(from_m1, next_port)
+    swarm.swarmctl("swarm", "rotate-keys", "--detach")
+    eventually(lambda: step_of("m1") == learn)
+    refuse_on_w2(next_port)
+    Pair(swarm, "open", "m1", "w2").wait_connected()
+    on(swarm, "w2", "nft", "delete table inet cloud")
+    eventually(lambda: all(len(held) == 1 for held in keys(swarm).values()), timeout=60)
 
 
 def test_doctor_finds_a_node_without_handshakes(swarm: TestLab, pair: Pair) -> None:
