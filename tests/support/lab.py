@@ -205,15 +205,15 @@ class TestLab:
 
     def lead(self, name: str) -> None:
         """Makes this manager the leader. It stops the current leader and pauses the other managers, so that they
-        cannot win the election."""
-        for _ in range(10):
+        cannot win the election. Every second attempt pauses nobody, because the restarted leader may keep winning."""
+        for attempt in range(20):
             self.wait_ready()
             leader = self.leader()
             if leader == name:
                 return
             with contextlib.ExitStack() as block:
                 for host in self.layout.managers:
-                    if host.name not in (name, leader):
+                    if host.name not in (name, leader) and attempt % 2 == 0:
                         block.enter_context(self.paused(host.name, manager=True))
                 self.stop_manager(leader)
                 with contextlib.suppress(AssertionError):
