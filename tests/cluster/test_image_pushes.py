@@ -139,7 +139,7 @@ def test_refused_pushes_leave_nothing(mixed: TestLab, tmp_path: Path) -> None:
     mixed.swarmctl("cert", "issue", "--role", "viewer", "--output", str(tmp_path / "eve"), "eve")
     viewer = {"SWARM_HOST": mixed.host("m1").address, "SWARM_TLS": str(tmp_path / "eve"), "HOME": str(tmp_path)}
     assert "is a viewer" in swarmctl(viewer, "image", "push", "-i", archive, "bad:1")[2]
-    assert "bad" not in mixed.swarmctl("image", "ls", node="m1").split()
+    assert "bad" not in mixed.swarmctl("image", "ls", "--format", "{{.Repository}}:{{.Tag}}", node="m1")
     assert not list((mixed.host("m1").state_directory / "uploads").iterdir())
 
 
