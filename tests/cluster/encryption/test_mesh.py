@@ -59,6 +59,13 @@ def on(lab: TestLab, host: str, *command: str) -> str:
     return lab.swarmctl("lab", "exec", host, "--", *command)
 
 
+def drop_incoming(lab: TestLab, host: str, *matches: str) -> None:
+    """Acts as a provider's firewall, in the table `inet cloud`. Each call replaces the rules and their counters."""
+    rules = "".join(f"{match} counter drop; " for match in matches)
+    chain = f"chain input {{ type filter hook input priority 0; {rules}}};"
+    on(lab, host, "nft", f"add table inet cloud; flush table inet cloud; add table inet cloud {{ {chain} }}")
+
+
 def keys(lab: TestLab) -> dict[str, list[str]]:
     reported = {name: node["description"]["mesh"]["peer"] or {} for name, node in lab.nodes().items()}
     return {name: [key["public_key"] for key in peer.get("keys", [])] for name, peer in reported.items()}
@@ -123,10 +130,10 @@ def test_keys_rotate_under_load_without_a_lost_packet(swarm: TestLab, pair: Pair
 
 def test_a_closed_second_port_stops_the_rotation_and_not_the_traffic(swarm: TestLab, pair: Pair) -> None:
     (generation,) = (int(key["generation"]) for key in swarm.nodes()["w2"]["description"]["mesh"]["peer"]["keys"])
-    rule = f"type filter hook input priority 0; udp dport {WIREGUARD_PORTS[(generation + 1) % 2]} counter drop;"
-    on(swarm, "w2", "nft", f"add table inet cloud {{ chain input {{ {rule} }}; }}")
+    next_port = f"udp dport {WIREGUARD_PORTS[(generation + 1) % 2]}"
+    drop_incoming(swarm, "w2", next_port)
     assert "which the next keys need" in " ".join(swarm.run("doctor").stdout.split())
-    on(swarm, "w2", "nft", f"flush table inet cloud; add table inet cloud {{ chain input {{ {rule} }}; }}")
+    drop_incoming(swarm, "w2", next_port)
     with pair.lossless():
         swarm.swarmctl("swarm", "rotate-keys", "--detach")
         eventually(lambda: int(on(swarm, "w2", "nft", "list table inet cloud").split("packets ")[1].split()[0]) > 4)
@@ -136,11 +143,6 @@ def test_a_closed_second_port_stops_the_rotation_and_not_the_traffic(swarm: Test
 
 
 def test_a_rotation_ends_if_two_nodes_begin_to_talk_during_it(swarm: TestLab) -> None:
-    def refuse_on_w2(*matches: str) -> None:
-        rules = "".join(f"{match} drop; " for match in matches)
-        chain = f"chain input {{ type filter hook input priority 0; {rules}}};"
-        on(swarm, "w2", "nft", f"add table inet cloud; flush table inet cloud; add table inet cloud {{ {chain} }}")
-
     def step_of(host: str) -> int:
         return int(swarm.nodes()[host]["description"]["mesh"]["step"])
 
@@ -148,25 +150,24 @@ def test_a_rotation_ends_if_two_nodes_begin_to_talk_during_it(swarm: TestLab) ->
     swarm.swarmctl("swarm", "update", "--encrypted=false")
     eventually(lambda: not any(keys(swarm).values()))
     from_m1 = f"ip saddr {swarm.host('m1').address} udp dport {{ 7947, 7948 }}"
-    refuse_on_w2(from_m1)
+    drop_incoming(swarm, "w2", from_m1)
     swarm.swarmctl("swarm", "update", "--encrypted")
     Pair(swarm, "open", "w1", "w2").wait_connected()
 
     # m1 finishes the step with the handshakes, while w2 still waits for w1.
     learn = step_of("m1") + Phase.LEARN
     next_port = f"udp dport {port_of(held_generations(learn)[1])}"
-    refuse_on_w2(from_m1, next_port)
+    drop_incoming(swarm, "w2", from_m1, next_port)
     swarm.swarmctl("swarm", "rotate-keys", "--detach")
     eventually(lambda: step_of("m1") == learn)
-    refuse_on_w2(next_port)
+    drop_incoming(swarm, "w2", next_port)
     Pair(swarm, "open", "m1", "w2").wait_connected()
     on(swarm, "w2", "nft", "delete table inet cloud")
     eventually(lambda: all(len(held) == 1 for held in keys(swarm).values()), timeout=60)
 
 
 def test_doctor_finds_a_node_without_handshakes(swarm: TestLab, pair: Pair) -> None:
-    rule = "type filter hook input priority 0; udp dport { 7947, 7948 } drop;"
-    on(swarm, "w2", "nft", f"add table inet cloud {{ chain input {{ {rule} }}; }}")
+    drop_incoming(swarm, "w2", "udp dport { 7947, 7948 }")
     said = swarm.run("doctor").stdout
     on(swarm, "w2", "nft", "delete table inet cloud")
     assert "w2" in said and "7947" in said and "7948" in said and "4789" not in said
