@@ -13,14 +13,16 @@ ends from arriving packets. If an endpoint leaves the view, its entry stays as a
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Collection, Mapping
+from collections import ChainMap
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from functools import cached_property, lru_cache
+from functools import lru_cache
 
 from swarm import names
 from swarm.mesh import TUNNELS, address_in
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
+from agent.network.incremental import Incremental, changed_keys
 from agent.network.layout import bridge_name, mesh_mtu, tunnel_mtu
 from agent.network.view import NetworkView, OverlayView
 
@@ -57,6 +59,12 @@ class HostState:
     forwards: Mapping[tuple[int, str], str] = field(default_factory=dict)  # (VNI, MAC) → tunnel end
     neighbours: Mapping[tuple[int, str], str] = field(default_factory=dict)  # (VNI, address) → MAC
     learning: frozenset[int] = frozenset()  # VNIs
+    # The forwarding entries of the other nodes' ingress bridges. A state that was read has them in `forwards`.
+    bridges: Mapping[tuple[int, str], str] = field(default_factory=dict)
+
+    @property
+    def all_forwards(self) -> Mapping[tuple[int, str], str]:
+        return ChainMap(self.bridges, self.forwards)  # type: ignore[arg-type]  # it is only read
 
 
 @dataclass(frozen=True)
@@ -105,61 +113,47 @@ def _prefix_length(subnet: str) -> int:
     return ipaddress.IPv4Network(subnet).prefixlen
 
 
-@dataclass(frozen=True)
-class Ends:
-    """The remote addresses of the tunnels to the other nodes."""
-
-    nodes: Mapping[str, str]  # by node id
-    bridges: Mapping[str, str]  # by the MAC of the node's bridges
-
-    @classmethod
-    def of(cls, ends: Collection[tuple[dispatcher.NodePeer, str]]) -> Ends:
-        bridges = {names.bridge_mac(peer.number): end for peer, end in ends if peer.number}
-        return cls({peer.node_id: end for peer, end in ends}, bridges)
-
-
-@dataclass(frozen=True)
 class Tunnels:
-    """What follows from the nodes of a view. There may be thousands, and most views have the same as the one before."""
+    """What follows from the nodes of a view. Keep it for the next view, which has almost the same nodes."""
 
-    source: tuple[int, tuple[dispatcher.NodePeer, ...]] | None = None
-    others: tuple[dispatcher.NodePeer, ...] = ()
+    def __init__(self) -> None:
+        self.addresses = Incremental(_ipv4_addresses)  # as the elements of an nftables set
+        self.bridges = Incremental(_bridge_forward)
+        self._ends = {encrypted: Incremental(_tunnel_end) for encrypted in (False, True)}
 
-    @classmethod
-    def of(cls, view: NetworkView) -> Tunnels:
-        return cls((view.node_number, view.peers), tuple(peer for peer in view.peers if peer.node_id != view.node_id))
+    def ends(self, view: NetworkView, *, encrypted: bool) -> Mapping[str, str]:
+        """The remote addresses of the tunnels, by node id."""
+        return self._ends[encrypted](view.peers, encrypted)
 
-    @cached_property
-    def plain(self) -> Ends:
-        ends = ((peer, peer.data_path_address or peer.address) for peer in self.others)
-        return Ends.of([(peer, end) for peer, end in ends if _is_ipv4(end)])
 
-    @cached_property
-    def encrypted(self) -> Ends:
-        return Ends.of([(peer, address_in(TUNNELS, peer.number)) for peer in self.others if peer.number])
+def _ipv4_addresses(peer: dispatcher.NodePeer) -> dict[str, str]:
+    return dict.fromkeys(filter(_is_ipv4, (peer.address, peer.data_path_address)), "")
 
-    @cached_property
-    def addresses(self) -> frozenset[str]:
-        """All IPv4 addresses of the other nodes."""
-        return frozenset(
-            filter(_is_ipv4, (one for peer in self.others for one in (peer.address, peer.data_path_address)))
-        )
 
-    def fit(self, view: NetworkView) -> bool:
-        return self.source == (view.node_number, view.peers)
+def _tunnel_end(peer: dispatcher.NodePeer, encrypted: bool) -> dict[str, str]:
+    if encrypted:
+        return {peer.node_id: address_in(TUNNELS, peer.number)} if peer.number else {}
+    end = peer.data_path_address or peer.address
+    return {peer.node_id: end} if _is_ipv4(end) else {}
+
+
+def _bridge_forward(peer: dispatcher.NodePeer, ingress: Overlay) -> dict[tuple[int, str], str]:
+    ends = _tunnel_end(peer, ingress.encrypted).values()
+    return {(ingress.vni, names.bridge_mac(peer.number)): end for end in ends if peer.number}
 
 
 def desired(view: NetworkView, overlays: Mapping[str, Overlay], tunnels: Tunnels | None = None) -> HostState:
     """Returns the state that the view requires. `overlays`: the networks that this host sets up, by id."""
-    tunnels = tunnels or Tunnels.of(view)
+    tunnels = tunnels or Tunnels()
     forwards: dict[tuple[int, str], str] = {}
     neighbours: dict[tuple[int, str], str] = {}
+    bridges: Mapping[tuple[int, str], str] = {}
     learning = set()
     for seen in view.overlays:
         overlay = overlays.get(seen.network.id)
         if overlay is None:
             continue
-        ends = tunnels.encrypted if overlay.encrypted else tunnels.plain
+        ends = tunnels.ends(view, encrypted=overlay.encrypted)
         if seen.large:
             learning.add(overlay.vni)
             all_forwards, all_neighbours = _whole_subnet(overlay.vni, overlay.subnet)
@@ -171,7 +165,7 @@ def desired(view: NetworkView, overlays: Mapping[str, Overlay], tunnels: Tunnels
             ):
                 forwards.pop((overlay.vni, neighbours.pop((overlay.vni, address), "")), None)
         for endpoint in seen.endpoints:
-            end = ends.nodes.get(endpoint.node_id)
+            end = ends.get(endpoint.node_id)
             if end is None or not endpoint.address:
                 continue
             mac = (endpoint.mac or names.endpoint_mac(endpoint.address)).lower()
@@ -179,8 +173,9 @@ def desired(view: NetworkView, overlays: Mapping[str, Overlay], tunnels: Tunnels
             neighbours[overlay.vni, endpoint.address] = mac
         if overlay.ingress:
             # Replies from published ports go to the bridge of the node that the client connected to.
-            forwards.update({(overlay.vni, mac): end for mac, end in ends.bridges.items()})
-    return HostState({overlay.vni: overlay for overlay in overlays.values()}, forwards, neighbours, frozenset(learning))
+            bridges = tunnels.bridges(view.peers, overlay)
+    by_vni = {overlay.vni: overlay for overlay in overlays.values()}
+    return HostState(by_vni, forwards, neighbours, frozenset(learning), bridges)
 
 
 @lru_cache(maxsize=32)
@@ -191,7 +186,6 @@ def _whole_subnet(vni: int, subnet: str) -> tuple[Mapping[tuple[int, str], str],
     return {(vni, mac): LEARNED for mac in neighbours.values()}, neighbours
 
 
-@lru_cache(maxsize=4096)
 def _is_ipv4(address: str) -> bool:
     """Whether a tunnel can end at the address. A node with another kind of address must not break the others."""
     try:
@@ -216,17 +210,20 @@ def changes(old: HostState, new: HostState) -> HostChanges:
     )
     fresh = {overlay.vni for overlay in (*added, *changed)}
     gone = {*removed, *fresh}
-    forwards = {key: end for key, end in new.forwards.items() if key[0] in fresh or old.forwards.get(key) != end}
+    before, after = old.all_forwards, new.all_forwards
+    keys = [*changed_keys(old.forwards, new.forwards), *changed_keys(old.bridges, new.bridges)]
+    keys += [key for key in after if key[0] in fresh] if fresh else ()
+    forwards = {key: after[key] for key in keys if key in after and (key[0] in fresh or before.get(key) != after[key])}
     return HostChanges(
         removed_overlays=removed,
         added_overlays=added,
         changed_overlays=changed,
-        removed_forwards=tuple(key for key in old.forwards if key not in new.forwards and key[0] not in gone),
+        removed_forwards=tuple(key for key in keys if key not in after and key[0] not in gone),
         added_forwards=tuple((*key, end) for key, end in forwards.items()),
         released_forwards=tuple(
-            (*key, old.forwards[key])
+            (*key, before[key])
             for key, end in forwards.items()
-            if end == LEARNED and _is_ipv4(old.forwards.get(key, ""))
+            if end == LEARNED and key in before and _is_ipv4(before[key])
         ),
         learning=tuple((vni, vni in new.learning) for vni in sorted((old.learning - gone) ^ new.learning)),
         removed_neighbours=tuple(key for key in old.neighbours if key not in new.neighbours and key[0] not in gone),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -32,7 +33,7 @@ class NetworkView:
     node_id: str
     node_number: int
     address: str  # this node's own address, also if it is behind NAT
-    peers: tuple[dispatcher.NodePeer, ...]
+    peers: Mapping[str, dispatcher.NodePeer]  # the other nodes, by id
     overlays: tuple[OverlayView, ...]
     # Ports that tasks on this node publish in host mode.
     host_ports: tuple[HostPort, ...] = ()

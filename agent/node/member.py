@@ -32,6 +32,7 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.images.keeping import ImageKeeper
 from agent.logs.reading import last_line
+from agent.network.firewall.addresses import PeerAddresses
 from agent.network.firewall.keeper import Members
 from agent.node.description import describe, is_own
 from agent.node.host_problems import (
@@ -95,6 +96,8 @@ class Member:
         self.role = NodeRole(parts, self.tls, lambda: self.record, self.session)
         self.data_plane = parts.data_plane
         self.firewall = parts.firewall
+        self._addresses = PeerAddresses(lambda peer: peer.address)
+        self._data_paths = PeerAddresses(lambda peer: peer.data_path_address)
         self.proxy = parts.proxy
         self.assigned = Assigned(
             self._options.state / "assignments",
@@ -406,7 +409,7 @@ class Member:
     def _members(self) -> Members:
         record, mirror = self.record, self.assigned.mirror
         managers = {split_address(each)[0] for each in record.managers}
-        others = frozenset({*managers, *(peer.address for peer in mirror.peers.values())} - {record.address})
+        others = self._addresses(mirror.peers).changed(added=managers, removed=[record.address])
         return Members(
             record.address,
             others,
@@ -414,7 +417,7 @@ class Member:
             complete=mirror.index > 0,
             public=PROXY_PORTS if self.proxy.is_running() else (),
             data_path_address=record.data_path_address,
-            data_paths=frozenset(peer.data_path_address for peer in mirror.peers.values() if peer.data_path_address),
+            data_paths=self._data_paths(mirror.peers),
             mesh=bool(mirror.meshes),
             plain=not mirror.meshes or not all(network.encrypted for network in mirror.networks.values()),
             behind_nat=record.behind_nat,

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import zlib
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from dataclasses import dataclass
 from itertools import groupby, islice
 from typing import Any, TypeVar
@@ -24,6 +24,7 @@ from swarm.packing import unpacked
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
+from agent.network.incremental import ShardedDict
 from agent.network.view import HostPort, NetworkView, OverlayView
 
 _KINDS: dict[str, dispatcher.AssignedKind.ValueType] = {
@@ -69,7 +70,7 @@ class Mirror:
         self.networks: dict[str, types.Network] = {}
         self.endpoints: dict[str, dispatcher.Endpoint] = {}
         self.services: dict[str, dispatcher.ServiceEndpoint] = {}
-        self.peers: dict[str, dispatcher.NodePeer] = {}
+        self.peers = ShardedDict[str, dispatcher.NodePeer]()
         self.large: dict[str, dispatcher.LargeService] = {}
         self.meshes: dict[str, types.Mesh] = {}  # at most one
         self.others: dict[str, dispatcher.AssignedObject] = {}  # `find` returns the objects in it
@@ -118,7 +119,7 @@ class Mirror:
             self.revision += 1
         self.epoch, self.index = parts[-1].epoch, parts[-1].index
 
-    def _merge(self, parts: Iterable[dispatcher.Assignments], tables: dict[str, dict[str, Any]]) -> bool:
+    def _merge(self, parts: Iterable[dispatcher.Assignments], tables: dict[str, MutableMapping[str, Any]]) -> bool:
         """Applies the changes to the tables. Returns whether the data plane has something to change."""
         programmed = False
         by_kind = {_KINDS[name]: (name, table) for name, table in tables.items()}
@@ -145,7 +146,7 @@ class Mirror:
                 programmed |= kind in _PROGRAMMED or _has_host_ports(message) or _has_host_ports(before)
         return programmed
 
-    def _tables(self) -> dict[str, dict[str, Any]]:
+    def _tables(self) -> dict[str, MutableMapping[str, Any]]:
         """The tables by field name in `AssignedObject`."""
         return {
             "task": self.tasks,
@@ -228,7 +229,8 @@ class Mirror:
         numbers = set(self.meshes[MESH_KEY].cut_off) if self.meshes else set()
         if not numbers:
             return self.endpoints
-        nodes = {id_ for id_, peer in self.peers.items() if peer.number in numbers or me.number in numbers}
+        peers = filter(None, map(self.peers.get, {one.node_id for one in self.endpoints.values()}))
+        nodes = {peer.node_id for peer in peers if peer.number in numbers or me.number in numbers}
         networks = {id_ for id_, network in self.networks.items() if network.encrypted}
         return {
             key: _not_serving(one) if one.node_id in nodes and one.network_id in networks else one
@@ -239,12 +241,14 @@ class Mirror:
         """All networks of this node, sorted, so that equal mirrors give equal views."""
         endpoints = _by_network(self.endpoints_for(me))
         services, large = _by_network(self.services), _by_network(self.large)
+        peers = ShardedDict(self.peers)
+        peers.pop(me.node_id, None)
         return NetworkView(
             index=self.index,
             node_id=me.node_id,
             node_number=me.number,
             address=me.address,
-            peers=tuple(self.peers[key] for key in sorted(self.peers)),
+            peers=peers,
             overlays=tuple(
                 OverlayView(self.networks[key], endpoints.get(key, ()), services.get(key, ()), large.get(key, ()))
                 for key in sorted(self.networks)

@@ -58,7 +58,7 @@ def port_of(generation: int) -> int:
     return WIREGUARD_PORTS[slot_of(generation)]
 
 
-@lru_cache(maxsize=8192)  # each change of a node needs those of all nodes
+@lru_cache(maxsize=2048)  # a node behind NAT needs those of all others behind NAT each second
 def address_in(subnet: str, node_number: int) -> str:
     """A node's address in a subnet of the mesh, such as `HOSTS`."""
     return str(ipaddress.IPv4Address(subnet.partition("/")[0]) + node_number)

@@ -50,7 +50,7 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=30, help="of each kind, with --failover")
     parser.add_argument("--stack", action="store_true", help="only what stacks of 10 and 100 services cost the agents")
     parser.add_argument("--scale", action="store_true", help="only large swarms: real managers, simulated hosts")
-    parser.add_argument("--join", action="store_true", help="with --scale: only how long 3,000 hosts take to join")
+    parser.add_argument("--join", action="store_true", help="with --scale: only what it costs that 3,000 hosts join")
     parser.add_argument("--hosts", type=int, help="with --scale: one size instead of four")
     parser.add_argument("--tasks", type=int, help="with --scale")
     parser.add_argument("--managers", type=int, help="with --scale (default: 1, and 3 for more than 1,000 hosts)")

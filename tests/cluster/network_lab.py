@@ -279,11 +279,13 @@ class Lab:
             for network in (INGRESS, BACKEND, OTHER, CLOSED)
             if network.id in used
         )
-        peers = tuple(
-            dispatcher.NodePeer(node_id=one.node_id, name=one.node_id, address=one.address, number=one.number)
+        peers = {
+            one.node_id: dispatcher.NodePeer(
+                node_id=one.node_id, name=one.node_id, address=one.address, number=one.number
+            )
             for one in self.hosts
             if one is not host
-        )
+        }
         ports = tuple(port for port in self.host_ports if self.tasks[port.task_id][0] is host)
         return NetworkView(self.index, host.node_id, host.number, host.address, peers, overlays, ports)
 

@@ -27,8 +27,10 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 
 from swarm import names
+from swarm.v1.dispatcher_pb2 import NodePeer
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
+from agent.network.incremental import Incremental
 from agent.network.kernel import nft_messages
 from agent.network.kernel.ruleset import Chain, Dnat, ElementSet, Table, balanced
 from agent.network.layout import (
@@ -45,7 +47,7 @@ from agent.network.wiring import Interface, Wiring
 Backends = Mapping[str, tuple[str, ...]]  # virtual IP → addresses of the serving tasks
 _Entries = tuple[tuple[str, Dnat | None], ...]  # the argument of `_balancers`, hashable
 
-NUMBERS_AHEAD = 32  # containers know node numbers in blocks of this size, so most nodes that join change no container
+BLOCK = 32  # node numbers; the containers of a larger swarm know whole blocks
 
 
 @dataclass(frozen=True)
@@ -137,13 +139,29 @@ def _all_backends(backends: Iterable[tuple[str, ...]]) -> set[str]:
     return {address for addresses in backends for address in addresses}
 
 
-def bridge_macs(view: NetworkView) -> dict[int, str]:
-    """The bridge MAC of every node, including this one, by node number."""
-    numbers = {peer.number for peer in view.peers if peer.number} | {view.node_number}
-    if len(numbers) > NUMBERS_AHEAD:
-        blocks = {number // NUMBERS_AHEAD for number in numbers}
-        numbers = {block * NUMBERS_AHEAD + offset for block in blocks for offset in range(NUMBERS_AHEAD)} - {0}
-    return {number: names.bridge_mac(number) for number in sorted(numbers)}
+class BridgeMacs:
+    """A function that returns the bridge MAC of every node, including this one, by node number.
+
+    A new MAC rewrites the tables of all containers. So in a large swarm they also get the numbers that come next, up to a
+    quarter of the swarm's size.
+    """
+
+    def __init__(self) -> None:
+        self._blocks = Incremental[NodePeer, int, bool](lambda peer: {peer.number // BLOCK: True})
+
+    def __call__(self, view: NetworkView) -> Mapping[int, str]:
+        if len(view.peers) < BLOCK:
+            return _macs(frozenset({view.node_number, *(peer.number for peer in view.peers.values())}), 1)
+        blocks = {view.node_number // BLOCK, *self._blocks(view.peers)}
+        step = 1 << (len(blocks) // 8).bit_length()
+        last = max(blocks)
+        return _macs(frozenset({*blocks, *range(last, last - last % step + step)}), BLOCK)
+
+
+@lru_cache(maxsize=1)
+def _macs(blocks: frozenset[int], size: int) -> Mapping[int, str]:
+    numbers = (block * size + offset for block in sorted(blocks) for offset in range(size))
+    return {number: names.bridge_mac(number) for number in numbers if number}
 
 
 def task_tables(wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mapping[int, str]) -> tuple[Table, ...]:

@@ -11,18 +11,18 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
 from swarm.errors import SwarmError
 from swarm.identity.peers import write_atomically
-from swarm.mesh import is_mesh_address
 from swarm.names import VXLAN_PORT
 from swarm.v1.types_pb2 import FirewallSettings, HostProblem
 
 from agent.network.container.sandboxes import as_swarm_error
 from agent.network.firewall import firewalld, host, openings, problems
+from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.chains import BaseChain
 from agent.network.firewall.table import Access, firewall_table
 from agent.network.host import devices
@@ -42,12 +42,12 @@ class Members:
     """What a node knows of its swarm."""
 
     address: str  # its own
-    others: frozenset[str]
+    others: Addresses
     is_manager: bool
     complete: bool  # False until the node has assignments; it then knows only the managers
     public: tuple[int, ...] = ()  # the ports of its proxy, while that runs
     data_path_address: str = ""  # its own
-    data_paths: frozenset[str] = frozenset()  # of the others
+    data_paths: Addresses = field(default_factory=Addresses)  # of the others
     mesh: bool = False
     plain: bool = True  # some network is not encrypted
     behind_nat: bool = False
@@ -59,7 +59,7 @@ class Firewall:
 
     def __init__(self, state_dir: Path, now: Callable[[], float] = time.monotonic) -> None:
         self._path, self._now = state_dir / "firewall", now
-        self._others: frozenset[str] = frozenset()
+        self._others = Addresses()
         self._removed_at: dict[str, float] = {}  # by address
         self._stored = _load(self._path)
         self._settings = self._stored or FirewallSettings()
@@ -105,7 +105,7 @@ class Firewall:
         """Removes the rules and forgets the settings. Raises SwarmError."""
         async with self._updating:
             self._settings, self._applied, self._chains, self.problems = FirewallSettings(), None, None, []
-            self._others, self._removed_at = frozenset(), {}
+            self._others, self._removed_at = Addresses(), {}
             with as_swarm_error("the firewall rules cannot be removed"):
                 await self._remove()
 
@@ -152,15 +152,14 @@ class Firewall:
 
     async def _access(self, settings: FirewallSettings, known: Members) -> Access:
         former = self._former(known)
-        in_mesh = frozenset(filter(is_mesh_address, known.others | former))
         own = known.data_path_address
         return Access(
             known.address,
-            known.others - in_mesh,
+            known.others,
             allowed=tuple(settings.allow_from),
             tunnel_port=settings.data_path_port or VXLAN_PORT,
             is_manager=known.is_manager,
-            former=former - in_mesh,
+            former=former,
             public=known.public,
             data_paths=known.data_paths,
             tunnel_link=(await asyncio.to_thread(devices.uplinks, own))[0] if own else "",
@@ -168,17 +167,16 @@ class Firewall:
             plain=known.plain,
             behind_nat=known.behind_nat,
             relayed=tuple(one for one in known.relayed if one.address != LOOPBACK),
-            has_peers_behind_nat=bool(in_mesh),
         )
 
-    def _former(self, known: Members) -> frozenset[str]:
+    def _former(self, known: Members) -> Addresses:
         """The addresses of recently removed nodes, if this is a manager."""
         now = self._now()
         if known.complete:
-            self._removed_at |= dict.fromkeys(self._others - known.others, now)
+            self._removed_at |= dict.fromkeys(self._others.missing_from(known.others), now)
             self._others = known.others
         self._removed_at = {each: at for each, at in self._removed_at.items() if now - at < FORMER_MEMBER_PERIOD}
-        return frozenset(self._removed_at if known.is_manager else ())
+        return Addresses.of(*self._removed_at) if known.is_manager else Addresses()
 
     async def _protect(self, access: Access, *, complete: bool, verify: bool) -> list[str]:
         repairs = []

@@ -5,7 +5,6 @@ It reports only what is certain. `doctor` finds the rest with real packets.
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
@@ -71,8 +70,8 @@ def _paths(access: Access, uplinks: Sequence[str]) -> Iterator[tuple[str, list[P
     for protocol, port in (*calls, *(("udp", each) for each in tunnels)):
         link, senders = uplinks[0], access.members
         if protocol == "udp":
-            link, senders = access.tunnel_link or link, access.data_paths or senders
-        sources = heapq.nsmallest(MAX_SOURCES, senders)
+            link, senders = access.tunnel_link or link, access.data_paths if access.data_paths.some(1) else senders
+        sources = senders.some(MAX_SOURCES)
         packets = [Packet(INPUT, link, protocol=protocol, port=port, source=each, ipv6=":" in each) for each in sources]
         if access.has_peers_behind_nat and port in (names.CLUSTER_PORT, *names.WIREGUARD_PORTS):
             packets.append(Packet(INPUT, uplinks[0], protocol=protocol, port=port))

@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import names
 
+from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.chains import FORWARD, INPUT, IS_MARKED
 from agent.network.ipv6.listeners import ANY, Listener
 from agent.network.kernel.ruleset import Chain, ElementSet, Table
@@ -36,24 +37,29 @@ class Access:
     """Who may reach this node."""
 
     address: str  # its own, as advertised
-    members: frozenset[str]  # the addresses of the other nodes
+    members: Addresses  # of the other nodes
     allowed: tuple[str, ...] = ()  # subnets that may reach the managers' ports
     tunnel_port: int = names.VXLAN_PORT
     is_manager: bool = False
-    former: frozenset[str] = frozenset()  # the addresses of removed nodes, which may still ask whether they are members
+    former: Addresses = field(default_factory=Addresses)  # removed nodes may still ask whether they are members
     public: tuple[int, ...] = ()  # TCP ports that everybody may reach
-    data_paths: frozenset[str] = frozenset()  # the data path addresses of the other nodes
+    data_paths: Addresses = field(default_factory=Addresses)  # of the other nodes
     tunnel_link: str = ""  # the interface with its own data path address, if it has one
     mesh: bool = False
     plain: bool = True  # some network is not encrypted
     behind_nat: bool = False
-    has_peers_behind_nat: bool = False  # they are not among `members`, so `source_nat` leaves calls to them alone
     relayed: tuple[Listener, ...] = ()  # published ports on IPv6; they end at a process, unlike those on IPv4
 
     @property
     def has_ipv6(self) -> bool:
         """Whether other nodes or machines call this one over IPv6."""
-        return any(":" in each for each in (self.address, *self.members, *self.data_paths, *self.allowed))
+        others = self.members.ip6 or self.data_paths.ip6
+        return bool(others) or any(":" in each for each in (self.address, *self.allowed))
+
+    @property
+    def has_peers_behind_nat(self) -> bool:
+        """They are in no set of the table, so `source_nat` leaves calls to them alone."""
+        return bool(self.members.mesh or self.former.mesh)
 
     @property
     def open_ports(self) -> list[tuple[str, int]]:
@@ -71,7 +77,7 @@ class Access:
 
 def firewall_table(access: Access) -> Table:
     """The whole table."""
-    members = sorted({access.address, *access.members})
+    members = access.members.changed(added=[access.address])
     family = "ip6" if ":" in access.address else "ip"
     calls = f'oifname != "lo" {family} daddr @members_{family} tcp dport {_listed(CLUSTER_PORTS)}'
     sources = (f"{calls} {own} snat {family} to {access.address}" for own in ("fib saddr type local", _bridge("iif")))
@@ -79,15 +85,11 @@ def firewall_table(access: Access) -> Table:
         EMPTY.family,
         EMPTY.name,
         sets={
-            "members_ip": ElementSet("set", "ipv4_addr", {each: "" for each in members if ":" not in each}),
-            "members_ip6": ElementSet("set", "ipv6_addr", {each: "" for each in members if ":" in each}),
-            "data_paths_ip": ElementSet(
-                "set", "ipv4_addr", {each: "" for each in sorted(access.data_paths) if ":" not in each}
-            ),
-            "former_ip": ElementSet(
-                "set", "ipv4_addr", {each: "" for each in sorted(access.former) if ":" not in each}
-            ),
-            "former_ip6": ElementSet("set", "ipv6_addr", {each: "" for each in sorted(access.former) if ":" in each}),
+            "members_ip": ElementSet("set", "ipv4_addr", members.ip),
+            "members_ip6": ElementSet("set", "ipv6_addr", members.ip6),
+            "data_paths_ip": ElementSet("set", "ipv4_addr", access.data_paths.ip),
+            "former_ip": ElementSet("set", "ipv4_addr", access.former.ip),
+            "former_ip6": ElementSet("set", "ipv6_addr", access.former.ip6),
         },
         chains={
             "callers": Chain(tuple(_callers(access))),

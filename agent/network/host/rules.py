@@ -138,9 +138,9 @@ def openings(targets: Mapping[PublishedPort, str]) -> Openings:
 
 
 def host_table(
-    ports: Iterable[PublishedPort], overlays: Iterable[Overlay], tunnel_ends: Iterable[str], node_id: str
+    ports: Iterable[PublishedPort], overlays: Iterable[Overlay], tunnel_ends: Mapping[str, str], node_id: str
 ) -> Table:
-    """The whole table of a host. `tunnel_ends`: the addresses of the other nodes."""
+    """The whole table of a host. `tunnel_ends`: see `Tunnels.addresses`."""
     ordered = sorted(overlays, key=lambda overlay: overlay.vni)
     targets: dict[PublishedPort, str] = {}
     for port in ports:
@@ -167,7 +167,7 @@ def host_table(
             "gateways": ElementSet(
                 "set", "ipv4_addr", {one.gateway.partition("/")[0]: "" for one in ordered if one.gateway}
             ),
-            "tunnel_ends": ElementSet("set", "ipv4_addr", dict.fromkeys(tunnel_ends, "")),
+            "tunnel_ends": ElementSet("set", "ipv4_addr", tunnel_ends),
             "callers": ElementSet("set", "ipv4_addr . inet_service; flags dynamic"),  # filled by the rules
             **bridge_sets(ordered),
             "ingress_bridges": _bridges([overlay for overlay in ordered if overlay.ingress]),

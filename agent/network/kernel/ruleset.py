@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from agent.network.incremental import changed_keys
+
 ELEMENTS_PER_COMMAND = 500
 
 
@@ -128,8 +130,9 @@ def commands(old: Table, new: Table) -> Iterator[Command]:
             yield Command("add rule", name, rule)
     for name, wanted in new.sets.items():
         present = old.sets[name].elements if name in old.sets else {}
-        removed = [(key, "") for key, value in present.items() if wanted.elements.get(key) != value]
-        added = [(key, value) for key, value in wanted.elements.items() if present.get(key) != value]
+        changed = list(changed_keys(present, wanted.elements))
+        removed = [(key, "") for key in changed if key in present]
+        added = [(key, wanted.elements[key]) for key in changed if key in wanted.elements]
         for action, pairs in (("delete element", removed), ("add element", added)):
             for start in range(0, len(pairs), ELEMENTS_PER_COMMAND):
                 yield Command(action, name, Elements(pairs[start : start + ELEMENTS_PER_COMMAND]))

@@ -18,6 +18,7 @@ from swarm.names import WIREGUARD_PORTS
 
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
+from agent.network.incremental import changed_keys
 from agent.network.kernel import iproute, listeners
 from agent.network.mesh import namespace
 from agent.network.mesh.kernel import KernelWireGuard
@@ -98,9 +99,8 @@ class Devices:
     def set_peers(self, generation: int, peers: Mapping[bytes, Peer]) -> None:
         device = self.ready[generation]
         before = self.read(generation).peers if device.peers is None else device.peers
-        changed = [peer for key, peer in peers.items() if before.get(key) != peer]
-        removed = before.keys() - peers.keys()
-        if changed or removed:
+        if keys := list(changed_keys(before, peers)):
+            changed, removed = [peers[key] for key in keys if key in peers], [key for key in keys if key not in peers]
             device.peers = None
             with self._tools.threads.inside(self._path):
                 device.wireguard.set_peers(self.name(generation), changed, removed)

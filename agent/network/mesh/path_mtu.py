@@ -13,7 +13,7 @@ from collections.abc import Collection
 from swarm.names import WIREGUARD_PORTS
 
 from agent.network.layout import DEFAULT_MTU
-from agent.network.mesh.plan import Members
+from agent.network.mesh.plan import Members, reachable_address
 
 TARGETS = 3  # the ids are random, so some node's targets lie in each other network
 # From linux/in.h and in6.h: the level, the option that reads the path MTU, and the bytes of the IP and UDP headers
@@ -22,9 +22,9 @@ _OPTIONS = {socket.AF_INET: (socket.IPPROTO_IP, 14, 28), socket.AF_INET6: (socke
 
 def targets(members: Members) -> frozenset[str]:
     """The addresses of the nodes that follow this one in the order of ids."""
-    reachable = (peer for peer in members.peers if not peer.behind_nat)
+    reachable = (peer for peer in members.peers.values() if not peer.behind_nat)
     nearest = heapq.nsmallest(TARGETS, reachable, key=lambda peer: (peer.node_id < members.node_id, peer.node_id))
-    return frozenset(map(members.reachable_address, nearest))
+    return frozenset(reachable_address(peer, from_behind_nat=members.behind_nat) for peer in nearest)
 
 
 class PathMtu:

@@ -32,7 +32,7 @@ from agent.network.view import NetworkView
 log = logging.getLogger(__name__)
 
 INTERVAL = 1.0  # seconds between two looks
-READS_PER_SECOND = 200  # peers; this limits how often the relay and a rotation read the devices
+PEERS_PER_SECOND = 200  # this limits how often the watch goes through all peers
 KEY_DELAY = 1.0  # seconds in which the other nodes learn a new key
 RETRY_INTERVAL = 10.0  # seconds after a device could not be created
 
@@ -67,6 +67,7 @@ class MeshPlane:
     def _forget(self) -> None:
         self.status = MeshStatus()
         self._devices = Devices(self._tools, self.path)
+        self._planner = plan.Planner()
         self._wanted: tuple[Layout, plan.Members, str] | None = None  # the last is this node's own address
         self._laid_out: Layout | None = None
         self._planned: object = None  # what the programmed peers follow from
@@ -81,9 +82,7 @@ class MeshPlane:
         """Afterwards the namespace exists, even if this host cannot encrypt."""
         mesh = view.mesh
         layout = Layout(view.node_number, mesh_mtu(mesh.path_mtu if mesh else 0), mesh.step if mesh else None)
-        members = plan.Members(
-            view.node_id, view.node_number, view.behind_nat, mesh.relay_id if mesh else "", view.peers
-        )
+        members = self._planner.members(view)
         async with self._lock:
             before, self._wanted = self._wanted, (layout, members, view.address)
             if before is None or before[0].step != layout.step:
@@ -133,7 +132,7 @@ class MeshPlane:
         if source != self._planned:
             for generation in generations:
                 awaited = self._progress.awaited if generation > layout.generations[0] else None
-                peers = plan.peers_of(
+                peers = self._planner.peers_of(
                     members, generation, direct=reached[generation], awaited=awaited or (), overdue=overdue
                 )
                 await self._threads.run(self._devices.set_peers, generation, peers)
@@ -214,7 +213,7 @@ class MeshPlane:
         """Returns when the mesh is removed or needs a repair, after which the namespace may be another one."""
         with contextlib.ExitStack() as opened:
             sizes = opened.enter_context(contextlib.closing(path_mtu.PathMtu()))
-            measured, pings, paths = None, None, self._paths
+            measured, aim_at, pings, paths = None, 0.0, None, self._paths
             while True:
                 woken = self._changed.upcoming
                 async with self._lock:
@@ -229,9 +228,11 @@ class MeshPlane:
                             direct.ping(pings, due)
                     await self._look(layout, members, sizes.smallest())
                     await self._program(layout, members, address)
-                if (aim := (path_mtu.targets(members), layout.generations[:1])) != measured:
-                    measured = aim
-                    sizes.begin(aim[0])
+                if time.monotonic() >= aim_at:
+                    aim, aim_at = (path_mtu.targets(members), layout.generations[:1]), _next_walk(members)
+                    if aim != measured:
+                        measured = aim
+                        sizes.begin(aim[0])
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(woken.wait(), INTERVAL)
 
@@ -260,7 +261,7 @@ class MeshPlane:
         is_relay = members.relay_id == members.node_id
         waits = self._progress.needs_handshakes and not self._error
         if (is_relay or waits) and time.monotonic() >= self._read_at:
-            self._read_at = time.monotonic() + len(members.peers) / READS_PER_SECOND
+            self._read_at = _next_walk(members)
             read = {each: await self._threads.run(self._devices.read, each) for each in self._devices.ready}
             if is_relay:
                 del status.peer.sightings[:]
@@ -272,11 +273,14 @@ class MeshPlane:
         await self._publish(status)
 
 
+def _next_walk(members: plan.Members) -> float:
+    return time.monotonic() + len(members.peers) / PEERS_PER_SECOND
+
+
 def _probed(members: plan.Members, layout: Layout) -> dict[str, tuple[int, str]]:
     """The probe addresses of the other nodes behind NAT, each with its generation and node."""
     return {
         plan.probe_address(generation, peer.number): (generation, peer.node_id)
         for generation in (layout.generations if members.behind_nat else ())
-        for peer, _ in members.with_keys(generation)
-        if peer.behind_nat
+        for peer, _ in plan.with_keys(members.hidden.values(), generation)
     }

@@ -6,14 +6,14 @@ rewrites the whole table. It has no locks: `plane` calls one step at a time. The
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 
 from swarm.errors import FailedPrecondition
 
 from agent.network.bridge.plane import BridgePlane
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
-from agent.network.container.rules import Backends, Rules, balancing, bridge_macs, withdrawn
+from agent.network.container.rules import Backends, BridgeMacs, Rules, balancing, withdrawn
 from agent.network.container.sandboxes import Sandboxes
 from agent.network.host import devices, verification
 from agent.network.host.port_claims import PortClaims
@@ -40,7 +40,8 @@ class OverlayPlane:
         self.claims = PortClaims(tools.contexts)
         self.overlays: dict[str, Overlay] = {}
         self._virtual_ips: dict[str, Backends] = {}
-        self._macs: dict[int, str] = {}
+        self._bridge_macs = BridgeMacs()
+        self._macs: Mapping[int, str] = {}
         self._tunnels = Tunnels()
         self._port_backends: set[tuple[str, str]] = set()  # published ports, each with one of its backends
         self._withdrawn: dict[str, set[str]] = {}  # by network: backends whose flows must still be flushed
@@ -50,8 +51,7 @@ class OverlayPlane:
         self._usage_table: Table | None = None
 
     async def program_overlays(self, view: NetworkView) -> None:
-        if not self._tunnels.fit(view):
-            self._tunnels, self._macs = Tunnels.of(view), bridge_macs(view)
+        self._macs = self._bridge_macs(view)
         under = await self._threads.run(devices.underlay, view.tunnel_address)
         overlays = {
             one.network.id: overlay_of(view, one, under.mtu, local=under.local)
@@ -119,7 +119,7 @@ class OverlayPlane:
         ports = published_ports(view, self._containers.wirings())
         self.claims.containers = self._bridges.ports()
         ports = await self._threads.run(self.claims.claim, ports)
-        table = host_table(ports, self.overlays.values(), self._tunnels.addresses, view.node_id)
+        table = host_table(ports, self.overlays.values(), self._tunnels.addresses(view.peers), view.node_id)
         commands = difference(self._host_table, table)
         if self._host_table is None:  # the kernel may have had no rules for a while
             self._open_udp = set()

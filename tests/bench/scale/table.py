@@ -12,7 +12,7 @@ import time
 import grpc
 from swarm.specs.modes import MAX_REPLICAS
 
-from tests.bench.scale import joins
+from tests.bench.scale import agent_work, joins
 from tests.bench.scale.placing import decide_alone
 from tests.bench.scale.swarm import LIMIT, cpu_of, large_swarm, until
 
@@ -211,6 +211,10 @@ def join(hosts, managers):
     hosts, managers = hosts or 3_000, managers or 1
     for figure, value in [("hosts", hosts), ("managers", managers), *joins.measure(hosts, managers)]:
         print(f"{figure:40}{shown(value):>10}")
+    print(f"{'one more host joins a swarm of':40}{100:>10}{shown(hosts):>10}")
+    for figure, encrypted in (("  each agent's CPU, plain, ms", False), ("  each agent's CPU, encrypted, ms", True)):
+        costs = (agent_work.measure(size, encrypted=encrypted, unit="ms") for size in (100, hosts))
+        print(f"{figure:40}" + "".join(f"{shown(cost):>10}" for cost in costs))
 
 
 def main(hosts, tasks, managers):

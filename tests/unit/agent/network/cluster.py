@@ -53,7 +53,7 @@ def overlay(network: types.Network, *members: object) -> OverlayView:
 
 def view(*overlays: OverlayView, peers: Any = PEERS, host_ports: tuple[HostPort, ...] = ()) -> NetworkView:
     """As node n1 (192.0.2.1) sees it."""
-    return NetworkView(1, "n1", 1, "192.0.2.1", tuple(peers), overlays, host_ports)
+    return NetworkView(1, "n1", 1, "192.0.2.1", {peer.node_id: peer for peer in peers}, overlays, host_ports)
 
 
 def realised(seen: NetworkView, mtu: int = 1500) -> dict[str, Overlay]:

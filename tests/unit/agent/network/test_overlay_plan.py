@@ -48,7 +48,7 @@ def test_an_endpoint_that_does_not_serve_is_still_reachable() -> None:
 
 
 def test_ingress_knows_every_nodes_bridge() -> None:
-    assert _state(overlay(INGRESS)).forwards == {
+    assert _state(overlay(INGRESS)).all_forwards == {
         (4096, names.bridge_mac(2)): "192.0.2.2",
         (4096, names.bridge_mac(3)): "192.0.2.3",
     }

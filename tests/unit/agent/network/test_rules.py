@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import copy
+from dataclasses import replace
 
 from swarm import names
+from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.network.container.rules import balancing, bridge_macs, task_tables
+from agent.network.container.rules import BridgeMacs, balancing, task_tables
 from agent.network.host.rules import host_table, published_ports
+from agent.network.incremental import ShardedDict
 from agent.network.kernel.ruleset import Table
 from agent.network.layout import node_zone
 from agent.network.view import HostPort, NetworkView
@@ -36,7 +39,7 @@ def _wiring(seen: NetworkView, task: str = "t1", *networks: types.Network) -> Wi
 
 
 def _tables(seen: NetworkView, wiring: Wiring) -> tuple[Table, ...]:
-    return task_tables(wiring, balancing(seen), bridge_macs(seen))
+    return task_tables(wiring, balancing(seen), BridgeMacs()(seen))
 
 
 def _full(serving: bool = True) -> NetworkView:
@@ -78,7 +81,7 @@ def test_published_ports_lead_to_serving_tasks() -> None:
 
 def test_a_port_without_a_task_refuses() -> None:
     seen = _full(serving=False)
-    table = host_table(published_ports(seen, {}), realised(seen).values(), (), "n1")
+    table = host_table(published_ports(seen, {}), realised(seen).values(), {}, "n1")
     assert set(table.sets["refused"].elements) == {"tcp . 8080 . 0.0.0.0/0", "udp . 5353 . 0.0.0.0/0"}
     assert not table.sets["ports"].elements
 
@@ -88,7 +91,7 @@ def test_a_port_is_open_and_refused_at_its_address_only() -> None:
     for serving, chosen in ((True, "ports"), (False, "refused")):
         tasks = endpoint(INGRESS, "t1", "n1", "10.255.0.5", serving=serving)
         seen = view(overlay(INGRESS, tasks, service(INGRESS, "web", "", ports=[port])))
-        table = host_table(published_ports(seen, {}), realised(seen).values(), (), "n1")
+        table = host_table(published_ports(seen, {}), realised(seen).values(), {}, "n1")
         found = {name: set(table.sets[name].elements) for name in ("ports", "refused")}
         assert found == {"ports": set(), "refused": set()} | {chosen: {"tcp . 8080 . 10.0.0.0/8"}}
 
@@ -122,7 +125,7 @@ def test_a_port_moves_between_two_tasks_in_host_mode() -> None:
 
 def test_internal_networks_are_not_translated_to_the_outside() -> None:
     seen = _full()
-    rules = "\n".join(host_table((), realised(seen).values(), (), "n1").chains["source_nat"].rules)
+    rules = "\n".join(host_table((), realised(seen).values(), {}, "n1").chains["source_nat"].rules)
     assert "oifname != @bridges ip saddr { 10.0.16.0/20 } masquerade" in rules
 
 
@@ -175,7 +178,19 @@ def test_the_rules_for_tunnels_follow_the_data_path_port() -> None:
     seen = copy.deepcopy(_full())
     for each in seen.overlays:
         each.network.tunnel_port = 4242
-    chains = host_table((), realised(seen).values(), (), "n1").chains
+    chains = host_table((), realised(seen).values(), {}, "n1").chains
     assert "udp dport 4242 ip saddr != @tunnel_ends drop" in chains["local_input"].rules
     for bridges in ("@bridges", '"swl*"', '"swbuild*"'):
         assert f"iifname {bridges} udp dport 4242 drop" in chains["from_containers"].rules
+
+
+def test_containers_know_every_nodes_bridge_and_few_joins_change_them() -> None:
+    peers, macs, known, changes = ShardedDict(), BridgeMacs(), {}, []
+    for number in range(2, 3002):
+        peers[f"n{number}"] = dispatcher.NodePeer(node_id=f"n{number}", number=number)
+        before, known = known, macs(replace(view(), peers=peers))
+        assert known[number] == names.bridge_mac(number)
+        assert number <= len(known) < 1.25 * number + 32
+        changes += [number] if known is not before else []
+    assert [number for number in changes if number > 1500] == [1536, 1792, 2048, 2560]
+    assert known.keys() >= set(range(1, 3002))

@@ -251,10 +251,10 @@ async def test_a_view_of_the_history_before_does_not_count_in_the_new_one() -> N
     applied = asyncio.Queue[int]()
     applier = NetworkApplier(Plane(), random.Random(1), applied.put_nowait)
     running = asyncio.create_task(applier.run())
-    applier.submit(1, 900, lambda: NetworkView(900, "n1", 3, "10.9.0.1", (), ()))
+    applier.submit(1, 900, lambda: NetworkView(900, "n1", 3, "10.9.0.1", {}, ()))
     await began.wait()
     applier.restart()
-    applier.submit(2, 7, lambda: NetworkView(7, "n1", 3, "10.9.0.1", (), ()))
+    applier.submit(2, 7, lambda: NetworkView(7, "n1", 3, "10.9.0.1", {}, ()))
     resume.set()
     assert await applied.get() == 7
     running.cancel()
@@ -297,7 +297,7 @@ async def test_a_task_of_a_network_that_cannot_be_set_up_says_why() -> None:
 
 async def test_a_network_that_is_just_being_removed_does_not_count_as_there() -> None:
     """The last task of a network failed; its replacement is assigned while the older view takes the network away."""
-    without_network = NetworkView(5, "n1", 3, "10.9.0.1", (), ())
+    without_network = NetworkView(5, "n1", 3, "10.9.0.1", {}, ())
     with_network = replace(without_network, overlays=(OverlayView(NETWORK, (), ()),))
     removing, removed = asyncio.Event(), asyncio.Event()
 
@@ -326,7 +326,7 @@ async def test_a_network_that_is_just_being_removed_does_not_count_as_there() ->
 
 async def test_a_network_that_may_have_been_removed_does_not_count_as_there() -> None:
     """Removing it began and failed, and the next view has it again."""
-    without_network = NetworkView(5, "n1", 3, "10.9.0.1", (), ())
+    without_network = NetworkView(5, "n1", 3, "10.9.0.1", {}, ())
     with_network = replace(without_network, overlays=(OverlayView(NETWORK, (), ()),))
     coming_back, back = asyncio.Event(), asyncio.Event()
 

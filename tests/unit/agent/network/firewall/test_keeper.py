@@ -14,13 +14,14 @@ from swarm.rpc.cancellation import cancelled
 from swarm.v1.types_pb2 import FirewallSettings
 
 from agent.network.firewall import firewalld, host, keeper
+from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.chains import BaseChain, base_chains
 from agent.network.firewall.keeper import Firewall, Members
 from tests.support.waiting import until
 from tests.unit.agent.network.firewall.rulesets import docker
 
 ON = FirewallSettings(enabled=True, allow_from=["198.51.100.0/24", "198.51.100.7/32"], data_path_port=7789)
-MEMBERS = Members("192.0.2.1", frozenset({"192.0.2.2"}), is_manager=True, complete=True)
+MEMBERS = Members("192.0.2.1", Addresses.of("192.0.2.2"), is_manager=True, complete=True)
 
 
 class Kernel:
@@ -93,14 +94,14 @@ async def test_after_a_reboot_the_rules_return_without_a_manager(kernel: Kernel,
 async def test_a_restarted_agent_keeps_the_table_until_it_knows_the_members(kernel: Kernel, tmp_path: Path) -> None:
     async with running(tmp_path, ON):
         before = kernel.commands
-    async with running(tmp_path, members=lambda: replace(MEMBERS, others=frozenset(), complete=False)):
+    async with running(tmp_path, members=lambda: replace(MEMBERS, others=Addresses.of(), complete=False)):
         assert kernel.commands == before
 
 
 async def test_a_join_or_removal_changes_one_element(kernel: Kernel, tmp_path: Path) -> None:
     members = MEMBERS
     async with running(tmp_path, ON, lambda: members) as firewall:
-        before, members = kernel.commands, replace(MEMBERS, others=frozenset({"192.0.2.3"}))
+        before, members = kernel.commands, replace(MEMBERS, others=Addresses.of("192.0.2.3"))
         firewall.changed()
         await until(lambda: kernel.commands != before)
     assert kernel.commands.removeprefix(before).splitlines()[1:] == [
@@ -165,14 +166,14 @@ async def test_a_removed_node_reaches_managers_for_a_while(tmp_path: Path, kerne
         return kernel.commands
 
     async with running(tmp_path, ON, lambda: members, lambda: now) as firewall:
-        members = replace(members, others=frozenset())
+        members = replace(members, others=Addresses.of())
         assert ("192.0.2.2" in await whole_table()) == is_manager
         now = keeper.FORMER_MEMBER_PERIOD
         assert "192.0.2.2" not in await whole_table()
 
 
 async def test_a_manager_is_open_to_all_only_while_nodes_behind_nat_may_call(kernel: Kernel, tmp_path: Path) -> None:
-    now, members = 0.0, replace(MEMBERS, others=frozenset({"240.0.0.2"}), mesh=True)
+    now, members = 0.0, replace(MEMBERS, others=Addresses.of("240.0.0.2"), mesh=True)
 
     async def is_open() -> bool:
         kernel.commands = ""
@@ -183,7 +184,7 @@ async def test_a_manager_is_open_to_all_only_while_nodes_behind_nat_may_call(ker
 
     async with running(tmp_path, ON, lambda: members, lambda: now) as firewall:
         assert await is_open()
-        members = replace(members, others=frozenset())
+        members = replace(members, others=Addresses.of())
         assert await is_open()  # the removed node must still learn of its removal
         now += keeper.FORMER_MEMBER_PERIOD
         assert not await is_open()

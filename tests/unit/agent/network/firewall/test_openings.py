@@ -5,12 +5,13 @@ from __future__ import annotations
 import pytest
 
 from agent.network.firewall import openings
+from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.chains import base_chains
 from agent.network.firewall.table import Access
 from agent.network.ipv6.listeners import Listener
 from tests.unit.agent.network.firewall.rulesets import DROPS_INPUT, KNOWN, OURS, firewalld, table, ufw
 
-PACKETS = openings.needed(Access("192.0.2.1", frozenset()), ["eth0"])
+PACKETS = openings.needed(Access("192.0.2.1", Addresses.of()), ["eth0"])
 ACCEPTS_INPUT = DROPS_INPUT.replace("drop", "accept")
 
 
@@ -64,10 +65,10 @@ def test_only_our_rule_is_removed() -> None:
 @pytest.mark.parametrize(
     ("access", "opens"),
     [
-        (Access("192.0.2.1", frozenset()), False),
-        (Access("192.0.2.1", frozenset(), relayed=(Listener("udp", 53),)), True),
-        (Access("192.0.2.1", frozenset(), public=(443,)), True),
-        (Access("192.0.2.1", frozenset({"2001:db8::2"})), True),
+        (Access("192.0.2.1", Addresses.of()), False),
+        (Access("192.0.2.1", Addresses.of(), relayed=(Listener("udp", 53),)), True),
+        (Access("192.0.2.1", Addresses.of(), public=(443,)), True),
+        (Access("192.0.2.1", Addresses.of("2001:db8::2")), True),
     ],
 )
 def test_rules_for_ipv6_change_only_if_something_listens_there(access: Access, opens: bool) -> None:

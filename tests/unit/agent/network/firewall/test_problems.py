@@ -7,12 +7,13 @@ from dataclasses import replace
 
 import pytest
 
+from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.chains import base_chains
 from agent.network.firewall.problems import blocked
 from agent.network.firewall.table import Access
 from tests.unit.agent.network.firewall.rulesets import DROPS_FORWARD, OURS, docker, firewalld, plain, table, ufw
 
-WORKER = Access("192.0.2.1", frozenset({"192.0.2.2", "192.0.2.3"}))
+WORKER = Access("192.0.2.1", Addresses.of("192.0.2.2", "192.0.2.3"))
 OUTSIDE, PUBLISHED = "connections from containers to the outside", "published ports"
 PORTS = "port 7946/tcp, port 4789/udp"
 EVERYTHING = f"{PUBLISHED}, {OUTSIDE}, {PORTS}"
@@ -54,7 +55,7 @@ def test_only_the_ports_that_the_node_needs_count() -> None:
     ruleset = ufw([TUNNELS, "tcp dport 7946 accept"], ROUTED)
     assert reported(ruleset, replace(WORKER, is_manager=True)) == "(ufw) that blocks port 2378/tcp"
     assert reported(ruleset, replace(WORKER, tunnel_port=7789)) == "(ufw) that blocks port 7789/udp"
-    assert reported(ufw([], ROUTED), replace(WORKER, members=frozenset())) == ""
+    assert reported(ufw([], ROUTED), replace(WORKER, members=Addresses.of())) == ""
 
 
 def test_our_rule_opens_a_firewall_only_while_the_setting_is_on() -> None:
@@ -100,6 +101,6 @@ def test_a_node_behind_nat_needs_no_open_port_on_its_uplink() -> None:
 
 
 def test_tunnels_come_from_the_data_path_addresses() -> None:
-    node = replace(WORKER, data_paths=frozenset({"172.16.0.2"}), tunnel_link="eth1")
+    node = replace(WORKER, data_paths=Addresses.of("172.16.0.2"), tunnel_link="eth1")
     assert reported(ufw(["ip saddr 192.0.2.0/24 accept"], ROUTED), node) == "(ufw) that blocks port 4789/udp"
     assert reported(ufw(["ip saddr 192.0.2.0/24 accept", 'iifname "eth1" accept'], ROUTED), node) == ""

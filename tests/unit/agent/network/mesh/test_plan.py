@@ -6,12 +6,13 @@ import random
 
 import pytest
 from swarm.v1.dispatcher_pb2 import NodePeer
-from swarm.v1.types_pb2 import MeshPeer
+from swarm.v1.types_pb2 import Mesh, MeshPeer
 
 from agent.network.mesh import path_mtu
-from agent.network.mesh.plan import KEEPALIVE, Members, awaited_nodes, peers_of, sightings
+from agent.network.mesh.plan import KEEPALIVE, Members, Planner, awaited_nodes, sightings
 from agent.network.mesh.userspace import parse_device
 from agent.network.mesh.wireguard import Device, Peer
+from agent.network.view import NetworkView
 
 NOW = 1_000_000.0
 
@@ -33,7 +34,12 @@ def node(number: int, *, behind_nat: bool = False, seen: dict[int, str] | None =
 
 def members(*peers: NodePeer, number: int = 5, behind_nat: bool = False) -> Members:
     """n1 is the relay."""
-    return Members(f"n{number}", number, behind_nat, "n1", peers)
+    by_id, mesh = {peer.node_id: peer for peer in peers}, Mesh(relay_id="n1")
+    return Planner().members(NetworkView(1, f"n{number}", number, "", by_id, (), mesh=mesh, behind_nat=behind_nat))
+
+
+def peers_of(swarm: Members, generation: int, **more) -> dict[bytes, Peer]:
+    return dict(sorted(Planner().peers_of(swarm, generation, **more).items()))
 
 
 def addresses(*numbers: int) -> frozenset[str]:
@@ -64,6 +70,20 @@ def test_a_join_changes_one_of_3000_peers() -> None:
     assert [each for each in after if after[each] != before.get(each)] == [key(3006)]
     assert not any(peer.keepalive for peer in after.values())
     assert len(path_mtu.targets(members(*others))) == path_mtu.TARGETS
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_plan_does_not_depend_on_the_plans_before_it(seed: int) -> None:
+    rng, planner, peers = random.Random(seed), Planner(), {}
+    for step in range(60):
+        number = rng.randrange(1, 12)
+        peers[number] = node(
+            number, behind_nat=number > 1 and rng.random() < 0.5, address=f"192.0.2.{rng.randrange(3)}"
+        )
+        peers.pop(rng.randrange(1, 24), None)
+        swarm, generation = members(*peers.values(), number=20, behind_nat=seed % 2 == 0), rng.choice((2, 3, 3, 4))
+        some = {name: {f"n{rng.randrange(12)}"} for name in ("direct", "awaited")} | {"overdue": step % 2 == 0}
+        assert planner.peers_of(swarm, generation, **some) == peers_of(swarm, generation, **some)
 
 
 def test_nodes_behind_nat_use_the_relay_until_the_direct_path_works() -> None:
