@@ -21,7 +21,7 @@ def change(rng: random.Random, *tables) -> None:
 
 def entries(value: int, factor: int) -> dict[int, int]:
     """Sources have up to two keys, and often the same as others."""
-    return {key: value * factor for key in range(value // 2, value // 2 + value % 3)}
+    return dict.fromkeys(range(value // 2, value // 2 + value % 3), value * factor)
 
 
 @pytest.mark.parametrize("seed", range(10))
