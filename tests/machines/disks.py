@@ -71,10 +71,10 @@ def installed(suite: str) -> Path:
     return _disk(f"{suite}-disk-installed", image)
 
 
-def for_labs() -> Path:
-    """The same for a Debian 12 with the package of this checkout and `TOOLS`."""
-    tools = images.on_top("bookworm-tools", _with_kernel("bookworm", images.prepared("bookworm")), TOOLS)
-    return _disk("bookworm-labs-disk-installed", images.with_package("bookworm", tools))
+def for_labs(suite: str = "bookworm") -> Path:
+    """The same for a Debian with the package of this checkout and `TOOLS`."""
+    tools = images.on_top(f"{suite}-tools", _with_kernel(suite, images.prepared(suite)), TOOLS)
+    return _disk(f"{suite}-labs-disk-installed", images.with_package(suite, tools))
 
 
 def _with_kernel(suite: str, image: list[Path]) -> list[Path]:
@@ -91,6 +91,6 @@ def _disk(name: str, image: list[Path]) -> Path:
 
 if __name__ == "__main__":
     fresh()
-    for_labs()
     for release in images.PYTHONS:
+        for_labs(release)
         installed(release)

@@ -8,11 +8,12 @@ import pytest
 
 from tests.machines import disks, machine
 from tests.machines.machine import Machine
+from tests.support.servers import images
 
 
-@pytest.fixture(scope="module")
-def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
-    with machine.running([disks.for_labs()], tmp_path_factory.mktemp("machines")) as [booted]:
+@pytest.fixture(scope="module", params=images.PYTHONS)
+def host(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
+    with machine.running([disks.for_labs(request.param)], tmp_path_factory.mktemp("machines")) as [booted]:
         yield booted
 
 
