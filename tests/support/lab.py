@@ -204,21 +204,19 @@ class TestLab:
         return leaders[0]
 
     def lead(self, name: str) -> None:
-        """Makes this manager the leader. It stops the current leader and pauses the other managers, so that they
-        cannot win the election. Every second attempt pauses nobody, because the restarted leader may keep winning."""
-        for attempt in range(20):
+        """Makes this one of three managers the leader. The leader stops, and hands over to the one that is not paused.
+        It tries again if a busy machine causes another election."""
+        for _ in range(5):
             self.wait_ready()
-            leader = self.leader()
+            eventually(self.managers_reachable)
+            leader = eventually(self.leader)
             if leader == name:
                 return
-            with contextlib.ExitStack() as block:
-                for host in self.layout.managers:
-                    if host.name not in (name, leader) and attempt % 2 == 0:
-                        block.enter_context(self.paused(host.name, manager=True))
+            (third,) = (host.name for host in self.layout.managers if host.name not in (name, leader))
+            with self.paused(third, manager=True):
+                eventually(lambda third=third: self.nodes(name)[third]["manager_status"] == "Unreachable")
                 self.stop_manager(leader)
-                with contextlib.suppress(AssertionError):
-                    eventually(lambda: self.leader(name), timeout=10)  # the restarted leader may win again
-        assert self.leader() == name
+        raise AssertionError(f"{name} did not become the leader")
 
     def get(self, host: str, port: int, path: str = "/cgi-bin/whoami", timeout: float = 3.0) -> str:
         return self.fetch(f"http://{join_address(self.host(host).address, port)}{path}", timeout)
