@@ -11,6 +11,7 @@ import pytest
 from swarm.mesh import port_of
 from swarm.names import AGENT_METRICS_PORT
 
+from orchestrator.lab.layout import HOME, HOME_ROUTER
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.encryption.wire import SECRET, Pair, capture, socket_in
 from tests.support.https.site import Site
@@ -261,3 +262,36 @@ def test_tunnels_take_the_private_network(tmp_path: Path) -> None:
         with capture(lab) as public:
             eventually(lambda: Pair(lab, "web", "m1", "w1")).wait_connected()
         assert (public.plain, public.vxlan, public.ports) == (0, 0, set())
+
+
+def test_nodes_behind_one_router_connect_at_their_local_addresses(tmp_path: Path) -> None:
+    with temporary_lab(1, 2, with_registry=False, nat=2, random_ports=True) as lab:
+        isolate(lab)
+        leave(lab, "w2")
+        router, moved = lab.host("w1").router_namespace, lab.host("w2").namespace
+        run_in(moved, "ip", "link", "delete", "eth0")
+        run_in(
+            router,
+            "sh", "-ec",
+            f"""ip link add home up type bridge
+            ip address flush dev lan
+            ip address add {HOME_ROUTER}/{HOME.prefixlen} dev home
+            ip link set lan master home
+            ip link add lan2 up master home type veth peer eth0 netns {moved}
+            ip -n {moved} address add {HOME[3]}/{HOME.prefixlen} dev eth0
+            ip -n {moved} link set eth0 up
+            ip -n {moved} route add default via {HOME_ROUTER}""",
+        )  # fmt: skip
+        run_in(lab.host("w1").namespace, "ip", "neighbour", "flush", "dev", "eth0")
+        assert join(lab, "w2", "--behind-nat").returncode == 0
+        lab.wait_ready()
+
+        run_everywhere(lab, tmp_path)
+        pair = Pair(lab, "web", "w1", "w2")
+        eventually(lambda: "Direct to: w2" in connection(lab, "w1"), timeout=60)
+        eventually(lambda: "Direct to: w1" in connection(lab, "w2"))
+        assert f"Outer address: {lab.host('w1').outer_address}:" in connection(lab, "w2")
+        with lab.long_heartbeat(), pair.connection() as exchange:
+            run_in(router, "ip", "link", "set", "eth0", "down")  # so the relay cannot carry it
+            exchange()
+            run_in(router, "ip", "link", "set", "eth0", "up")
