@@ -23,8 +23,10 @@ from swarm.names import CONTROL_SOCKET, NODE_SOCKET
 TIMEOUT = 30  # seconds for the host to respond; it does not limit a password prompt
 FAILOVER_TIMEOUT = 5  # the same, if there are other hosts to try
 SESSION_OPTIONS = ("-T", "-o", "RemoteCommand=none")  # the user's settings for interactive logins do not apply
+_IPV6 = r"(?:[0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F.]*"  # as for ssh itself, it needs brackets only before a port
 _ADDRESS = re.compile(
-    r"ssh://(?:(?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.-]*|\[[0-9a-fA-F:.]+\])(?::(?P<port>\d{1,5}))?(?P<path>/[\w./-]*)?",
+    rf"ssh://(?:(?P<user>\w[\w.@-]*)@)?(?P<host>{_IPV6}|\[[0-9a-fA-F:.]+\]|\w[\w.-]*)"
+    r"(?::(?P<port>\d{1,5}))?(?P<path>/[\w./-]*)?",
     re.ASCII,
 )
 # The path of a socket has at most 104 bytes on macOS, and ssh gives `:` and `%` in it a meaning.

@@ -9,6 +9,7 @@ from pathlib import Path
 from tests.support import like_macos
 from tests.support.lab import eventually
 from tests.support.servers import Host, images, servers
+from tests.support.servers.site import WEB
 
 EXAMPLE = Path(__file__).parents[3] / "compose-examples/first-site"
 PASSWORD = "it's $ecret"
@@ -151,3 +152,27 @@ def test_from_bare_servers_to_a_site() -> None:
         laptop.put("site", EXAMPLE)
         laptop.swarmctl("stack", "deploy", "-c", "site/compose.yaml", "site", timeout=300)
         assert "my own image" in laptop.run(f"busybox wget -qO- http://{inner.address}/").stdout
+
+
+def test_servers_with_only_ipv6() -> None:
+    with servers(["bookworm", "trixie"], installed=True) as site:
+        laptop = site.laptop
+        for number, host in enumerate([*site.hosts, laptop], 1):
+            host.run(f"ip -4 address flush dev eth0; ip address add fd00:77::{number}/64 dev eth0 nodad", user="root")
+        laptop.put(".ssh/config", "StrictHostKeyChecking accept-new\n")
+        laptop.swarmctl("swarm", "init", "--ssh", "root@fd00:77::1", timeout=300)
+        laptop.swarmctl("node", "add", "ann@[fd00:77::2]:22", timeout=300)
+        site.hosts[0].run(WEB)
+        laptop.swarmctl("service", "create", "--name=web", "--mode=global", "--publish=8080:80", "web")
+        for number in (1, 2):  # each server also leads to the task on the other one
+            curl = "curl --fail-early -fsS -m 5" + f" 'http://[fd00:77::{number}]:8080/'" * 4
+            eventually(lambda curl=curl: len(set(laptop.run(curl).stdout.split())) == 2, timeout=120, period=0.5)
+
+        def is_healthy() -> bool:
+            """Except that these servers have no cgroup controllers."""
+            said = laptop.swarmctl("doctor", check=False).stdout
+            problems = [line for line in said.splitlines() if line.startswith("!")]
+            assert "on server1, server2" in said and all("cgroup controller" in line for line in problems), said
+            return True
+
+        eventually(is_healthy, timeout=120, period=0.5)
