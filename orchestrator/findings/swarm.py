@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from swarm.clock import seconds_of
 from swarm.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
 from swarm.identity.keys import expiry
+from swarm.names import some_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -62,7 +63,7 @@ def _authority(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iterat
             "certificate",
             "",
             "ca-rotation",
-            f"The rotation of the CA waits for {', '.join(waiting.waiting_for)}",
+            f"The rotation of the CA waits for {some_of(waiting.waiting_for)}",
             "start these nodes, or remove them",
             severity=NOTE,
         )

@@ -26,6 +26,7 @@ from swarm.clock import Clock, seconds_of
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.identity.keys import ders_of, pem_of
 from swarm.identity.peers import authorities
+from swarm.names import some_of
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1 import control_pb2, types_pb2
 
@@ -72,7 +73,7 @@ def check_may_rotate(snapshot: Snapshot) -> None:
     if in_progress is not None:
         raise FailedPrecondition(
             f"the CA is being rotated: {in_progress.renewed} of {in_progress.nodes} nodes have renewed their certificates; "
-            f"wait for {', '.join(in_progress.waiting_for) or 'the rest'}, or remove nodes that will not come back"
+            f"wait for {some_of(in_progress.waiting_for) or 'the rest'}, or remove nodes that will not come back"
         )
 
 

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 from swarm.errors import InvalidArgument
+from swarm.names import some_of
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
@@ -98,7 +99,7 @@ def _wait(managers: Managers, quiet: bool) -> None:
             break
         if response.rotation != shown and not quiet:
             shown = response.rotation
-            waiting = f"; waiting for {', '.join(shown.waiting_for)}" if shown.waiting_for else ""
+            waiting = f"; waiting for {some_of(shown.waiting_for)}" if shown.waiting_for else ""
             output.note(f"{shown.renewed} of {shown.nodes} nodes have a certificate of the new CA{waiting}")
         time.sleep(POLL_INTERVAL)
     if not quiet:
