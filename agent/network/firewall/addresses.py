@@ -35,7 +35,7 @@ class Addresses:
         return Addresses(**kinds)
 
     def some(self, count: int) -> list[str]:
-        """Up to this many of those outside the mesh."""
+        """Up to this many of those outside the mesh. The choice is arbitrary, because sorting all would slow each join."""
         return sorted(islice(chain(self.ip, self.ip6), count))
 
     def missing_from(self, other: Addresses) -> Iterator[str]:

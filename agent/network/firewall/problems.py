@@ -68,10 +68,9 @@ def _paths(access: Access, uplinks: Sequence[str]) -> Iterator[tuple[str, list[P
     tunnels = [access.tunnel_port] if access.plain else []
     tunnels += names.WIREGUARD_PORTS if access.mesh else ()
     for protocol, port in (*calls, *(("udp", each) for each in tunnels)):
-        link, senders = uplinks[0], access.members
+        link, sources = uplinks[0], access.members.some(MAX_SOURCES)
         if protocol == "udp":
-            link, senders = access.tunnel_link or link, access.data_paths if access.data_paths.some(1) else senders
-        sources = senders.some(MAX_SOURCES)
+            link, sources = access.tunnel_link or link, access.data_paths.some(MAX_SOURCES) or sources
         packets = [Packet(INPUT, link, protocol=protocol, port=port, source=each, ipv6=":" in each) for each in sources]
         if access.has_peers_behind_nat and port in (names.CLUSTER_PORT, *names.WIREGUARD_PORTS):
             packets.append(Packet(INPUT, uplinks[0], protocol=protocol, port=port))
