@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from swarm.errors import SwarmError
-from swarm.specs.networks import BUILTIN, check_bridge_name
+from swarm.specs.networks import BUILTIN, check_bridge_name, mtu_of
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Filter, GetRequest
@@ -32,6 +32,7 @@ def create(host: ContainerHost, spec: types.NetworkSpec, options: Mapping[str, s
         attachable=spec.attachable,
         labels=spec.labels,
         options=options,
+        mtu=mtu_of(options),
     )
     request = containers.CreateLocalNetworkRequest(spec=wanted)
     return host.containers.call(lambda stub: stub.CreateNetwork, request, timeout=CALL_TIMEOUT).id

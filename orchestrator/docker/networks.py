@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from swarm.errors import InvalidArgument
 from swarm.filters import Filters, has_name, is_true, matches
 from swarm.names import INGRESS_NETWORK
-from swarm.specs.networks import BUILTIN
+from swarm.specs.networks import BUILTIN, mtu_of
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.loose import Loose, taken
@@ -17,7 +17,6 @@ from orchestrator.docker.parts import Json, parsing, refuse_unknown
 from orchestrator.docker.times import moment, when
 
 FILTERS = ("name", "id", "label", "driver", "scope", "type", "dangling")
-MTU = "com.docker.network.driver.mtu"
 _POOL = {"Subnet": "subnet", "Gateway": "gateway", "IPRange": "ip_range", "AuxiliaryAddresses": "reserved"}
 _IGNORED = ("checkduplicate", "scope", "ingress", "configonly", "ipam.driver", "enableipv4")
 
@@ -38,7 +37,7 @@ def read_network(document: Loose) -> containers.LocalNetworkSpec:
             attachable=bool(rest.pop("Attachable")),
             labels=rest.pop("Labels") or {},
             options=options,
-            mtu=int(options.get(MTU) or 0),
+            mtu=mtu_of({key: value for key, value in options.items() if value}),
             document=json.dumps(document),
         )
         if rest.pop("EnableIPv6"):  # without it, Docker ignores an IPv6 subnet

@@ -34,7 +34,7 @@ def check_network_spec(spec: types_pb2.NetworkSpec) -> None:
     check_labels("options", spec.options)
     if (value := spec.options.get(ENCRYPTED_OPTION, "")).lower() not in ("", "true", "false", "1", "0"):
         raise refuse(f"option {ENCRYPTED_OPTION}", f"{value[:40]!r} is not valid; give true, false or no value")
-    for name in spec.options:  # other unknown options do no harm, but this one would leave the traffic readable
+    for name in spec.options:  # other unknown options get a warning, but this one would leave the traffic readable
         if name != ENCRYPTED_OPTION and difflib.get_close_matches(name.lower(), [ENCRYPTED_OPTION], cutoff=0.7):
             raise refuse(f"option {name}", f"it is not known; did you mean {ENCRYPTED_OPTION}?")
     if spec.driver and spec.driver not in DRIVERS:

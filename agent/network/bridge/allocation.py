@@ -24,6 +24,7 @@ POOLS = (
     *IPv4Network("192.168.0.0/16").subnets(new_prefix=20),
 )
 SMALLEST_SUBNET = 4  # addresses: network, gateway, container, broadcast
+SMALLEST_MTUS = {4: 68, 6: 1280}  # by IP version; the kernel gives an interface with less no address
 EPHEMERAL_PORTS = range(32768, 61000)
 _WILDCARDS = {"": "", "::": "", "0.0.0.0": ALL_IPV4}
 _EXAMPLES = {4: "172.30.0.0/16", 6: "fd00:1::/64"}
@@ -39,6 +40,9 @@ def check_spec(spec: containers.LocalNetworkSpec) -> None:
         )
     if spec.driver not in ("", "bridge"):
         raise NotFound(f'plugin "{spec.driver}" not found')
+    smallest = SMALLEST_MTUS[6 if spec.HasField("ipv6") else 4]
+    if 0 < spec.mtu < smallest:
+        raise InvalidArgument(f"invalid mtu {spec.mtu}: this network needs at least {smallest}")
     _check_pool(spec, 4)
     _check_pool(spec.ipv6, 6)
 

@@ -11,7 +11,7 @@ import typer
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, Unavailable
 from swarm.mesh import ENCRYPTED_OPTION
 from swarm.specs.fields import labels
-from swarm.specs.networks import set_options
+from swarm.specs.networks import option_warnings, set_options
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -38,6 +38,7 @@ from orchestrator.cli.invocation import (
 )
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import list_networks
+from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.client.session import Session
 
 T = TypeVar("T")
@@ -88,10 +89,12 @@ def create(
             raise InvalidArgument(f"--opt {ENCRYPTED_OPTION} is for overlay networks; a bridge stays on one host")
         host = ContainerHost(session(context), options.node)
         output.line(bridges.create(host, new_spec(name, replace(options, opt=None)), given))
+        show_warnings(option_warnings(given, bridge=True))
         return
     request = control.CreateNetworkRequest(spec=new_spec(name, options))
     response = session(context).control().call(lambda stub: stub.CreateNetwork, request)
     output.line(response.network.id)
+    show_warnings(option_warnings(request.spec.options))
 
 
 def new_spec(name: str, options: NetworkFlags) -> types.NetworkSpec:

@@ -52,6 +52,6 @@ def wait_seconds(flags: WaitFlags) -> float | None:
 
 
 def show_warnings(warnings: Iterable[str]) -> None:
-    """Prints the managers' warnings about a change."""
+    """Prints the warnings about a change."""
     for warning in warnings:
         output.note(f"Warning: {warning}")

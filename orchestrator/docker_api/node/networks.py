@@ -17,7 +17,7 @@ from swarm.errors import (
 )
 from swarm.http.messages import sent
 from swarm.names import DEFAULT_NETWORK, INGRESS_NETWORK
-from swarm.specs.networks import BUILTIN, check_bridge_name
+from swarm.specs.networks import BUILTIN, check_bridge_name, option_warnings
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.control_pb2 import RemoveRequest
 
@@ -98,7 +98,7 @@ async def create(call: Call) -> Json:
     made = await call.node.containers.CreateNetwork(
         containers.CreateLocalNetworkRequest(spec=spec), timeout=CHANGE_TIMEOUT
     )
-    return {"Id": made.id, "Warning": ""}
+    return {"Id": made.id, "Warning": "\n".join(option_warnings(spec.options, bridge=True))}
 
 
 async def _names_in_swarm(call: Call) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarm.specs.networks import option_warnings
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.docker import swarm_objects, swarm_specs
@@ -29,7 +30,7 @@ async def create(call: Call) -> Json:
     with parsing("the network"):
         spec = swarm_specs.read_overlay(await call.json())
     made = (await call.managers.control.CreateNetwork(control.CreateNetworkRequest(spec=spec))).network
-    return {"Id": made.id, "Warning": ""}
+    return {"Id": made.id, "Warning": "\n".join(option_warnings(spec.options))}
 
 
 @routes.add("DELETE", "/networks/{name}", status=204)

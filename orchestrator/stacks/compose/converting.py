@@ -12,7 +12,7 @@ from swarm.errors import InvalidArgument
 from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.backups import set_keep
 from swarm.specs.checks import InvalidField
-from swarm.specs.networks import set_options
+from swarm.specs.networks import option_warnings, set_options
 from swarm.specs.quantities import duration
 from swarm.specs.routes import LABEL, is_route_label, route_secrets, show_route
 from swarm.specs.services import changed_spec, check_service_spec, new_spec, settings
@@ -59,7 +59,7 @@ def converted(
                 stack.external.append(("network", entry.get("name")))
         else:
             with problems.at(entry):
-                stack.networks.append(_network(entry, project.name))
+                stack.networks.append(_network(entry, project.name, problems))
     for entry in model.value.get("volumes", Node({})).value.values():
         if keys := [key for key in ("x-backups", "x-copies") if entry.value and entry.get(key)]:
             with problems.at(entry.value[keys[0]] if len(keys) == 1 else entry):
@@ -117,7 +117,7 @@ def _check_ports(services: Mapping[str, Node], problems: Problems) -> None:
                     problems.error(port, f"port {published} is already published by {holder}; choose another one")
 
 
-def _network(entry: Node, stack: str) -> types.NetworkSpec:
+def _network(entry: Node, stack: str, problems: Problems) -> types.NetworkSpec:
     ranges = (entry.get("ipam") or {}).get("config") or [{}]
     if len(ranges) > 1:
         raise InvalidArgument("a network has one subnet")
@@ -131,6 +131,8 @@ def _network(entry: Node, stack: str) -> types.NetworkSpec:
         attachable=bool(entry.get("attachable")),
     )
     set_options(spec, entry.get("driver_opts") or {})
+    for warning in option_warnings(spec.options):
+        problems.warn(entry.value["driver_opts"], warning)
     return spec
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 
 from swarm.errors import AlreadyExists, InvalidArgument
+from swarm.mesh import ENCRYPTED_OPTION
 from swarm.names import NO_NETWORK
 from swarm.specs import quantities
 from swarm.v1.types_pb2 import NetworkAttachmentConfig, NetworkSpec, TaskSpec
@@ -37,11 +38,24 @@ def partner_of(task: TaskSpec) -> str:
 
 def set_options(spec: NetworkSpec, options: Mapping[str, str]) -> None:
     """Raises InvalidArgument."""
-    for key, value in options.items():
-        if key in MTU_OPTIONS:
-            spec.mtu = quantities.count(value, f"option {key}", MAX_MTU)
-        else:
-            spec.options[key] = value
+    spec.mtu = mtu_of(options)
+    spec.options.update({key: value for key, value in options.items() if key not in MTU_OPTIONS})
+
+
+def mtu_of(options: Mapping[str, str]) -> int:
+    """0 if the options have none. Raises InvalidArgument."""
+    given = [quantities.count(value, f"option {key}", MAX_MTU) for key, value in options.items() if key in MTU_OPTIONS]
+    return given[-1] if given else 0
+
+
+def option_warnings(options: Iterable[str], *, bridge: bool = False) -> list[str]:
+    """One for each driver option without effect. Docker accepts any option, and so did earlier releases."""
+    known = ("mtu",) if bridge else ("mtu", ENCRYPTED_OPTION)
+    return [
+        f"the option {key!r} has no effect; {'bridge' if bridge else 'overlay'} networks have only {' and '.join(known)}"
+        for key in sorted(options)
+        if key not in (*MTU_OPTIONS, *known)
+    ]
 
 
 def check_bridge_name(name: str, overlays: Collection[str]) -> None:

@@ -47,6 +47,8 @@ def test_a_subnet_that_a_user_asks_for_must_not_be_that_of_another_network() -> 
         ({"name": "a", "subnet": "10.0.0.0/24", "gateway": "10.0.1.1"}, InvalidArgument, "invalid gateway 10.0.1.1"),
         ({"name": "a", "subnet": "10.0.0.0/24", "ip_range": "10.0.0.0/16"}, InvalidArgument, "invalid ip-range"),
         ({"name": "a", "gateway": "10.0.1.1"}, InvalidArgument, "needs a subnet"),
+        ({"name": "a", "mtu": 14}, InvalidArgument, "invalid mtu 14"),
+        ({"name": "a", "mtu": 1200, "ipv6": {}}, InvalidArgument, "at least 1280"),
     ],
 )
 def test_a_network_that_cannot_work_is_refused(spec: dict[str, str], error: type[SwarmError], words: str) -> None:

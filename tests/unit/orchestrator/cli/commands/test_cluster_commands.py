@@ -213,6 +213,7 @@ def test_networks(script: Script, swarmctl: Run) -> None:
         "--attachable", "--label", "a=1", "-o", "mtu=1400", "-o", "x=y", "backend",
     )  # fmt: skip
     assert result.out == "net1\n"
+    assert result.err.count("no effect") == 1 and "Warning: the option 'x' has no effect" in result.err
     assert script.only("CreateNetwork").spec == types.NetworkSpec(
         name="backend", driver="overlay", subnet="10.9.0.0/24", gateway="10.9.0.1", internal=True, attachable=True,
         labels={"a": "1"}, mtu=1400, options={"x": "y"},

@@ -293,6 +293,12 @@ async def test_a_network_keeps_the_option_encrypted(client: SwarmClient) -> None
     assert (await client.ask("GET", "/networks/back"))[1]["Options"] == {"encrypted": ""}
 
 
+async def test_a_network_option_without_effect_gets_a_warning(client: SwarmClient) -> None:
+    options = {"encrypted": "", "com.docker.network.driver.mtu": "1300", "secure": ""}
+    _, made = await client.ask("POST", "/networks/create", {"Name": "back", "Driver": "overlay", "Options": options})
+    assert made["Warning"] == "the option 'secure' has no effect; overlay networks have only mtu and encrypted"
+
+
 async def test_settings_without_effect_come_back(client: SwarmClient) -> None:
     _, network = await client.ask("POST", "/networks/create", {"Name": "front"})
     sent = {

@@ -584,3 +584,10 @@ def test_a_network_is_created_encrypted_but_cannot_become_so(
     spec.ClearField("options")
     script.answers["ListNetworks"] = control.ListNetworksResponse(networks=[types.Network(id="n", spec=spec)])
     assert "created without the option encrypted" in swarmctl("stack", "diff", "-c", str(compose), "s").out
+
+
+def test_a_network_option_without_effect_gets_a_warning(swarmctl: Run, script: Script, compose: Path) -> None:
+    compose.write_text("services: {web: {image: x}}\nnetworks: {default: {driver_opts: {secure: 1, mtu: 1300}}}")
+    script.answers = swarm()
+    done = swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s")
+    assert done.code == 0 and done.err.count("no effect") == 1 and "'secure' has no effect" in done.err
