@@ -26,7 +26,7 @@ def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -
     bridges = sorted(networks, key=lambda network: network.bridge)
     targets = {
         PublishedPort(port.protocol, port.number, port.target, (wiring.host_port_address,), ipv4_side(port.address)): (
-            f"meta l4proto {port.protocol} dnat to {wiring.host_port_address}:{port.target}"
+            f"meta l4proto {port.protocol} dnat to {wiring.host_port_address}:{port.target}",
         )
         for wiring in wirings
         for port in wiring.ports

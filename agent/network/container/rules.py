@@ -32,7 +32,7 @@ from swarm.v1.dispatcher_pb2 import NodePeer
 from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
 from agent.network.incremental import Incremental
 from agent.network.kernel import nft_messages
-from agent.network.kernel.ruleset import Chain, Dnat, ElementSet, Table, balanced
+from agent.network.kernel.ruleset import MISSED, Chain, Dnat, ElementSet, Table, balanced
 from agent.network.layout import (
     MARK_MASK,
     MARK_PREFIX,
@@ -79,7 +79,7 @@ def _balancers(virtual_ips: Mapping[str, Dnat | None]) -> Table:
     for address, dnat in virtual_ips.items():
         if dnat is not None:
             name = f"vip_{socket.inet_aton(address).hex()}"
-            chains[name], verdicts[address] = Chain((dnat,)), f"goto {name}"
+            chains[name], verdicts[address] = Chain((dnat, MISSED)), f"goto {name}"
     sets = {
         "vips": ElementSet("map", "ipv4_addr : verdict", verdicts),
         "addresses": ElementSet("set", "ipv4_addr", dict.fromkeys(virtual_ips, "")),

@@ -27,7 +27,7 @@ from swarm import names
 from swarm.v1 import types_pb2 as types
 
 from agent.network.ipv6.listeners import ipv4_side
-from agent.network.kernel.ruleset import Chain, ElementSet, Table, balanced
+from agent.network.kernel.ruleset import MISSED, Chain, ElementSet, Table, balanced
 from agent.network.layout import BRIDGE_PREFIX, BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, rotation
 from agent.network.overlay_plan import Overlay
 from agent.network.view import NetworkView
@@ -120,19 +120,19 @@ def publishers(view: NetworkView) -> dict[tuple[str, int], str]:
     return found
 
 
-def openings(targets: Mapping[PublishedPort, str]) -> Openings:
-    """`targets`: the rule that each port leads to; empty if the port has no backend."""
-    chains = {port.chain: Chain((rule,)) for port, rule in targets.items() if rule}
+def openings(targets: Mapping[PublishedPort, tuple[str, ...]]) -> Openings:
+    """`targets`: the rules that each port leads to; none if the port has no backend."""
+    chains = {port.chain: Chain(rules) for port, rules in targets.items() if rules}
     chains["published"] = Chain(("ip protocol . th dport . ip daddr vmap @ports",))
     # Other hosts can forge packets to 127.0.0.1. The kernel drops them, but not if we change their destination before.
     for hook, condition in (("prerouting", "ip daddr != 127.0.0.0/8 "), ("output", "")):
         chains[f"{hook}_nat"] = Chain(
             (f"{condition}fib daddr type local jump published",), f"type nat hook {hook} priority -100; policy accept;"
         )
-    leading = {port.key: f"goto {port.chain}" for port, rule in targets.items() if rule}
+    leading = {port.key: f"goto {port.chain}" for port, rules in targets.items() if rules}
     return Openings(
         ElementSet("map", f"{_PORT} : verdict; flags interval", leading),
-        ElementSet("set", f"{_PORT}; flags interval", {port.key: "" for port, rule in targets.items() if not rule}),
+        ElementSet("set", f"{_PORT}; flags interval", {port.key: "" for port, rules in targets.items() if not rules}),
         chains,
     )
 
@@ -142,15 +142,15 @@ def host_table(
 ) -> Table:
     """The whole table of a host. `tunnel_ends`: see `Tunnels.addresses`."""
     ordered = sorted(overlays, key=lambda overlay: overlay.vni)
-    targets: dict[PublishedPort, str] = {}
+    targets: dict[PublishedPort, tuple[str, ...]] = {}
     for port in ports:
         if port.backends:
             dnat = balanced(port.backends, rotation(f"{node_id} {port.key}"))
             # Every host has the addresses of our gateways. A subnet must not open the port there.
             condition = "ip daddr != @gateways " if port.address else ""
-            targets[port] = f"{condition}meta l4proto {port.protocol} {dnat}:{port.target}"
+            targets[port] = f"{condition}meta l4proto {port.protocol} {dnat}:{port.target}", f"{condition}{MISSED}"
         else:
-            targets[port] = ""
+            targets[port] = ()
     opened = openings(targets)
     tunnel_port = ordered[0].port if ordered else names.VXLAN_PORT
     chains = {**opened.chains, **_filters(tunnel_port), "source_nat": _postrouting(ordered)}

@@ -20,9 +20,10 @@ from agent.network.kernel.ruleset import ELEMENTS_PER_COMMAND, Command, Dnat, El
 _SUBSYSTEM = 10
 _BEGIN, _END = 16, 17
 _NEW_CHAIN, _DELETE_CHAIN, _NEW_RULE, _DELETE_RULES, _NEW_SET, _NEW_ELEMENTS, _DELETE_ELEMENTS = 3, 5, 6, 8, 9, 12, 14
-_CREATING = (_NEW_CHAIN, _NEW_RULE, _NEW_SET, _NEW_ELEMENTS)
-_GOTO = 0xFFFFFFFC
-_REGISTER = 1
+_APPEND = 0x800  # without it, a new rule comes first
+_FLAGS = dict.fromkeys((_NEW_CHAIN, _NEW_SET, _NEW_ELEMENTS), NLM_F_CREATE) | {_NEW_RULE: NLM_F_CREATE | _APPEND}
+_DROP, _GOTO = 0, 0xFFFFFFFC
+_VERDICT_REGISTER, _REGISTER = 0, 1
 _DNAT = 1
 _UNNAMED = "__map%d"  # the kernel fills in a number
 _UNNAMED_MAP = 0x1 | 0x2 | 0x8  # anonymous, constant, map
@@ -43,10 +44,10 @@ def transaction(changes: Iterable[bytes]) -> bytes:
 def difference(old: Table, new: Table, map_id: int) -> bytes:
     """The messages that turn one table of the family `ip` into another.
 
-    They may add one rule. `map_id` identifies its map of backends, and must be unique within the transaction."""
+    They may add one `Dnat`. `map_id` identifies its map of backends, and must be unique within the transaction."""
     head = struct.pack(">BBH", socket.AF_INET, 0, 0) + text(1, new.name)
     return b"".join(
-        frame(_SUBSYSTEM << 8 | kind, NLM_F_CREATE if kind in _CREATING else 0, 0, head + attributes)
+        frame(_SUBSYSTEM << 8 | kind, _FLAGS.get(kind, 0), 0, head + attributes)
         for command in commands(old, new)
         for kind, attributes in _messages(command, map_id)
     )
@@ -62,6 +63,12 @@ def _messages(command: Command, map_id: int) -> Iterator[Message]:
             yield _DELETE_CHAIN, text(3, chain)
         case ("add rule", chain, Dnat(backends)):
             yield from _rule(chain, backends, map_id)
+        case ("add rule", chain, "drop"):
+            verdict = nested(2, nested(2, _number(1, _DROP)))
+            yield (
+                _NEW_RULE,
+                text(2, chain) + nested(4, _expression("immediate", _number(1, _VERDICT_REGISTER), verdict)),
+            )
         case (action, name, Elements(pairs)):
             elements = _elements(_value(1, socket.inet_aton(key)) + _verdict(value) for key, value in pairs)
             yield _NEW_ELEMENTS if action == "add element" else _DELETE_ELEMENTS, text(2, name) + elements

@@ -28,6 +28,11 @@ class Dnat:
         return f"dnat to numgen inc mod {len(self.backends)} map {{ {choices} }}"
 
 
+# Follows each `Dnat`. A packet can meet the old rule just after the kernel has emptied its map. Without a translation it
+# would be refused; if it is dropped, TCP sends it again.
+MISSED = "drop"
+
+
 @dataclass(frozen=True)
 class Chain:
     """A plain chain, or a base chain if `hook` is set ("type nat hook output priority -100; policy accept;")."""

@@ -79,6 +79,14 @@ def test_published_ports_lead_to_serving_tasks() -> None:
     assert {port.backends for port in published_ports(_full(serving=False), {})} == {()}
 
 
+def test_a_packet_that_misses_the_backends_during_a_change_is_dropped_and_not_refused() -> None:
+    seen = _full()
+    tables = host_table(published_ports(seen, {}), realised(seen).values(), {}, "n1"), _tables(seen, _wiring(seen))[0]
+    for table in tables:
+        balancers = [chain for name, chain in table.chains.items() if name.startswith(("port_", "vip_"))]
+        assert balancers and all("dnat" in str(chain.rules[0]) and chain.rules[1:] == ("drop",) for chain in balancers)
+
+
 def test_a_port_without_a_task_refuses() -> None:
     seen = _full(serving=False)
     table = host_table(published_ports(seen, {}), realised(seen).values(), {}, "n1")
