@@ -14,14 +14,14 @@ import struct
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 
-from agent.network.kernel.netlink import NLM_F_CREATE, attribute, frame, nested, text
+from agent.network.kernel.netlink import NLM_F_APPEND, NLM_F_CREATE, attribute, frame, nested, text
 from agent.network.kernel.ruleset import ELEMENTS_PER_COMMAND, Command, Dnat, Elements, Table, commands
 
 _SUBSYSTEM = 10
 _BEGIN, _END = 16, 17
 _NEW_CHAIN, _DELETE_CHAIN, _NEW_RULE, _DELETE_RULES, _NEW_SET, _NEW_ELEMENTS, _DELETE_ELEMENTS = 3, 5, 6, 8, 9, 12, 14
-_APPEND = 0x800  # without it, a new rule comes first
-_FLAGS = dict.fromkeys((_NEW_CHAIN, _NEW_SET, _NEW_ELEMENTS), NLM_F_CREATE) | {_NEW_RULE: NLM_F_CREATE | _APPEND}
+# Without NLM_F_APPEND, a new rule comes first.
+_FLAGS = dict.fromkeys((_NEW_CHAIN, _NEW_SET, _NEW_ELEMENTS), NLM_F_CREATE) | {_NEW_RULE: NLM_F_CREATE | NLM_F_APPEND}
 _DROP, _GOTO = 0, 0xFFFFFFFC
 _VERDICT_REGISTER, _REGISTER = 0, 1
 _DNAT = 1
@@ -64,11 +64,8 @@ def _messages(command: Command, map_id: int) -> Iterator[Message]:
         case ("add rule", chain, Dnat(backends)):
             yield from _rule(chain, backends, map_id)
         case ("add rule", chain, "drop"):
-            verdict = nested(2, nested(2, _number(1, _DROP)))
-            yield (
-                _NEW_RULE,
-                text(2, chain) + nested(4, _expression("immediate", _number(1, _VERDICT_REGISTER), verdict)),
-            )
+            drop = _expression("immediate", _number(1, _VERDICT_REGISTER), _verdict("drop"))
+            yield _NEW_RULE, text(2, chain) + nested(4, drop)
         case (action, name, Elements(pairs)):
             elements = _elements(_value(1, socket.inet_aton(key)) + _verdict(value) for key, value in pairs)
             yield _NEW_ELEMENTS if action == "add element" else _DELETE_ELEMENTS, text(2, name) + elements
@@ -77,7 +74,8 @@ def _messages(command: Command, map_id: int) -> Iterator[Message]:
 
 
 def _verdict(value: str) -> bytes:
-    return nested(2, nested(2, _number(1, _GOTO), text(2, value.removeprefix("goto ")))) if value else b""
+    verdict = _number(1, _DROP) if value == "drop" else _number(1, _GOTO) + text(2, value.removeprefix("goto "))
+    return nested(2, nested(2, verdict)) if value else b""
 
 
 def _rule(chain: str, backends: tuple[str, ...], map_id: int) -> Iterator[Message]:
