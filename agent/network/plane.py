@@ -278,7 +278,10 @@ class LinuxDataPlane:
         """See `DataPlane`."""
         async with self._verifying:
             with as_swarm_error("the networks of this host cannot be verified"):
-                found = list(dict.fromkeys((*self._unrepaired, *await self._differences())))
+                found = await self._differences()
+                if found:  # the change may also have hit what was compared just before it
+                    found = await self._differences()
+                found = list(dict.fromkeys((*self._unrepaired, *found)))
                 changed = await self._containers.changed_tables() if containers else []
                 found += changed
                 if found and repair:

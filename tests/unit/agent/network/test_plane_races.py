@@ -16,8 +16,9 @@ from swarm.v1 import types_pb2 as types
 from agent.network import plane as plane_module
 from agent.network.container import interfaces, sandboxes
 from agent.network.dns.client import ResolverClient
-from agent.network.host import devices
+from agent.network.host import devices, verification
 from agent.network.kernel import namespaces
+from agent.network.kernel.ruleset import Table
 from agent.network.overlay_plan import HostChanges, HostState
 from agent.network.plane import LinuxDataPlane
 from agent.network.wiring import Wiring
@@ -187,3 +188,20 @@ async def test_a_removal_that_fails_leaves_no_threads(tmp_path: Path, monkeypatc
     with pytest.raises(InternalError, match="cannot be closed: Too many open files"):
         await plane.stop()
     assert not any(thread.name.startswith("netns") for thread in threading.enumerate() if thread not in before)
+
+
+@pytest.mark.root
+async def test_a_flush_during_a_comparison_is_reported_in_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The repair restores all tables, including those that were compared before the flush."""
+    plane = plane_on(Kernel(), tmp_path, monkeypatch)
+    compared: list[str] = []
+
+    def flushed_after_the_first(contexts: Any, table: Table) -> list[str]:
+        compared.append(table.name)
+        return [f"{table.name} is gone"] if len(compared) > 1 else []
+
+    monkeypatch.setattr(verification, "table_differences", flushed_after_the_first)
+    monkeypatch.setattr(ResolverClient, "set_bridge_networks", ResolverClient.set_networks)
+    await plane.apply(view())
+    await plane.bridges.refresh()
+    assert await plane.verify(repair=True) == ["swarm is gone", "swarm_local is gone"]
