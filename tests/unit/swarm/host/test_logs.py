@@ -13,8 +13,8 @@ FORGED = "2026-01-01 00:00:00,000 INFO    orchestrator.api.nodes.inside: ann: ex
 
 
 @pytest.fixture
-def written(monkeypatch):
-    """A log that was set up as in our programs, with what it wrote."""
+def written(monkeypatch, caplog):
+    """A log that was set up as in our programs, with what it wrote. `caplog` keeps earlier tests out of it."""
     root, stream = logging.getLogger(), io.StringIO()
     level = root.level
     monkeypatch.setattr(root, "handlers", [])
