@@ -216,7 +216,8 @@ class TestLab:
             with self.paused(third, manager=True):
                 eventually(lambda third=third: self.nodes(name)[third]["manager_status"] == "Unreachable")
                 self.stop_manager(leader)
-        raise AssertionError(f"{name} did not become the leader")
+        self.wait_ready()
+        assert eventually(self.leader) == name, f"{name} did not become the leader"
 
     def get(self, host: str, port: int, path: str = "/cgi-bin/whoami", timeout: float = 3.0) -> str:
         return self.fetch(f"http://{join_address(self.host(host).address, port)}{path}", timeout)
