@@ -62,6 +62,26 @@ async def test_standalone_containers_and_builds_heal_on_a_host_in_no_swarm() -> 
             assert (await lab.ask(lab.outside, host.address, 8080))[0] == "box", command
 
 
+async def test_an_update_that_meets_a_flushed_ruleset_works_and_the_flush_is_still_reported() -> None:
+    async with laboratory(1) as lab:
+        (host,) = lab.hosts
+        await host.call("local.start")
+        await start(host, "first", "bridge")
+        lab.service("web", "10.0.16.2", ports=(types.PortConfig(published_port=8080, target_port=80),))
+        await lab.deploy()
+        run("nft", "flush ruleset", namespace=host.namespace)
+
+        web = lab.task(host, "web", 1, networks=(BACKEND, INGRESS))
+        await lab.deploy()
+        await start(host, "box", "bridge", ports=(published(8081),))
+        await lab.serve_tcp(lab.inside(web), "web")
+        await lab.serve_tcp(host.namespace_of(container_id("box")), "box")
+        assert [(await lab.ask(lab.outside, host.address, port))[0] for port in (8080, 8081)] == ["web", "box"]
+        report = "\n".join(await host.call("verify", repair=True))
+        assert "table ip swarm is gone" in report and "table ip swarm_local is gone" in report
+        assert await host.call("verify", repair=False) == []
+
+
 async def test_tasks_that_come_and_go_raise_no_alarm_and_other_tables_only_concern_the_firewall() -> None:
     async with laboratory(1) as lab:
         (host,) = lab.hosts

@@ -13,16 +13,14 @@ from swarm.specs.ports import PortKey
 
 from agent.network.bridge import devices
 from agent.network.bridge.rules import bridge_records, bridge_table, bridge_table6
-from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.container.sandboxes import Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
-from agent.network.host import verification
 from agent.network.host.devices import bridge_works
 from agent.network.host.forwarding import Forwarding
 from agent.network.ipv6.client import CONTAINERS, RelayClient
 from agent.network.kernel import conntrack
-from agent.network.kernel.ruleset import Table, difference, removal
+from agent.network.tables import HostTables
 from agent.network.wiring import BridgeNetwork, OpenPort
 
 
@@ -38,8 +36,7 @@ class BridgePlane:
         self._containers = containers
         self._resolver = resolver
         self._forwarding = forwarding
-        self._table: Table | None = None  # None: unknown, write all of it
-        self._table6: Table | None = None  # None: there is none; its content is known only if `_table` is
+        self._tables = HostTables(tools)
         self._published: dict[OpenPort, str] = {}  # published ports, and the addresses that they lead to
         self._refreshing = asyncio.Lock()
 
@@ -55,26 +52,17 @@ class BridgePlane:
         if network is not None:
             with as_swarm_error(f"network {network.name} cannot be removed"):
                 await self._tools.threads.run(devices.remove, network_id)
-            if self._table is not None:
+            if self._tables.known:
                 await self.refresh()
 
     async def refresh(self) -> None:
         """Programs the host's table, then the names."""
         async with self._refreshing:
             wirings = self._containers.standalone_wirings().values()
-            rewritten = self._table is None
-            table = bridge_table(self.networks.values(), wirings)
-            commands = difference(self._table, table)
-            table6 = bridge_table6(self.networks.values())
-            if table6 is not None:
-                commands += difference(None if self._table is None else self._table6, table6)
-            elif self._table6 is not None:
-                commands += removal(self._table6)
-            if commands:
-                self._table = None
-                with as_swarm_error("the bridge networks of this host cannot be programmed"):
-                    await self._tools.threads.run(interfaces.program_host, self._tools, commands)
-                self._table, self._table6 = table, table6
+            rewritten = not self._tables.known
+            tables = bridge_table(self.networks.values(), wirings), bridge_table6(self.networks.values())
+            with as_swarm_error("the bridge networks of this host cannot be programmed"):
+                await self._tables.program(*filter(None, tables))
             published = {port: wiring.host_port_address for wiring in wirings for port in wiring.ports}
             await self._flush_flows(published, rewritten=rewritten)
             await self.ipv6.publish(
@@ -95,7 +83,8 @@ class BridgePlane:
         """Programs everything again, if anything was programmed."""
         await self.provide({network.network_id for network in self._in_use()})
         async with self._refreshing:
-            was_programmed, self._table = self._table is not None, None
+            was_programmed = self._tables.known
+            self._tables.forget()
         if was_programmed or self._containers.standalone_wirings():
             await self.refresh()
 
@@ -108,9 +97,7 @@ class BridgePlane:
             if not await run(bridge_works, network.bridge, network.host) and network in self._in_use()
         ]
         async with self._refreshing:
-            for table in filter(None, (self._table, self._table and self._table6)):
-                found += await run(verification.table_differences, self._tools.contexts, table)
-        return found
+            return found + await self._tables.differences()
 
     def _in_use(self) -> list[BridgeNetwork]:
         used = {interface.network_id for interface in self._containers.interfaces()}

@@ -20,10 +20,11 @@ from agent.network.host.port_claims import PortClaims
 from agent.network.host.rules import PublishedPort, host_table, published_ports
 from agent.network.ipv6.client import SERVICES
 from agent.network.kernel import conntrack
-from agent.network.kernel.ruleset import Table, difference
+from agent.network.kernel.ruleset import Table
 from agent.network.mesh.plane import MeshPlane
 from agent.network.overlay import traffic
 from agent.network.overlay_plan import HostState, Overlay, Tunnels, changes, desired, overlay_of
+from agent.network.tables import HostTables
 from agent.network.view import NetworkView
 from agent.network.wiring import Wiring
 
@@ -47,7 +48,7 @@ class OverlayPlane:
         self._withdrawn: dict[str, set[str]] = {}  # by network: backends whose flows must still be flushed
         self._open_udp: set[str] = set()  # published UDP ports that have a backend and no untranslated flows
         self._host: HostState | None = None  # None: unknown, read the kernel
-        self._host_table: Table | None = None
+        self._host_table = HostTables(tools)
         self._usage_table: Table | None = None
 
     async def program_overlays(self, view: NetworkView) -> None:
@@ -120,13 +121,9 @@ class OverlayPlane:
         self.claims.containers = self._bridges.ports()
         ports = await self._threads.run(self.claims.claim, ports)
         table = host_table(ports, self.overlays.values(), self._tunnels.addresses(view.peers), view.node_id)
-        commands = difference(self._host_table, table)
-        if self._host_table is None:  # the kernel may have had no rules for a while
+        if not self._host_table.known:  # the kernel may have had no rules for a while
             self._open_udp = set()
-        if commands:
-            self._host_table = None
-            await self._threads.run(interfaces.program_host, self._tools, commands)
-            self._host_table = table
+        await self._host_table.program(table)
         await self._flush_port_flows(ports)
         await self._bridges.ipv6.publish(
             SERVICES, ((one.protocol, one.number, one.address6 or one.address) for one in ports)
@@ -157,7 +154,8 @@ class OverlayPlane:
 
     def forget_kernel(self) -> None:
         """The next view reads the devices again and rewrites the tables."""
-        self._host = self._host_table = self._usage_table = None
+        self._host = self._usage_table = None
+        self._host_table.forget()
         self._mesh.forget_kernel()
 
     async def differences(self) -> list[str]:
@@ -167,7 +165,6 @@ class OverlayPlane:
             present = await self._threads.run(devices.read, tuple(self.overlays.values()))
             found += verification.describe_changes(changes(present, self._host), self.overlays.values())
         # The usage table names the tunnel devices, so it can be compared only if they exist.
-        for table in (self._host_table, None if found else self._usage_table):
-            if table is not None and table.chains:
-                found += await self._threads.run(verification.table_differences, self._tools.contexts, table)
-        return found
+        if not found and self._usage_table is not None and self._usage_table.chains:
+            found += await self._threads.run(verification.table_differences, self._tools.contexts, self._usage_table)
+        return found + await self._host_table.differences()
