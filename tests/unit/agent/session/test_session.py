@@ -49,6 +49,7 @@ class Conversation:
 
     async def send(self, **message: Any) -> None:
         await self._context.write(dispatcher.ManagerMessage(**message))
+        await asyncio.sleep(0.05)  # on a busy host, the agent may react before `write` returns
 
 
 class Manager(DispatcherServicer):
@@ -131,6 +132,7 @@ async def session(
 
 
 async def finished(manager: Manager) -> None:
+    """Waits until a script has run to its end. Not for a script that makes the agent hang up: gRPC may cancel it first."""
     async with asyncio.timeout(10):
         await manager.done.get()
 
@@ -272,8 +274,7 @@ async def test_a_node_id_that_another_host_uses_is_reported_and_not_fought_over(
         end = dispatcher.SessionEnd(reason=dispatcher.SESSION_END_REASON_CLONED, message="two hosts have this identity")
         await talk.send(end=end)
 
-    async with session(tmp_path, [cloned], conflict_delay=3600) as (connected, _, (manager,)):
-        await finished(manager)
+    async with session(tmp_path, [cloned], conflict_delay=3600) as (connected, _, _):
         async with asyncio.timeout(10):
             while not connected.problem:  # noqa: ASYNC110 – bounded; no event to wait for
                 await asyncio.sleep(0.01)
