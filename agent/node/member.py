@@ -175,6 +175,7 @@ class Member:
             declared=self.assigned.objects.volume_named,
             changed=self.primaries.changed,
             admit=self._leases.admit,
+            stop_copying=self.primaries.stop_copying,
         )
         peers = self._parts.peers
         exchanging = peers.in_swarm(lambda: self.session.connected_to) if peers else contextlib.nullcontext()

@@ -61,6 +61,7 @@ class SwarmHooks:
     declared: Callable[[str], types.Volume | None] = lambda name: None  # the managers' declaration of a volume
     changed: Callable[[], None] = lambda: None  # called when the node's report of its volumes may have changed
     admit: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # waits for the volume's lease
+    stop_copying: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # called after a removal
 
 
 class VolumeStore:
@@ -261,6 +262,7 @@ class VolumeStore:
                 self.history.forget(name)
                 self._used_file(name).unlink(missing_ok=True)
                 self._standalone_marker(name).unlink(missing_ok=True)
+                await self.swarm.stop_copying(name)
             self.swarm.changed()
             return size
 

@@ -105,6 +105,8 @@ def test_a_standalone_container_gets_copies_and_is_the_single_writer(lab: TestLa
         assert lab.swarmctl(*run, "notes:/data:ro", "--rm", "web", "cat", "/data/rows").strip() == "one"
     finally:
         lab.swarmctl("rm", "--node", "w1", "--force", "notes")
+    lab.swarmctl("volume", "rm", "notes")  # a round may be running
+    assert lab.json("volume", "ls") == []
 
 
 def test_a_snapshot_from_before_a_move_brings_back_neither_old_data_nor_an_old_backup(

@@ -20,6 +20,7 @@ from swarm.clock import Clock, duration, seconds_of
 from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
 from swarm.names import AGENT_PORT
 from swarm.pulse import Pulse
+from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import term_of
@@ -96,6 +97,7 @@ class PrimaryVolumes:
 
     def __post_init__(self) -> None:
         self._progress: dict[str, ReplicationState] = {}  # by volume id
+        self._running: dict[str, asyncio.Task[None]] = {}  # by volume id
         self._changed = Pulse()
         self._reported: Sequence[types.HeldVolume] = ()
         self._reported_at = -NEVER
@@ -116,17 +118,23 @@ class PrimaryVolumes:
         """Call this when a volume has changed, or a copy has arrived."""
         self._changed.beat()
 
+    async def stop_copying(self, name: str) -> None:
+        """Ends the round of a removed volume. Its next pass would create the copies again after their removal."""
+        for volume_id in [each.id for each in self.mirror().every(types.Volume) if each.spec.name == name]:
+            if task := self._running.get(volume_id):
+                await cancelled(task)
+                self._progress.pop(volume_id, None)
+
     async def run(self) -> None:
         """Runs until cancelled."""
-        running: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             while True:
                 changed = self._changed.upcoming  # also notices changes during this pass
                 await self._adopt()
                 mine = self.mine()
                 for volume in mine:
-                    if volume.id not in running or running[volume.id].done():
-                        running[volume.id] = group.create_task(self._keep(volume.id))
+                    if volume.id not in self._running or self._running[volume.id].done():
+                        self._running[volume.id] = group.create_task(self._keep(volume.id))
                 held, used = await asyncio.to_thread(lambda: (self.held(), self.store.used()))
                 missing, versions = await asyncio.to_thread(lambda: (self.store.missing(), self.store.contents()))
                 age = self.clock.monotonic() - self._reported_at

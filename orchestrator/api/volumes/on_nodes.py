@@ -90,16 +90,12 @@ class NodeVolumes:
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
         needed = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} if request.node else ()
         removal = node_pb2.RemoveNodeVolumeRequest(name=name, keep_copy=any(node.id in needed for node in nodes))
-        responses, missing = await call_agents(
-            nodes, lambda node: self._agent(node).Remove(removal, timeout=REMOVE_TIMEOUT)
-        )
-        result = control_pb2.RemoveVolumeResponse(missing=missing)
-        for node, response in responses:
-            if not isinstance(response, SwarmError):
-                result.nodes.append(node_name(node))
-                result.reclaimed_bytes += response.reclaimed_bytes
-            elif not isinstance(response, NotFound):
-                raise type(response)(f'node "{node_name(node)}": {response}')
+        result = control_pb2.RemoveVolumeResponse()
+        # The primary node comes first: it may refuse, and until it has answered it may send copies.
+        await self._remove_from([node for node in nodes if node.id == volume.home.node_id], removal, result)
+        await self._remove_from([node for node in nodes if node.id != volume.home.node_id], removal, result)
+        result.nodes.sort()
+        missing = result.missing
         if removal.keep_copy and not result.nodes and not missing:
             raise InUse(
                 f'node "{request.node}" only keeps a copy of volume "{name}", which the swarm needs; for fewer copies: '
@@ -110,6 +106,24 @@ class NodeVolumes:
                 f'volume "{name}" was not found{_and_missing(missing)}; `swarmctl volume ls` lists what is there'
             )
         return result
+
+    async def _remove_from(
+        self,
+        nodes: Sequence[types_pb2.Node],
+        removal: node_pb2.RemoveNodeVolumeRequest,
+        result: control_pb2.RemoveVolumeResponse,
+    ) -> None:
+        """Adds the answers of the nodes to `result`. Raises the error of a node that refuses."""
+        responses, missing = await call_agents(
+            nodes, lambda node: self._agent(node).Remove(removal, timeout=REMOVE_TIMEOUT)
+        )
+        result.missing.extend(missing)
+        for node, response in responses:
+            if not isinstance(response, SwarmError):
+                result.nodes.append(node_name(node))
+                result.reclaimed_bytes += response.reclaimed_bytes
+            elif not isinstance(response, NotFound):
+                raise type(response)(f'node "{node_name(node)}": {response}')
 
     async def removed_copy(
         self, snapshot: Snapshot, request: control_pb2.RemoveVolumeRequest

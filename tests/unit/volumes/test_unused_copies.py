@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from pathlib import Path
 
@@ -12,8 +13,9 @@ from swarm.v1 import types_pb2 as types
 
 from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import superseded_name
+from agent.volumes.store import SwarmHooks
 from orchestrator.store import Create
-from tests.unit.volumes.test_volumes import Swarm, swarm
+from tests.unit.volumes.test_volumes import STANDALONE, Swarm, swarm
 
 __all__ = ["swarm"]
 
@@ -75,6 +77,26 @@ def test_rm_removes_a_part_of_a_copy_whose_volume_is_gone(swarm: Swarm) -> None:
     leave_copy(swarm, None)
     assert swarm.names() == ["data"]
     assert swarm.run("volume", "rm", "--node", "w1", "data").code == 0
+    assert swarm.names() == []
+
+
+def test_rm_that_the_primary_node_refuses_keeps_the_copies(swarm: Swarm) -> None:
+    primary, rows = declare(swarm, "w1"), leave_copy(swarm)
+    swarm.make("m1", "data", STANDALONE)
+    swarm.api.run(swarm.nodes["m1"].provide(STANDALONE, types.VolumeSpec(name="data"), None))
+    refused = swarm.run("volume", "rm", "data")
+    assert refused.code != 0 and "is used on this node" in refused.errors
+    assert primary.exists() and rows.exists()
+
+
+def test_rm_removes_what_the_primary_node_sends_until_it_has_stopped(swarm: Swarm) -> None:
+    async def last_pass(name: str) -> None:
+        await asyncio.sleep(0.1)  # time for a manager that asks w1 too early
+        leave_copy(swarm, None)
+
+    declare(swarm, "w1")
+    swarm.nodes["m1"].swarm = SwarmHooks("m1", stop_copying=last_pass)
+    assert swarm.run("volume", "rm", "data").code == 0
     assert swarm.names() == []
 
 
