@@ -120,10 +120,10 @@ class PrimaryVolumes:
 
     async def stop_copying(self, name: str) -> None:
         """Ends the round of a removed volume. Its next pass would create the copies again after their removal."""
-        for volume_id in [each.id for each in self.mirror().every(types.Volume) if each.spec.name == name]:
-            if task := self._running.get(volume_id):
-                await cancelled(task)
-                self._progress.pop(volume_id, None)
+        volume = self.store.swarm.declared(name)
+        if volume is not None and volume.id in self._running:
+            await cancelled(self._running[volume.id])
+            self._progress.pop(volume.id, None)
 
     async def run(self) -> None:
         """Runs until cancelled."""

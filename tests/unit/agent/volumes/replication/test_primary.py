@@ -36,9 +36,8 @@ async def test_a_volume_is_not_copied_any_more_once_its_removal_returns(
     monkeypatch.setattr(rounds, "copy_round", long_round)
     store = VolumeStore(Directories(tmp_path / "state", tmp_path / "run"))
     await store.create(types.VolumeSpec(name="data"))
-    mirror = Mock(
-        every=lambda kind: [volume(1, keeps_own=True)], peers={"n1": dispatcher.NodePeer(address="127.0.0.1")}
-    )
+    data = volume(1, keeps_own=True)
+    mirror = Mock(every=lambda kind: [data], peers={"n1": dispatcher.NodePeer(address="127.0.0.1")})
     mirror.find.return_value = None
     primaries = PrimaryVolumes(
         store,
@@ -50,7 +49,9 @@ async def test_a_volume_is_not_copied_any_more_once_its_removal_returns(
         report=Mock(),
         is_leased=lambda volume_id: False,
     )
-    store.swarm = SwarmHooks("n2", changed=primaries.changed, stop_copying=primaries.stop_copying)
+    store.swarm = SwarmHooks(
+        "n2", declared={"data": data}.get, changed=primaries.changed, stop_copying=primaries.stop_copying
+    )
     running = asyncio.create_task(primaries.run())
     try:
         await asyncio.wait_for(began.wait(), 10)
