@@ -26,7 +26,8 @@ from tests.bench.ours import usable
 from tests.cluster.programs import program
 from tests.support.https.lab import host_programs
 from tests.support.https.site import Site
-from tests.support.lab import TestLab, eventually, temporary_lab
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.waiting import eventually
 
 DOMAIN = "bench.test"
 NAMES, SERVICES = 500, 10

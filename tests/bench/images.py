@@ -17,7 +17,8 @@ from pathlib import Path
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.bench.ours import usable
 from tests.simulation.images.swarm import Swarm
-from tests.support.lab import TestLab, eventually, temporary_lab
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.waiting import eventually
 
 RECEIVERS = 5
 SIMULATED_HOSTS = 200

@@ -17,7 +17,8 @@ from functools import partial
 from pathlib import Path
 
 from tests.bench.docker_swarm import IMAGE, DockerSwarm
-from tests.support.lab import eventually, temporary_lab
+from tests.support.lab import temporary_lab
+from tests.support.waiting import eventually
 
 SECONDS = 4  # of one transfer
 STREAMS = (1, 4)

@@ -22,7 +22,8 @@ import pytest
 from agent.host import mounting
 from orchestrator.lab import lab as labs
 from tests.support import inventory
-from tests.support.lab import TestLab, eventually, temporary_lab
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.waiting import eventually
 
 LOG_LINES = 40  # for each daemon of each host
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import subprocess
 
 from orchestrator.lab import hosts
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 
 def unlock(lab: TestLab, name: str, key: str) -> subprocess.CompletedProcess[str]:

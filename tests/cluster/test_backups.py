@@ -11,7 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.cluster.programs import program
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 PORT = 9000
 PASSWORD = "RESTIC_PASSWORD=open sesame\n"

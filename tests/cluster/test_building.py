@@ -41,7 +41,7 @@ from agent.images.store import BuildahImages
 from agent.network.host import devices
 from agent.runtime import cgroups, host
 from tests.support.building import Built, LocalClient, build_with, options_for
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 pytestmark = [
     pytest.mark.cluster,

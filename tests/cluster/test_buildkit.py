@@ -21,7 +21,8 @@ from docker import APIClient
 
 from tests.cluster.programs import program
 from tests.support.docker26 import Client
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 # conda-forge's buildx does not know its version, and `docker compose` refuses such a plugin.
 PLUGIN = """#!/bin/sh

@@ -6,7 +6,8 @@ import threading
 
 from swarm.identity.peers import TlsFiles
 
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 PORT = 8098
 

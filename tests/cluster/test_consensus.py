@@ -16,9 +16,10 @@ from pathlib import Path
 import pytest
 
 from tests.support import faults
-from tests.support.lab import TestLab, eventually, temporary_lab
+from tests.support.lab import TestLab, temporary_lab
 from tests.support.linearizability import violations
 from tests.support.registers import Registers
+from tests.support.waiting import eventually
 
 SEED = int(os.environ.get("SWARM_TEST_SEED", "1"))
 CLIENTS = 6

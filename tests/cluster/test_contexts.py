@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.programs import program
-from tests.support.lab import SWARMCTL, TestLab, eventually
+from tests.support.lab import SWARMCTL, TestLab
+from tests.support.waiting import eventually
 
 
 def prepare_ssh(here: Path, docker_socket: Path) -> None:

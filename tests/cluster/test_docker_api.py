@@ -15,7 +15,8 @@ import pytest
 
 from orchestrator.lab.layout import LabHost
 from tests.cluster.registry import free_port
-from tests.support.lab import SWARMCTL, TestLab, eventually
+from tests.support.lab import SWARMCTL, TestLab
+from tests.support.waiting import eventually
 
 STACK = """
 version: "3.8"

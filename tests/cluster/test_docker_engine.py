@@ -17,7 +17,8 @@ import docker  # type: ignore[import-untyped]
 import pytest
 from docker.errors import APIError, ContainerError, ImageNotFound, NotFound  # type: ignore[import-untyped]
 
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 IMAGE = "web"
 

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.bench.docker_swarm import DockerSwarm
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 STACK = """
 version: "3.8"

@@ -18,7 +18,8 @@ import docker  # type: ignore[import-untyped]
 import pytest
 
 from tests.cluster.programs import program
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 QUICKLY = {"Parallelism": 0, "Monitor": 100_000_000}
 

@@ -15,7 +15,8 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.support import inventory
-from tests.support.lab import TestLab, eventually, fill, temporary_lab
+from tests.support.lab import TestLab, fill, temporary_lab
+from tests.support.waiting import eventually
 
 ENDS_WITH_7 = ("web", "sh", "-c", "while [ ! -e /dev/shm/end ]; do sleep 0.2; done; exit 7")
 AS_USUAL, KILLED_AT_ONCE, KILLED_AT_THE_END = 'exec $CRUN "$@"', "kill -9 $$", '$CRUN "$@"; kill -9 $$'

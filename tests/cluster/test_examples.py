@@ -18,7 +18,8 @@ import yaml
 
 from tests.cluster.programs import program
 from tests.support.https.site import Site
-from tests.support.lab import SWARMCTL, TestLab, eventually
+from tests.support.lab import SWARMCTL, TestLab
+from tests.support.waiting import eventually
 
 SOURCE = Path(__file__).parents[2] / "compose-examples"
 ELSEWHERE = {

@@ -9,7 +9,8 @@ import pytest
 
 from agent.volumes.copies import CopyStore
 from tests.support.faults import unplugged
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 DB, DATA = "database_db", "database_data"
 # Prints the number and the time of each row after the database has confirmed it.

@@ -9,7 +9,8 @@ from pathlib import Path
 
 from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT, PROBE_INTERVAL
 
-from tests.support.lab import SWARMCTL, TestLab, eventually
+from tests.support.lab import SWARMCTL, TestLab
+from tests.support.waiting import eventually
 
 
 def test_a_remote_administrator_is_inside_a_task_while_its_agent_restarts(lab: TestLab, tmp_path: Path) -> None:

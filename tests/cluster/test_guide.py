@@ -7,7 +7,8 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.support.lab import MONITOR, SWARMCTL, TestLab, eventually
+from tests.support.lab import MONITOR, SWARMCTL, TestLab
+from tests.support.waiting import eventually
 
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/operating.md").read_text()
 IMAGES = ("nginx", "nginx:1.27", "redis")  # names that the guide uses for what is the lab's own image here

@@ -22,7 +22,8 @@ from orchestrator.lab import hosts
 from tests.cluster.test_contexts import prepare_ssh
 from tests.support import docker26
 from tests.support.image_archives import SmallImage, classic_archive, containerd_archive, tar_of
-from tests.support.lab import SWARMCTL, TestLab, eventually, temporary_lab
+from tests.support.lab import SWARMCTL, TestLab, temporary_lab
+from tests.support.waiting import eventually
 
 NATIVE = architecture_of(os.uname().machine)
 FOREIGN = "amd64" if NATIVE == "arm64" else "arm64"

@@ -8,7 +8,8 @@ import threading
 import time
 
 from orchestrator.lab import hosts
-from tests.support.lab import TestLab, eventually, fill
+from tests.support.lab import TestLab, fill
+from tests.support.waiting import eventually
 
 PORT = 8092
 SEED = 20261120

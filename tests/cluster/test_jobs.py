@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 
 def test_a_job_completes_and_runs_again(lab: TestLab) -> None:

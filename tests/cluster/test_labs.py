@@ -8,7 +8,8 @@ import pytest
 from swarm.errors import DeadlineExceeded, FailedPrecondition
 
 from orchestrator.lab import lab as labs
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 
 def swarm_of(lab: TestLab, host: str) -> str:

@@ -6,7 +6,8 @@ import contextlib
 from pathlib import Path
 
 from orchestrator.lab import hosts, wiring
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 
 def runs_only(host, count: int) -> bool:

@@ -8,7 +8,8 @@ from itertools import count
 from pathlib import Path
 
 from orchestrator.lab import hosts
-from tests.support.lab import TestLab, eventually, fill
+from tests.support.lab import TestLab, fill
+from tests.support.waiting import eventually
 
 _numbers = count()
 

@@ -11,7 +11,8 @@ from urllib.parse import quote
 
 import yaml
 
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 EXAMPLE = Path(__file__).parents[2] / "compose-examples/monitoring"
 PORT = 9090

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 
 def test_every_manager_knows_what_happened_and_what_is_unhealthy(lab: TestLab) -> None:

@@ -22,7 +22,8 @@ from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.registry import Authority
 from tests.cluster.test_images import authority, store
 from tests.support import docker26
-from tests.support.lab import TestLab, eventually, temporary_lab
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.waiting import eventually
 
 __all__ = ["authority"]  # fixtures
 

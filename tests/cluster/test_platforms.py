@@ -7,7 +7,8 @@ import json
 from swarm.identity.peers import TlsFiles
 
 from tests.cluster.registry import put_index
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 
 def test_tasks_only_go_to_nodes_that_can_run_their_image(lab: TestLab) -> None:

@@ -8,7 +8,8 @@ import shlex
 import subprocess
 from pathlib import Path
 
-from tests.support.lab import SWARMCTL, TestLab, eventually
+from tests.support.lab import SWARMCTL, TestLab
+from tests.support.waiting import eventually
 
 README = Path(__file__).resolve().parents[2] / "README.md"
 

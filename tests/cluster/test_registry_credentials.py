@@ -13,7 +13,8 @@ import pytest
 
 from tests.cluster.registry import free_port
 from tests.cluster.test_secrets import in_arguments, on_disks
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 PASSWORD = "sesame-41d8"
 HASHED = "$2b$04$LXB9tgGsm5GcjZB4./4hyeYIxEujDfoZGXm54SFNKqxnM5TG/Mb0m"

@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.lab import SWARMCTL, TestLab, eventually
+from tests.support.lab import SWARMCTL, TestLab
+from tests.support.waiting import eventually
 
 
 class Terminal:

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from orchestrator.lab import hosts
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 CONTENT = "sesame-7f3a"
 NEWER = "barley-19c2"

@@ -19,7 +19,8 @@ from typing import NamedTuple
 from swarm.specs.services import flags
 
 from orchestrator.lab import hosts
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 ROOT = Path(__file__).parents[2]
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 PORT = 8090
 

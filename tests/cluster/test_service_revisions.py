@@ -3,7 +3,8 @@ back."""
 
 from __future__ import annotations
 
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 
 def test_a_service_goes_back_stops_starts_and_spreads_again(lab: TestLab) -> None:

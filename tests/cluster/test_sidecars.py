@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 CREATE = ("service", "create", "--constraint", "node.hostname==w1", "--restart-delay", "100ms")
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from tests.support.lab import SWARMCTL, TestLab, eventually
+from tests.support.lab import SWARMCTL, TestLab
+from tests.support.waiting import eventually
 
 HELLO = str(Path(__file__).parents[2] / "compose-examples/hello/compose.yaml")
 

@@ -23,7 +23,7 @@ from agent.runtime.interface import BindMount, ContainerPhase
 from agent.runtime.oci import OciRuntime
 from orchestrator.docker_api.node import monitor
 from tests.cluster.runtime_bench import Bench, call, opened, printed
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 pytestmark = [
     pytest.mark.cluster,

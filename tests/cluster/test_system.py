@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.support import commands
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.report.test_report import files_of
 
 

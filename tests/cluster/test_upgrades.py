@@ -22,8 +22,9 @@ from orchestrator.lab.layout import load
 from orchestrator.lab.quickstart import BUSYBOX
 from orchestrator.store import features
 from tests.cluster.encryption.wire import capture
-from tests.support.lab import TestLab, eventually, lab_name
+from tests.support.lab import TestLab, lab_name
 from tests.support.releases import RELEASES, Program
+from tests.support.waiting import eventually
 
 NEW = Program()
 PORT = 8300

@@ -7,7 +7,8 @@ import subprocess
 from pathlib import Path
 
 from tests.cluster.test_attachable_networks import docker
-from tests.support.lab import SWARMCTL, TestLab, eventually
+from tests.support.lab import SWARMCTL, TestLab
+from tests.support.waiting import eventually
 
 
 def start(lab: TestLab, name: str, host: str) -> None:

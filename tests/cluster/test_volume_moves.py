@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 WRITE = "while :; do date +%s >> /data/rows; sync; sleep 0.2; done"
 

@@ -16,7 +16,7 @@ import docker  # type: ignore[import-untyped]
 from orchestrator.lab import hosts, lab
 from orchestrator.lab.layout import LabHost
 from orchestrator.lab.quickstart import BUSYBOX
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 HUB = "127.0.0.1:5000"  # in the host's namespace
 REGISTRIES = f"""

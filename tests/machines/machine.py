@@ -16,9 +16,9 @@ from pathlib import Path
 
 from orchestrator.servers.installation import layout
 from tests.machines import disks
-from tests.support.lab import eventually
 from tests.support.servers.host import execute
 from tests.support.servers.images import PROJECT
+from tests.support.waiting import eventually
 
 ACCELERATOR = os.environ.get("SWARM_MACHINES_ACCELERATOR", "tcg,thread=multi")
 CPU = os.environ.get("SWARM_MACHINES_CPU", "max")  # QEMU's model; `qemu64` has no AES and AVX instructions

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.machines.machine import Machine
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 
 def wait_replicas(asked: Machine, service: str, count: int) -> None:

@@ -23,7 +23,8 @@ from orchestrator.identity.authority import RootAuthority
 from orchestrator.lab import hosts
 from orchestrator.raft import recovery
 from orchestrator.store.persistence import load
-from tests.support.lab import TestLab, eventually, fill
+from tests.support.lab import TestLab, fill
+from tests.support.waiting import eventually
 
 _TABLE = "inet swarm-test-fault"
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import http.client
 import itertools
 import json
 import os
@@ -16,12 +15,11 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from swarm.addresses import join_address
 from swarm.v1 import control_pb2, types_pb2
@@ -31,8 +29,8 @@ from orchestrator.lab.formation import CALL_TIMEOUT, ask_managers
 from orchestrator.lab.layout import LabHost, LabLayout, LabOptions
 from orchestrator.lab.quickstart import BUSYBOX, EXAMPLE
 from tests.support import commands, inventory
+from tests.support.waiting import eventually
 
-T = TypeVar("T")
 SWARMCTL = Path(sys.executable).parent / "swarmctl"
 # How long commands watch new tasks for failures. The default of 5 s would be a third of the time of all tests.
 MONITOR = ("--update-monitor", "500ms", "--rollback-monitor", "500ms")
@@ -43,25 +41,6 @@ class CommandFailed(AssertionError):
     def __init__(self, done: subprocess.CompletedProcess[str]) -> None:
         super().__init__(f"{' '.join(map(str, done.args))}: exit {done.returncode}\n{done.stdout}\n{done.stderr}")
         self.done = done
-
-
-def eventually(check: Callable[[], T], *, timeout: float = 30.0, period: float = 0.1) -> T:
-    """Repeats `check` until it returns a true value, and returns that. A false value or an exception means "not
-    yet". Long waits check less often, because most checks run a command."""
-    began = time.monotonic()
-    last: object = None
-    while True:
-        try:
-            found = check()
-            if found:
-                return found
-            last = found
-        except (AssertionError, OSError, KeyError, IndexError, http.client.HTTPException) as error:
-            last = error
-        waited = time.monotonic() - began
-        if waited > timeout:
-            raise AssertionError(f"did not happen within {timeout:g} s; last seen: {last!r}")
-        time.sleep(max(period, min(waited / 10, 5 * period)))
 
 
 @dataclass(frozen=True)

@@ -1,13 +1,62 @@
-"""Waiting in asynchronous tests."""
+"""Waiting for a condition: `eventually` blocks, and `until` lets the event loop run."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import http.client
+import inspect
+import time
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+# Seconds. Only a failing test waits this long, so it can be generous enough for a very busy machine.
+TIMEOUT = 60.0
 
 
-async def until(condition: Callable[[], object]) -> None:
-    """Raises TimeoutError if the condition does not hold within a minute."""
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 – there is no event to wait for
-            await asyncio.sleep(0.005)
+def eventually(check: Callable[[], T], *, timeout: float = TIMEOUT, period: float = 0.1) -> T:
+    """Repeats `check` until it returns a true value, and returns that. A false value or an exception means "not
+    yet". Long waits check less often, because most checks run a command."""
+    __tracebackhide__ = True
+    began = time.monotonic()
+    while True:
+        try:
+            if last := check():
+                return last
+        except (AssertionError, OSError, KeyError, IndexError, http.client.HTTPException) as error:
+            last = error
+        waited = time.monotonic() - began
+        if waited > timeout:
+            raise _timed_out(check, timeout, last) from (last if isinstance(last, Exception) else None)
+        time.sleep(_pause(waited, period))
+
+
+async def until(check: Callable[[], T | Awaitable[T]], *, timeout: float = TIMEOUT, period: float = 0.005) -> T:
+    """Repeats `check`, which may be asynchronous, until it returns a true value, and returns that. An exception
+    fails the test at once. The seconds are those of the event loop, so they may be virtual."""
+    __tracebackhide__ = True
+    clock = asyncio.get_running_loop().time
+    began, last = clock(), None
+    try:
+        async with asyncio.timeout(timeout) as deadline:
+            while True:
+                found = check()
+                if last := await found if inspect.iscoroutine(found) else found:
+                    return last
+                await asyncio.sleep(_pause(clock() - began, period))
+    except TimeoutError:
+        if not deadline.expired():
+            raise
+    raise _timed_out(check, timeout, last)
+
+
+def _pause(waited: float, period: float) -> float:
+    return max(period, min(waited / 10, 5 * period))
+
+
+def _timed_out(check: Callable[[], object], timeout: float, last: object) -> AssertionError:
+    try:
+        condition = inspect.getsource(check).strip()
+    except (OSError, TypeError):
+        condition = repr(check)
+    return AssertionError(f"did not happen within {timeout:g} s; last seen: {last!r}\nwaited for: {condition}")

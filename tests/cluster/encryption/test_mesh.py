@@ -29,7 +29,8 @@ from tests.cluster.encryption.wire import (
     socket_in,
     unread,
 )
-from tests.support.lab import TestLab, eventually, temporary_lab
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.waiting import eventually
 
 PORT = 8080
 

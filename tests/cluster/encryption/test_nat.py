@@ -15,7 +15,8 @@ from orchestrator.lab.layout import HOME, HOME_ROUTER
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.encryption.wire import SECRET, Pair, capture, socket_in
 from tests.support.https.site import Site
-from tests.support.lab import TestLab, eventually, temporary_lab
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.waiting import eventually
 
 DOCKERFILE = """FROM scratch
 COPY busybox /bin/busybox

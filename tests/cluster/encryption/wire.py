@@ -14,7 +14,8 @@ from pathlib import Path
 from swarm import names
 
 from agent.network.kernel.namespaces import NamespaceThreads
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 SECRET = b"the plain text of a test"
 _ALL_FRAMES = socket.htons(3)

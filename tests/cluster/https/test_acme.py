@@ -15,7 +15,8 @@ from tests.support.https.lab import HttpsLab
 from tests.support.https.load import keep_alive, load
 from tests.support.https.pebble import Pebble, running_pebble
 from tests.support.https.site import Site
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 DOMAIN = "shop.example.com"
 NOWHERE = "fd00:dead::1"

@@ -9,7 +9,7 @@ from orchestrator.lab import hosts
 from tests.support.https.application import GOING_AWAY
 from tests.support.https.lab import HttpsLab
 from tests.support.https.load import CLIENTS, Requests, load
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 # An open WebSocket delays the stop signal for the whole grace period.
 SHOP = ("--domain=shop.test", "--replicas=2", "--stop-grace-period=3s")

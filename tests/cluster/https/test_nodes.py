@@ -6,7 +6,7 @@ import tarfile
 from pathlib import Path
 
 from tests.support.https.lab import HttpsLab
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 
 def test_the_proxy_and_its_keys_move_to_the_selected_nodes(https: HttpsLab, tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from collections import Counter
 
 from tests.support.https.lab import HttpsLab
 from tests.support.https.load import keep_alive, load
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 ONLY_CANARY = {"Swarm-Canary": "always"}
 

@@ -8,7 +8,8 @@ from pathlib import Path
 from tests.support import docker26
 from tests.support.https.secrets import USERS, certificate_pem
 from tests.support.https.site import Site
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 STACK = """
 version: "3.8"

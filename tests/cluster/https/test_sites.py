@@ -17,7 +17,8 @@ from playwright.sync_api import sync_playwright
 from orchestrator.lab import forwarder, quickstart
 from tests.support.https.lab import APPLICATION, HttpsLab
 from tests.support.https.site import Site
-from tests.support.lab import CommandFailed, TestLab, eventually
+from tests.support.lab import CommandFailed, TestLab
+from tests.support.waiting import eventually
 
 
 def test_the_quickstarts_address_works_in_curl_and_chromium(lab: TestLab, forwarded_port: int, tmp_path: Path) -> None:

@@ -9,7 +9,8 @@ from playwright.sync_api import expect
 
 from tests.cluster.test_dashboard import TIMEOUT, opened
 from tests.support.https.lab import HttpsLab
-from tests.support.lab import SWARMCTL, eventually
+from tests.support.lab import SWARMCTL
+from tests.support.waiting import eventually
 
 
 def test_a_service_that_answers_with_errors_is_seen_everywhere(https: HttpsLab) -> None:

@@ -10,7 +10,8 @@ from pathlib import Path
 from tests.cluster.ipv6.support import ECHO, UDP, answers, on
 from tests.support import commands
 from tests.support.https.lab import HttpsLab
-from tests.support.lab import eventually, temporary_lab
+from tests.support.lab import temporary_lab
+from tests.support.waiting import eventually
 
 # Like ufw: only replies, the loopback interface and neighbour discovery pass.
 CLOSE = """

@@ -7,7 +7,8 @@ import signal
 import socket
 
 from tests.cluster.ipv6.support import ECHO, TCP, UDP, answers, connect, echoed, on, relays, socket_on
-from tests.support.lab import eventually, temporary_lab
+from tests.support.lab import temporary_lab
+from tests.support.waiting import eventually
 
 FIRST, SECOND, CLIENT = "fd00:6::1", "fd00:6::11", "fd00:6::2"
 

@@ -6,8 +6,8 @@ from collections.abc import Generator, Iterator
 
 import pytest
 
-from tests.support.lab import eventually
 from tests.support.servers import Site, servers
+from tests.support.waiting import eventually
 
 
 @pytest.hookimpl(wrapper=True)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.support.lab import eventually
 from tests.support.servers import Site
+from tests.support.waiting import eventually
 
 
 def test_a_restart_of_nftables_heals_and_closed_ports_are_named(swarm: Site) -> None:

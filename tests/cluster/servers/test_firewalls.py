@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 from swarm.mesh import HOSTS, address_in
 
-from tests.support.lab import eventually
 from tests.support.servers import Host, Site, servers
 from tests.support.servers.site import WEB, enable_firewall
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.cluster
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.support.lab import eventually
 from tests.support.servers import Host, Site, images, load, servers
+from tests.support.waiting import eventually
 
 # The example starts from Docker Hub's busybox, which the servers cannot reach.
 DOCKERFILE = """FROM scratch

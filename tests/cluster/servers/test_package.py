@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from orchestrator.servers import package
-from tests.support.lab import eventually
 from tests.support.servers import Host, Site, servers
 from tests.support.servers.site import WEB
+from tests.support.waiting import eventually
 
 IMPORT_WEB = WEB.partition("for node in")[0]  # without the copies on other nodes
 ROOT = "/usr/lib/swarmctl"

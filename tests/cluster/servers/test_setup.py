@@ -7,9 +7,9 @@ import shlex
 from pathlib import Path
 
 from tests.support import like_macos
-from tests.support.lab import eventually
 from tests.support.servers import Host, images, servers
 from tests.support.servers.site import WEB
+from tests.support.waiting import eventually
 
 EXAMPLE = Path(__file__).parents[3] / "compose-examples/first-site"
 PASSWORD = "it's $ecret"

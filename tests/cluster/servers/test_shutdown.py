@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from tests.support.lab import eventually
 from tests.support.servers import Host, Site, load
+from tests.support.waiting import eventually
 
 # Notes each start and signal in /data/log. It outlasts its grace period, and its child must get no signal at all.
 WITNESS = (

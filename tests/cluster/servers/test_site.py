@@ -8,8 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.lab import eventually
 from tests.support.servers import images, servers
+from tests.support.waiting import eventually
 
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 # Prints the process id of a server's systemd and the path of the site's cgroup, and waits.

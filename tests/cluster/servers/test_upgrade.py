@@ -11,9 +11,9 @@ import pytest
 from swarm.version import VERSION
 
 from orchestrator.store import features
-from tests.support.lab import eventually
 from tests.support.servers import Host, Site, load, servers
 from tests.support.servers.site import WEB
+from tests.support.waiting import eventually
 
 TIMEOUT = 900  # seconds until a test gives up
 RELEASE, PACKAGE = "/opt/swarmctl/", f"/usr/lib/swarmctl/{VERSION}+"

@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from swarm.names import WIREGUARD_PORTS
 
 from tests.cluster.encryption.wire import Pair, capture, repeating
-from tests.support.lab import TestLab, eventually, temporary_lab
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.waiting import eventually
 
 TIMEOUT = 900
 

@@ -11,7 +11,8 @@ from pathlib import Path
 
 from tests.support import inventory
 from tests.support.https.site import Site
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab
+from tests.support.waiting import eventually
 
 APPLICATION = Path(__file__).with_name("application.py")
 

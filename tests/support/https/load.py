@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 import websocket
 
 from tests.support.https.site import Site
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 PAUSE = 0.05  # seconds between two requests of a client
 

@@ -18,7 +18,7 @@ from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role
 
 from orchestrator.identity.authority import RootAuthority, Subject
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 
 @dataclass(frozen=True)

@@ -11,8 +11,8 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.support.lab import eventually
 from tests.support.servers import images
+from tests.support.waiting import eventually
 
 DISK = images.CACHE / "site"  # the mount point of a site's disk, in the site's own mount namespace
 BOOT_TIMEOUT = 300.0

@@ -16,9 +16,9 @@ from pathlib import Path
 
 from swarm.version import VERSION
 
-from tests.support.lab import eventually
 from tests.support.servers import images
 from tests.support.servers.host import BOOT_TIMEOUT, DISK, Host, descendant
+from tests.support.waiting import eventually
 
 HOLD = """
 unshare --mount --net --pid --fork --mount-proc tini -- sh -ec '

@@ -10,8 +10,8 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from tests.support.lab import eventually
 from tests.support.servers.site import Site
+from tests.support.waiting import eventually
 
 # One client for each URL. Each request has a new connection and no retry.
 CLIENTS = r"""

@@ -16,7 +16,7 @@ from swarm.v1.proxy_pb2 import CanaryTraffic
 
 from agent.proxy.configuration import HEALTH_PATH
 from tests.support.https.site import Site
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 from tests.unit.agent.proxy.support import (
     Node,
     certificate,

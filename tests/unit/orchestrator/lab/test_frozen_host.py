@@ -10,7 +10,7 @@ import pytest
 
 from orchestrator.lab import hosts, wiring
 from orchestrator.lab.layout import LabHost
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 FREEZER = Path("/sys/fs/cgroup/freezer")
 

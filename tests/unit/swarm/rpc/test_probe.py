@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 import pytest
 from swarm.rpc.probe import Probe
 
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 PROBE_TIMEOUT = 0.1
 

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.lab import SWARMCTL, eventually
+from tests.support.lab import SWARMCTL
+from tests.support.waiting import eventually
 from tests.unit.orchestrator.api.support import ServedApi
 
 

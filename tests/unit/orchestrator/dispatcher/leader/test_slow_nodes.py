@@ -9,7 +9,7 @@ from swarm.rpc.probe import Probe
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
-from tests.support.lab import eventually
+from tests.support.waiting import eventually
 
 
 def test_nodes_whose_agents_listen_are_slow() -> None:
