@@ -1,4 +1,4 @@
-"""Writes docs/reference.md from the code: the limits, the metrics, and all commands with their arguments and flags:
+"""Writes docs/reference/commands.md from the code: the limits, the metrics, and all commands with their arguments and flags:
 
 .venv/bin/python -m tests.command_reference
 """
@@ -31,14 +31,14 @@ from orchestrator.stacks.compose import interpolation, nodes, project_files, sha
 from orchestrator.store import history
 from orchestrator.validation import clusters, files, networks
 
-DOCUMENT = Path(__file__).parents[1] / "docs/reference.md"
+DOCUMENT = Path(__file__).parents[1] / "docs/reference/commands.md"
 ABOUT = """\
 <!-- tests/command_reference.py writes this file -->
 
 # Reference
 
 [Limits](#limits), [metrics](#metrics), and all [commands](#swarmctl) with their arguments and flags, as `--help` shows them.
-See also the [exit codes](operating.md#exit-codes), and [what differs from Docker](docker.md).
+See also the [exit codes](../guides/operating.md#exit-codes), and [what differs from Docker](docker.md).
 """
 
 
@@ -120,7 +120,7 @@ def document() -> str:
 
 def _limits() -> Iterator[str]:
     yield "## Limits\n"
-    yield "The most that the swarm accepts. [Identity](identity.md#limits) has the limits of connections.\n"
+    yield "The most that the swarm accepts. [Identity](../internals/identity.md#limits) has the limits of connections.\n"
     for title, rows in LIMITS.items():
         yield f"| {title} | at most |\n| --- | --- |"
         yield from (f"| {what} | {f'{value:,}' if isinstance(value, int) else value} |" for what, value in rows)
@@ -129,7 +129,7 @@ def _limits() -> Iterator[str]:
 
 def _metrics() -> Iterator[str]:
     yield "## Metrics\n"
-    yield "[Observing](observing.md#metrics) says how to read them.\n"
+    yield "[Observing](../guides/observing.md#metrics) says how to read them.\n"
     for section in table.SECTIONS:
         yield f"### {section.title}\n\n{section.text}\n"
         yield "| metric | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |"

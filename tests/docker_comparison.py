@@ -1,4 +1,4 @@
-"""Compares Docker's command line with ours, and writes the last table of docs/docker.md:
+"""Compares Docker's command line with ours, and writes the last table of docs/reference/docker.md:
 
     .venv/bin/python -m tests.docker_comparison              writes the table
     .venv/bin/python -m tests.docker_comparison --renew      first reads the help of the `docker` on this machine
@@ -21,7 +21,7 @@ from orchestrator.cli.lazy import load
 from orchestrator.cli.main import COMMANDS, GROUPS
 
 DOCKER = Path(__file__).with_name("docker_commands.json")
-DOCUMENT = Path(__file__).parents[1] / "docs/docker.md"
+DOCUMENT = Path(__file__).parents[1] / "docs/reference/docker.md"
 MARK = "<!-- tests/docker_comparison.py writes everything below -->\n"
 COMPARED = ("service", "node", "stack", "secret", "config", "swarm", "network", "volume", "image")
 STANDALONE = (
@@ -194,7 +194,7 @@ def document(text: str) -> str:
     about = (
         f"## What is missing\n\nThis compares `swarmctl` with {docker['version']}:\n"
         f"{_code(COMPARED)},\n{_code(TASKS)}.\n"
-        "All their other commands and flags are here, with the same names. The [reference](reference.md#swarmctl) lists them."
+        "All their other commands and flags are here, with the same names. The [reference](commands.md#swarmctl) lists them."
     )
     return f"{text.partition(MARK)[0]}{MARK}\n{about}\n\n{table(docker['commands'])}"
 

@@ -1,4 +1,4 @@
-"""The paths below the directories STATE and RUN (docs/architecture.md)."""
+"""The paths below the directories STATE and RUN (docs/internals/architecture.md)."""
 
 from __future__ import annotations
 

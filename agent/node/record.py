@@ -1,8 +1,9 @@
 """The file node.json. It stores a node's membership, so that the node can resume it after a restart.
 
 Never add a key: the first release refuses a file with keys that it does not know, and a host may go back to it (see "Files
-of a node" in docs/extending.md). So `managers` holds the managers' ids too, as an object of addresses and ids. The older
-programs read it as the list of its keys. The keys in `_ONLY_IF_SET` are for nodes that those programs could not run anyway.
+of a node" in docs/internals/extending.md). So `managers` holds the managers' ids too, as an object of addresses and ids. The
+older programs read it as the list of its keys. The keys in `_ONLY_IF_SET` are for nodes that those programs could not run
+anyway.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 To start quickly, this module imports only what every command needs. The commands are in `orchestrator.cli.commands` and are
 imported when they run (`lazy`). gRPC is imported for the first call, and rich only for output to a terminal.
 
-Every error results in one sentence on stderr and an exit code from `swarm.errors` (docs/operating.md). `SWARMCTL_DEBUG=1` adds
-the traceback.
+Every error results in one sentence on stderr and an exit code from `swarm.errors` (docs/guides/operating.md).
+`SWARMCTL_DEBUG=1` adds the traceback.
 """
 
 from __future__ import annotations

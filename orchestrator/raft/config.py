@@ -1,7 +1,7 @@
 """The settings of a member of the log.
 
 `Timings` holds all timeouts of the protocol in seconds. The defaults were measured for a Python process on a host with
-two busy cores (docs/raft.md). `adaptive_timeouts` multiplies them if the managers are slower than that.
+two busy cores (docs/internals/raft.md). `adaptive_timeouts` multiplies them if the managers are slower than that.
 """
 
 from __future__ import annotations

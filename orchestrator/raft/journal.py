@@ -1,4 +1,4 @@
-"""Stores the log, the term and the vote on disk (fixes defects E, F, G and J of docs/raft.md).
+"""Stores the log, the term and the vote on disk (fixes defects E, F, G and J of docs/internals/raft.md).
 
 Rules:
 

@@ -1,6 +1,6 @@
 """The replicated state of the cluster: tables, snapshots, transactions and watches. Only committed entries change it.
 
-It imports only `orchestrator.consensus` and `swarm`. See docs/architecture.md, "The store".
+It imports only `orchestrator.consensus` and `swarm`. See docs/internals/architecture.md#the-store.
 """
 
 from orchestrator.store import kinds

@@ -6,7 +6,7 @@ newer log, it stops before its state can differ from that of the others.
 
 Raise `SUPPORTED` with every change that an older manager would misread: a new kind of action or object, or a field that
 changes how an entry is applied. One new level for each release is enough. Settings that users choose need no check here:
-the option `known_since` of their field holds them back (`swarm.feature_levels`). See docs/extending.md.
+the option `known_since` of their field holds them back (`swarm.feature_levels`). See docs/internals/extending.md.
 """
 
 from __future__ import annotations

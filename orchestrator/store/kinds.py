@@ -1,7 +1,7 @@
 """Declares the kinds of objects that the store holds.
 
 All generic code reads these declarations: snapshots, persistence, watches, lookup by name, lists, and the generic calls of
-the API. docs/extending.md explains how to add a kind.
+the API. docs/internals/extending.md explains how to add a kind.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/operating.md that need no other host than those of a lab, in the order of the guide."""
+"""Runs the commands of docs/guides/operating.md that need no other host than those of a lab, in the order of the guide."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from tests.support.lab import MONITOR, SWARMCTL, TestLab
 from tests.support.waiting import eventually
 
-GUIDE = (Path(__file__).resolve().parents[2] / "docs/operating.md").read_text()
+GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/operating.md").read_text()
 IMAGES = ("nginx", "nginx:1.27", "redis")  # names that the guide uses for what is the lab's own image here
 ENDLESS = ("swarmctl watch", "swarmctl dashboard", "--follow")
 

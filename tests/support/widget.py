@@ -1,4 +1,4 @@
-"""A kind of object that exists only in tests. It is the example in docs/extending.md.
+"""A kind of object that exists only in tests. It is the example in docs/internals/extending.md.
 
 This module contains everything that a new kind must declare. In the product, each part goes to its own module, which
 the page names.

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/tutorial.md, with the changes that it names for a lab."""
+"""Runs the commands of docs/guides/tutorial.md, with the changes that it names for a lab."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 from tests import ROOT
 from tests.support.lab import SWARMCTL, TestLab
 
-TUTORIAL = (ROOT / "docs/tutorial.md").read_text().partition("## 2.")[2]
+TUTORIAL = (ROOT / "docs/guides/tutorial.md").read_text().partition("## 2.")[2]
 QUICK = "services: {web: &quick {deploy: {update_config: {monitor: 500ms}}}, db: *quick}"
 
 

@@ -1,7 +1,7 @@
 """The library's defects, put back one at a time, so that the checker can be checked.
 
-Each is a context manager under which the corrected members make the mistake of docs/raft.md's letter again. A simulation that
-does not notice would prove nothing when it is green.
+Each is a context manager under which the corrected members make the mistake of docs/internals/raft.md's letter again. A
+simulation that does not notice would prove nothing when it is green.
 """
 
 from __future__ import annotations

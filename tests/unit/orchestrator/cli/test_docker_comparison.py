@@ -1,4 +1,4 @@
-"""docs/docker.md says what our command line has of Docker's."""
+"""docs/reference/docker.md says what our command line has of Docker's."""
 
 from __future__ import annotations
 

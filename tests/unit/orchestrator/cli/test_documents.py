@@ -18,7 +18,7 @@ from orchestrator.cli.main import app
 from tests import ROOT, command_reference
 
 DOCUMENTS = [
-    path for pattern in ("*.md", "docs/*.md", "compose-examples/*/README.md") for path in sorted(ROOT.glob(pattern))
+    path for pattern in ("*.md", "docs/**/*.md", "compose-examples/*/README.md") for path in sorted(ROOT.glob(pattern))
 ]
 BLOCK = re.compile(r"^ *```.*?\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 COMMENT = re.compile(r"(^|\s)#.*")
@@ -26,11 +26,12 @@ COMMAND = re.compile(r"(?<!\S)swarmctl\s.+")
 INLINE_COMMAND = re.compile(r"`(swarmctl [^`\n]+)")
 LINK = re.compile(r"\]\(([^)#\s]*)(?:#([^)\s]+))?\)")
 HEADING = re.compile(r"^#+ (.+)", re.MULTILINE)
-PAGE = re.compile(r"(?<![\w./-])docs/[\w-]+\.\w+")
+PAGE = re.compile(r"(?<![\w./-])(docs/[\w/-]+\.\w+)(?:#([\w-]+))?")
+READS_OLD_RELEASES = ROOT / "tests/support/servers/images.py"
 SOURCE_DIRECTORIES = ("agent", "orchestrator", "proto", "tests")
 SOURCE_PATH = re.compile(rf"`((?:{'|'.join(SOURCE_DIRECTORIES)})/[\w./-]*|[\w./-]+\.(?:py|proto))[`:]")
 FOREIGN_PATHS = {
-    "orchestrator/validation/widgets.py",  # the reader of docs/extending.md creates these two
+    "orchestrator/validation/widgets.py",  # the reader of docs/internals/extending.md creates these two
     "orchestrator/cli/commands/widgets.py",
     "tests/integration/credentials",  # in docker-py's repository
 }
@@ -137,12 +138,29 @@ def test_links_lead_to_pages_and_headings(document: Path) -> None:
             assert not anchor or anchor in anchors(target), f"{name}#{anchor}"
 
 
+def missing_pages(text: str) -> list[tuple[str, str]]:
+    return [
+        (page, anchor)
+        for page, anchor in PAGE.findall(text)
+        if not (ROOT / page).exists() or (anchor and anchor not in anchors(ROOT / page))
+    ]
+
+
 @pytest.mark.slow
-def test_the_code_names_pages_that_exist() -> None:
-    sources = [file for directory in SOURCE_DIRECTORIES for file in ROOT.glob(f"{directory}/**/*.py")]
-    named = {(page, file) for file in (*sources, ROOT / "README.md") for page in PAGE.findall(file.read_text())}
-    assert named
-    assert not [(page, file) for page, file in named if not (ROOT / page).exists()]
+def test_the_code_names_pages_and_headings_that_exist() -> None:
+    sources = {ROOT / "dev", ROOT / "pyproject.toml"} | {
+        file
+        for directory in SOURCE_DIRECTORIES
+        for file in (ROOT / directory).rglob("*")
+        if file.suffix in (".py", ".proto", ".yaml", ".yml", ".html", ".js", ".service", ".sh")
+    }
+    sources -= {READS_OLD_RELEASES, Path(__file__)}
+    assert {file: pages for file in sources if (pages := missing_pages(file.read_text()))} == {}
+
+
+def test_a_missing_page_or_heading_is_noticed() -> None:
+    text = "See docs/gone.md, docs/guides/tutorial.md#gone and docs/guides/tutorial.md#in-a-lab."
+    assert missing_pages(text) == [("docs/gone.md", ""), ("docs/guides/tutorial.md", "gone")]
 
 
 @cache

@@ -1,4 +1,4 @@
-"""What the library does as shipped: each test pins one defect of docs/raft.md's table.
+"""What the library does as shipped: each test pins one defect of docs/internals/raft.md's table.
 
 If one of them ever fails, the library has changed, and so may the reasons for what replaces it. That the replacement holds
 is shown by the simulation (tests/simulation/raft), where each defect is also put back and found.
