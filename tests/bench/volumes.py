@@ -30,7 +30,7 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 from agent.volumes.replication.capture import LIMITS
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
-from tests.unit.agent.volumes.replication.test_copies import AUTHORITY, Copying
+from tests.integration.agent.volumes.replication.test_copies import AUTHORITY, Copying
 from tests.unit.orchestrator.identity.certificates import WORKER
 
 MB, PAGE = 10**6, 8192

@@ -14,9 +14,9 @@ from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, 
 
 from agent.images.build.files import remote
 from agent.images.build.graph import Download
+from tests.integration.agent.images.build.files.servers import Client, Page, Site, serving
 from tests.support.hostile_archives import tar
 from tests.support.trees import read_tree
-from tests.unit.agent.images.build.files.servers import Client, Page, Site, serving
 
 
 async def test_a_download_follows_redirects_and_has_dockers_mode_and_time(site: Site, directory: Path) -> None:

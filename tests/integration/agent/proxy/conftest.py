@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.agent.proxy.support import Node, reserved_port, running_application
+from tests.integration.agent.proxy.support import Node, reserved_port, running_application
 
 
 @pytest.fixture

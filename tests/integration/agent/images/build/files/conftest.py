@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.agent.images.build.files.servers import Site, serving
+from tests.integration.agent.images.build.files.servers import Site, serving
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from agent.proxy.configuration import CHROOT, MAIN, SOCKET_VARIABLE, Host, confi
 from agent.proxy.directory import usable_pem
 from agent.proxy.sites import sites_of
 from agent.proxy.snapshot import ProxySnapshot
-from tests.unit.agent.proxy.support import USERS, certificate, service, snapshot, task
+from tests.integration.agent.proxy.support import USERS, certificate, service, snapshot, task
 
 MARK = "INJECTED"
 HOSTILE = [

@@ -15,9 +15,7 @@ import pytest
 from swarm.v1.proxy_pb2 import CanaryTraffic
 
 from agent.proxy.configuration import HEALTH_PATH
-from tests.support.https.site import Site
-from tests.support.waiting import eventually
-from tests.unit.agent.proxy.support import (
+from tests.integration.agent.proxy.support import (
     Node,
     certificate,
     reserved_port,
@@ -26,6 +24,8 @@ from tests.unit.agent.proxy.support import (
     snapshot,
     task,
 )
+from tests.support.https.site import Site
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.root
 

@@ -16,9 +16,9 @@ from agent.proxy import configuration, process
 from agent.proxy import proxy as proxy_module
 from agent.proxy.proxy import this_host
 from agent.proxy.snapshot import ProxySnapshot, backend_name
+from tests.integration.agent.proxy.support import Node, certificate, service, snapshot, task
 from tests.support.https.load import Requests, load, web_socket
 from tests.support.waiting import eventually
-from tests.unit.agent.proxy.support import Node, certificate, service, snapshot, task
 
 pytestmark = pytest.mark.root
 

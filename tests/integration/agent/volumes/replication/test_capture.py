@@ -22,7 +22,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.volumes import file_lists
 from agent.volumes.replication import capture, rounds, transfer
-from tests.unit.agent.volumes.replication.test_copies import LONG_AGO, Copying, copying
+from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, Copying, copying
 
 __all__ = ["copying"]
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")]

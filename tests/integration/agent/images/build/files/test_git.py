@@ -14,9 +14,9 @@ from agent.images.build.files import remote
 from agent.images.build.files.digests import Digests
 from agent.images.build.files.git import checkout
 from agent.images.build.graph import Git
+from tests.integration.agent.images.build.files.servers import Client, Site
+from tests.integration.agent.images.build.files.ssh import serving_over_ssh, ssh_agent
 from tests.support.trees import read_tree, write_tree
-from tests.unit.agent.images.build.files.servers import Client, Site
-from tests.unit.agent.images.build.files.ssh import serving_over_ssh, ssh_agent
 
 
 def git(directory: Path, *arguments: str) -> str:

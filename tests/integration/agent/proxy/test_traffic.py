@@ -24,11 +24,11 @@ from agent.proxy import process
 from agent.proxy.traffic.access_log import AccessLines, AccessLog
 from agent.proxy.traffic.counters import Series, increase
 from agent.proxy.traffic.meter import Meter
+from tests.integration.agent.proxy.support import Node, service, snapshot, task
+from tests.integration.orchestrator.web.test_example import EXAMPLE, promtool
 from tests.support.clock import ManualClock
 from tests.support.metrics import check_format, samples
 from tests.support.waiting import eventually
-from tests.unit.agent.proxy.support import Node, service, snapshot, task
-from tests.unit.orchestrator.web.test_example import EXAMPLE, promtool
 
 pytestmark = pytest.mark.root
 

@@ -18,7 +18,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.host import processes
 from agent.volumes.replication.rounds import Round, copy_round
-from tests.unit.agent.volumes.replication.test_copies import LONG_AGO, NOW, Copying, copying
+from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, NOW, Copying, copying
 
 __all__ = ["copying"]
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")]

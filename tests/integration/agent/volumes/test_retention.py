@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from agent.volumes.retention import KEPT_FOR, MAX_BEFORE_SHRINKING, Earlier, kept
-from tests.unit.agent.volumes.replication.test_copies import NOW, Copying, copying
+from tests.integration.agent.volumes.replication.test_copies import NOW, Copying, copying
 
 __all__ = ["copying"]
 
