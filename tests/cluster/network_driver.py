@@ -56,7 +56,7 @@ class Drift:
 
 async def main(state_dir: Path, run_dir: Path, resolv_conf: Path) -> None:
     plane = LinuxDataPlane(state_dir, run_dir, resolv_conf_path=resolv_conf)
-    local = StandaloneNetworks(state_dir / "engine" / "networks", plane, SystemClock(), random.Random())
+    local = StandaloneNetworks(state_dir / "engine" / "networks", plane, SystemClock(), random.Random(0))
     parts = {"": plane, "local": local, "drift": Drift(plane, run_dir, resolv_conf)}
     reader = asyncio.StreamReader(limit=64 << 20)
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)

@@ -12,8 +12,8 @@ from swarm.v1.image_peers_pb2 import LocateImageRequest
 
 from agent.images.peers.acquisition import Acquisition, RegistryOnly, TooSlow
 from orchestrator.api.images.tracker import TrackerService
-from tests.simulation.large.loop import VirtualLoop
 from tests.support.image_world import World
+from tests.support.virtual_time import VirtualLoop
 
 DIGEST = f"sha256:{'1' * 64}"
 PULL = 20.0  # seconds for a download from the registry

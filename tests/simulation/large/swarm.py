@@ -27,7 +27,7 @@ from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.dispatcher.relay.client import RelayClient
 from orchestrator.dispatcher.relay.server import RelayServicer
 from orchestrator.store import Create, Store, Transactions
-from tests.simulation.large.loop import PROCESS
+from tests.support.virtual_time import PROCESS
 from tests.unit.orchestrator.dispatcher.managers import Log, View
 
 CALLER = contextvars.ContextVar("caller")  # of a relay

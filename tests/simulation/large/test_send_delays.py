@@ -12,7 +12,7 @@ from orchestrator.consensus import Leadership
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.sessions.send_queue import MAX_PAUSE
 from orchestrator.store import Create, SetTaskStatus
-from tests.simulation.large.loop import VirtualLoop
+from tests.support.virtual_time import VirtualLoop
 from tests.unit.orchestrator.dispatcher.worlds import BACK, World, task
 
 NODES = 250

@@ -11,8 +11,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.dispatcher import liveness
 from orchestrator.dispatcher.relay import server
 from orchestrator.store import Update, copy_of
-from tests.simulation.large.loop import VirtualLoop
 from tests.simulation.large.swarm import CALLER, Swarm
+from tests.support.virtual_time import VirtualLoop
 
 pytestmark = pytest.mark.slow
 

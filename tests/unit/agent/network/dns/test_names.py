@@ -165,7 +165,7 @@ def test_an_answer_is_never_longer_than_dns_can_send() -> None:
 
 @pytest.mark.parametrize("rubbish", [b"", b"x", b"\0" * 12, b"\xff" * 40])
 def test_rubbish_is_not_answered(rubbish: bytes) -> None:
-    assert answer(rubbish, [], random.Random(), stream=False) == b""
+    assert answer(rubbish, [], random.Random(0), stream=False) == b""
 
 
 def test_a_query_stuffed_with_records_is_not_even_read() -> None:
@@ -175,7 +175,7 @@ def test_a_query_stuffed_with_records_is_not_even_read() -> None:
     for counts in ((1, 200, 0, 0), (1, 0, 200, 0), (1, 0, 0, 200), (200, 0, 0, 0), (0, 0, 0, 0)):
         stuffed = struct.pack("!6H", 7, 0x100, *counts) + name + b"\0\1\0\1" + record * 200
         assert not is_plain_question(stuffed)
-        assert answer(stuffed, _networks(), random.Random(), stream=True) == failure(stuffed) == b""
+        assert answer(stuffed, _networks(), random.Random(0), stream=True) == failure(stuffed) == b""
     query = bytes(DNSRecord.question("a.b").pack())
     assert is_plain_question(query) and not is_plain_question(query + bytes(MAX_QUERY_BYTES))
 
@@ -196,7 +196,7 @@ def test_a_damaged_query_breaks_nothing(data: st.DataObject) -> None:
 
 def test_a_reply_is_not_answered_and_a_failure_echoes_the_question() -> None:
     query = DNSRecord.question("a.b")
-    assert answer(bytes(query.reply().pack()), [], random.Random(), stream=False) == b""
+    assert answer(bytes(query.reply().pack()), [], random.Random(0), stream=False) == b""
     failed = DNSRecord.parse(failure(bytes(query.pack())))
     assert failed.header.rcode == RCODE.SERVFAIL and failed.header.id == query.header.id
     assert failure(b"x") == b""

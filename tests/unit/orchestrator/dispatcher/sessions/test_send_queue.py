@@ -96,7 +96,7 @@ def test_when_a_large_deployment_is_complete_all_sessions_follow():
 STEPS = st.tuples(st.integers(0, 300), st.integers(0, 300), st.booleans(), st.floats(0, 0.39))
 
 
-@settings(deadline=None, max_examples=40)
+@settings(max_examples=40)
 @given(st.lists(STEPS, max_size=20), st.booleans())
 def test_no_message_waits_longer_than_promised(steps, deploying):
     line, deadlines = Timeline(), {}

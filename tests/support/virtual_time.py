@@ -1,4 +1,11 @@
-"""An event loop with a virtual clock, on which several processes run. Each can be starved of CPU for a while."""
+"""An event loop with a virtual clock, which jumps to the next timer when nothing can run.
+
+So `asyncio.sleep` takes no time, and returns only after all other tasks have come as far as they can. Work for threads runs
+at once, in the loop. Sockets and child processes need a real loop.
+
+A unit test gets this loop with `@pytest.mark.virtual_time`. A simulation can run several processes on it, and starve each
+of CPU for a while.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +18,10 @@ PROCESS = contextvars.ContextVar("process", default="")
 
 class _Jumping(selectors.SelectSelector):
     now = 1000.0
+
+    def register(self, fileobj, events, data=None):
+        assert not self.get_map(), "sockets and pipes need real time"  # the first one is the loop's own
+        return super().register(fileobj, events, data)
 
     def select(self, timeout=None):
         assert timeout is not None, "everything waits for ever"
@@ -49,5 +60,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def run_in_executor(self, executor, function, *arguments):
         done = self.create_future()
-        done.set_result(function(*arguments))
+        try:
+            done.set_result(function(*arguments))
+        except Exception as error:  # noqa: BLE001 – the caller gets it, as from a thread
+            done.set_exception(error)
         return done
