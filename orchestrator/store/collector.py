@@ -1,6 +1,6 @@
 """Keeps Python's cyclic garbage collector from scanning a large store.
 
-A store with a hundred thousand tasks has half a million objects. A full collection would scan them for a second, and nothing
+A store with a hundred thousand tasks has even more objects. A full collection would scan them for up to a second, and nothing
 else runs in the process meanwhile. That is long enough to lose an election. The scan is also useless: the objects form no
 cycles, so reference counting frees them. Therefore each collection first takes the new ones off the collector's lists.
 
@@ -17,7 +17,6 @@ from collections.abc import Iterator
 from itertools import chain, compress
 from typing import TypeVar
 
-from immutables import Map
 from swarm.v1.types_pb2 import Node, Task
 
 T = TypeVar("T", bound=type)
@@ -26,9 +25,7 @@ THRESHOLDS = (20_000, 1 << 30, 1 << 30)  # only young objects; `footprint.keep_s
 WRITES_BETWEEN = 1_000  # objects that a store writes between two young collections, at most
 
 _untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
-_exempt: set[type] = {Task, Node, Map}
-# `immutables` does not export the types of the inner nodes of small and large maps.
-_exempt |= {type(part) for size in (1, 1000) for part in gc.get_referents(Map(dict.fromkeys(range(size))))}
+_exempt: set[type] = {Task, Node}  # the collector never sees the tries of `rpds`
 
 
 def acyclic(kind: T) -> T:

@@ -8,10 +8,9 @@ An index maps a key to a short tuple of ids. Tasks have a table of their own kin
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from typing import Any, Generic, TypeVar
 
-from immutables import Map
 from swarm.specs.ports import PortKey, port_key
 from swarm.v1.types_pb2 import (
     NODE_ROLE_MANAGER,
@@ -25,11 +24,11 @@ from swarm.v1.types_pb2 import (
     ServiceRevision,
 )
 
+from orchestrator.store.maps import EMPTY, Draft, closed, interruptible, opened
 from orchestrator.store.objects import StoreObject
 
 T = TypeVar("T", bound=StoreObject)
 
-Index = Any  # an editor's index: a Map until its first change, then a MapMutation
 IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
 
 
@@ -55,9 +54,9 @@ class Table(Generic[T]):
 
     __slots__ = ("_index", "_objects")
 
-    def __init__(self, objects: Map[str, T] | None = None, index: Map[IndexKey, tuple[str, ...]] | None = None) -> None:
-        self._objects: Map[str, T] = Map() if objects is None else objects
-        self._index: Map[IndexKey, tuple[str, ...]] = Map() if index is None else index
+    def __init__(self, objects: Mapping[str, T] = EMPTY, index: Mapping[IndexKey, tuple[str, ...]] = EMPTY) -> None:
+        self._objects = objects
+        self._index = index
 
     def get(self, id_: str) -> T | None:
         return self._objects.get(id_)
@@ -72,7 +71,7 @@ class Table(Generic[T]):
         return len(self._objects)
 
     def __iter__(self) -> Iterator[T]:
-        return iter(self._objects.values())
+        return interruptible(self._objects.values())
 
     def ids(self) -> Iterable[str]:
         return self._objects.keys()
@@ -114,16 +113,15 @@ class Editor(Generic[T]):
 
     def __init__(self, table: Table[T]) -> None:
         self._table = table
-        self._objects = table._objects.mutate()
-        self._index: Index = table._index
+        self._objects = opened(table._objects)
+        self._index: Draft[IndexKey, tuple[str, ...]] | None = None  # most changes leave the index as it is
 
     def get(self, id_: str) -> T | None:
         return self._objects.get(id_)
 
     def find(self, index: str, key: Hashable) -> tuple[str, ...]:
         """The ids that an index lists under `key`."""
-        ids: tuple[str, ...] = self._index.get((index, key), ())
-        return ids
+        return (self._table._index if self._index is None else self._index).get((index, key)) or ()
 
     def put(self, obj: T) -> None:
         id_ = obj.id
@@ -132,7 +130,8 @@ class Editor(Generic[T]):
         self._reindex(old, obj, id_)
 
     def delete(self, id_: str) -> None:
-        old = self._objects.pop(id_)
+        old = self._objects.get(id_)
+        del self._objects[id_]
         self._reindex(old, None, id_)
 
     def _reindex(self, old: T | None, new: T | None, id_: str) -> None:
@@ -140,19 +139,22 @@ class Editor(Generic[T]):
         after = set() if new is None else set(self._table.index_keys(new))
         if before == after:
             return
-        index = self._index = opened(self._index)
+        if self._index is None:
+            self._index = opened(self._table._index)
+        index = self._index
         for key in before - after:
-            ids = index[key]
+            ids = self.find(*key)
             position = ids.index(id_)
             if remaining := ids[:position] + ids[position + 1 :]:
                 index[key] = remaining
             else:
                 del index[key]
         for key in after - before:
-            index[key] = (*index.get(key, ()), id_)
+            index[key] = (*self.find(*key), id_)
 
     def finish(self) -> Table[T]:
-        return type(self._table)(self._objects.finish(), closed(self._index))
+        index = self._table._index if self._index is None else closed(self._index)
+        return type(self._table)(closed(self._objects), index)
 
 
 class NodeTable(Table[Node]):
@@ -353,12 +355,3 @@ class NetworkTable(Table[Network]):
         if obj.subnet or obj.spec.subnet:
             keys.append(("subnet", True))
         return keys
-
-
-def opened(index: Index) -> Any:
-    """A mutable version of the index."""
-    return index.mutate() if isinstance(index, Map) else index
-
-
-def closed(index: Index) -> Any:
-    return index if isinstance(index, Map) else index.finish()

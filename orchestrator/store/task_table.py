@@ -8,10 +8,9 @@ to which tallies, and the editor applies the difference between the old and the 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from typing import Any
 
-from immutables import Map
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     TASK_STATE_COMPLETE,
@@ -23,14 +22,14 @@ from swarm.v1.types_pb2 import (
     TaskState,
 )
 
+from orchestrator.store.maps import EMPTY, Draft, closed, interruptible, opened
 from orchestrator.store.states import is_confirmed_stopped, is_healthy, is_wanted
 from orchestrator.store.tables import Editor, Table, bare_address
 
 # A slot number, or a node id for global services; for jobs with the run's number.
 SlotKey = int | str | tuple[int, int | str]
-_Nested = Map[Any, Map[Any, Any]]
+_Nested = Mapping[Any, Mapping[Any, Any]]
 _Entry = tuple[str, str, Hashable]  # the name of a tally, its owner, and a member
-_EMPTY: Map[Any, Any] = Map()
 _MINUTE = 60
 
 
@@ -77,41 +76,41 @@ class TaskTable(Table[Task]):
 
     def __init__(
         self,
-        objects: Map[str, Task] | None = None,
-        by_service: _Nested = _EMPTY,
-        by_network: _Nested = _EMPTY,
-        tallies: _Nested = _EMPTY,
+        objects: Mapping[str, Task] = EMPTY,
+        by_service: _Nested = EMPTY,
+        by_network: _Nested = EMPTY,
+        tallies: _Nested = EMPTY,
     ) -> None:
         super().__init__(objects)
-        self._by_service: Map[str, Map[SlotKey, tuple[str, ...]]] = by_service
-        self._by_network: Map[str, Map[str, str]] = by_network
-        self._tallies: Map[tuple[str, str], Map[Any, int]] = tallies
+        self._by_service: Mapping[str, Mapping[SlotKey, tuple[str, ...]]] = by_service
+        self._by_network: Mapping[str, Mapping[str, str]] = by_network
+        self._tallies: Mapping[tuple[str, str], Mapping[Any, int]] = tallies
 
-    def _tally(self, name: str, owner: str = "") -> Map[Any, int]:
-        return self._tallies.get((name, owner), _EMPTY)
+    def _tally(self, name: str, owner: str = "") -> Mapping[Any, int]:
+        return self._tallies.get((name, owner), EMPTY)
 
     def _with_ids(self, ids: Iterable[str]) -> Iterator[Task]:
-        return map(self._objects.__getitem__, ids)
+        return interruptible(map(self._objects.__getitem__, ids))
 
     def of_service(self, service_id: str) -> Iterator[Task]:
         objects = self._objects
-        return (objects[id_] for ids in self._by_service.get(service_id, _EMPTY).values() for id_ in ids)
+        return (objects[id_] for ids in self._by_service.get(service_id, EMPTY).values() for id_ in ids)
 
-    def slot_keys(self, service_id: str) -> Iterable[SlotKey]:
-        return self._by_service.get(service_id, _EMPTY).keys()
+    def slot_keys(self, service_id: str) -> Iterator[SlotKey]:
+        return interruptible(self._by_service.get(service_id, EMPTY))
 
     def slots(
         self, service_id: str, keys: Iterable[SlotKey] | None = None
     ) -> Iterator[tuple[SlotKey, tuple[Task, ...]]]:
         """Each slot of a service (or node, if it is global) with its tasks, oldest first. With `keys`, only these slots."""
-        slots, find = self._by_service.get(service_id, _EMPTY), self._objects.__getitem__
+        slots, find = self._by_service.get(service_id, EMPTY), self._objects.__getitem__
         for key, ids in slots.items() if keys is None else ((key, slots.get(key)) for key in keys):
             if ids:
                 yield key, tuple(map(find, ids))
 
     def in_slot(self, service_id: str, key: SlotKey) -> tuple[Task, ...]:
         """The tasks of one slot, oldest first."""
-        return tuple(self._with_ids(self._by_service.get(service_id, _EMPTY).get(key, ())))
+        return tuple(map(self._objects.__getitem__, self._by_service.get(service_id, EMPTY).get(key, ())))
 
     def service_ids(self) -> Iterable[str]:
         """The ids of the services that have tasks, including removed services."""
@@ -124,7 +123,7 @@ class TaskTable(Table[Task]):
         """The ids of the nodes that have tasks, including removed nodes."""
         return [owner for name, owner in self._tallies if name == "node"]
 
-    def loads(self, node_id: str) -> Map[tuple[str, bool], int]:
+    def loads(self, node_id: str) -> Mapping[tuple[str, bool], int]:
         """How many tasks hold resources of the node, by revision and by whether they are wanted."""
         return self._tally("load", node_id)
 
@@ -132,7 +131,7 @@ class TaskTable(Table[Task]):
         """The tasks that hold host ports or generic resources of the node."""
         return self._with_ids(self._tally("claims", node_id))
 
-    def states(self, service_id: str) -> Map[tuple[TaskState.ValueType, TaskState.ValueType, bool], int]:
+    def states(self, service_id: str) -> Mapping[tuple[TaskState.ValueType, TaskState.ValueType, bool], int]:
         """How many tasks a service has, by observed state, desired state, and whether they are healthy."""
         return self._tally("states", service_id)
 
@@ -182,34 +181,34 @@ class TaskTable(Table[Task]):
         """The tasks that hold an address of the network."""
         return self._with_ids(self.addresses(network_id).values())
 
-    def addresses(self, network_id: str) -> Map[str, str]:
+    def addresses(self, network_id: str) -> Mapping[str, str]:
         """Maps each address (without prefix length) to the task that holds it. Tasks hold theirs until confirmed stopped."""
-        return self._by_network.get(network_id, _EMPTY)
+        return self._by_network.get(network_id, EMPTY)
 
     def edit(self) -> TaskEditor:
         return TaskEditor(self)
 
 
-class _Opened(dict[Any, Any]):
+class _Opened(dict[Any, Draft[Any, Any]]):
     """The inner maps of a nested map. Each becomes mutable at its first use, because most entries change only a few."""
 
     def __init__(self, nested: _Nested) -> None:
         self._nested = nested
 
-    def __missing__(self, key: Hashable) -> Any:
-        inner = self[key] = self._nested.get(key, _EMPTY).mutate()
+    def __missing__(self, key: Hashable) -> Draft[Any, Any]:
+        inner = self[key] = opened(self._nested.get(key, EMPTY))
         return inner
 
     def finish(self) -> _Nested:
         if not self:
             return self._nested
-        outer = self._nested.mutate()
-        for key, inner in self.items():
-            if len(inner):
-                outer[key] = inner.finish()
-            elif key in outer:
+        outer = opened(self._nested)
+        for key, draft in self.items():
+            if inner := closed(draft):
+                outer[key] = inner
+            elif key in self._nested:
                 del outer[key]
-        return outer.finish()
+        return closed(outer)
 
 
 class TaskEditor(Editor[Task]):
@@ -224,8 +223,7 @@ class TaskEditor(Editor[Task]):
 
     def holder(self, network_id: str, address: str) -> str:
         """The id of the task that holds an address of a network. Empty if the address is free."""
-        owner: str = self._by_network[network_id].get(address, "")
-        return owner
+        return self._by_network[network_id].get(address) or ""
 
     def _reindex(self, old: Task | None, new: Task | None, id_: str) -> None:
         if old is None or new is None or (old.service_id, slot_key(old)) != (new.service_id, slot_key(new)):
@@ -246,22 +244,24 @@ class TaskEditor(Editor[Task]):
     def _move_slot(self, old: Task | None, new: Task | None, id_: str) -> None:
         if old is not None:
             slots, key = self._by_service[old.service_id], slot_key(old)
-            if remaining := tuple(other for other in slots.pop(key) if other != id_):
+            if remaining := tuple(other for other in slots.get(key) or () if other != id_):
                 slots[key] = remaining
+            else:
+                del slots[key]
         if new is not None:
             slots, key = self._by_service[new.service_id], slot_key(new)
-            slots[key] = (*slots.get(key, ()), id_)
+            slots[key] = (*(slots.get(key) or ()), id_)
 
     def finish(self) -> TaskTable:
         for (name, owner, member), step in self._steps.items():
             if step:
                 tally = self._tallies[name, owner]
-                if count := tally.get(member, 0) + step:
+                if count := (tally.get(member) or 0) + step:
                     tally[member] = count
                 else:
                     del tally[member]
         indexes = self._by_service.finish(), self._by_network.finish(), self._tallies.finish()
-        return TaskTable(self._objects.finish(), *indexes)
+        return TaskTable(closed(self._objects), *indexes)
 
 
 def _addresses(task: Task | None) -> set[tuple[str, str]]:

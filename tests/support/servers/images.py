@@ -38,7 +38,15 @@ DEPENDENCIES = (
 )
 OPTIONAL = "firewalld docker.io"
 # What pip needs, beside our dependencies, to install this checkout or a release from its source.
-FOR_RELEASES = ("hatchling", "grpcio-tools", "mypy-protobuf", "types-protobuf", "pynacl", "backports-tarfile")
+FOR_RELEASES = (
+    "hatchling",
+    "grpcio-tools",
+    "mypy-protobuf",
+    "types-protobuf",
+    "pynacl",
+    "backports-tarfile",
+    "immutables",
+)
 
 # The package index of a server is a directory, because servers have no route to a mirror.
 BARE = r"""

@@ -1,0 +1,73 @@
+"""The maps of which tables consist. A map never changes: `opened` returns a draft of the next one, and `closed` completes it.
+
+A small map is a dict, and its draft is a copy. A large map is a hash trie of `rpds`, which shares its unchanged parts with the
+previous version. Most maps are small even in a large swarm, and a dict is many times faster to read and to iterate.
+
+The order of a map differs between managers, and that of a trie is random. Sort the keys if the order matters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+from typing import Any, Generic, TypeVar
+
+from rpds import HashTrieMap
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+LARGEST_DICT = 1_000  # copying this many entries takes about as long as one write to a trie
+_BATCH = 1_000  # entries for each call of `rpds`, which blocks all other threads
+
+
+class TrieDraft(Generic[K, V]):
+    """Collects the writes to a trie, because a batch copies fewer of its nodes. Values cannot be None."""
+
+    __slots__ = ("_trie", "_written")
+
+    def __init__(self, trie: HashTrieMap[K, V]) -> None:
+        self._trie = trie
+        self._written: dict[K, V] = {}
+
+    def get(self, key: K, /) -> V | None:
+        value = self._written.get(key)
+        return self._trie.get(key) if value is None else value
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self._written[key] = value
+
+    def __delitem__(self, key: K) -> None:
+        self._written.pop(key, None)
+        self._trie = self._trie.discard(key)
+
+    def finish(self) -> HashTrieMap[K, V]:
+        return _updated(self._trie, self._written)
+
+
+Draft = dict[K, V] | TrieDraft[K, V]
+EMPTY: Mapping[Any, Any] = {}
+
+
+def opened(entries: Mapping[K, V]) -> Draft[K, V]:
+    """A draft with the same entries. Changing it does not change `entries`."""
+    return entries.copy() if isinstance(entries, dict) else TrieDraft(HashTrieMap.convert(entries))
+
+
+def closed(draft: Draft[K, V]) -> Mapping[K, V]:
+    """The map with the draft's entries. The caller must not change the draft afterwards."""
+    if isinstance(draft, TrieDraft):
+        return draft.finish()
+    return draft if len(draft) <= LARGEST_DICT else _updated(HashTrieMap(), draft)
+
+
+def interruptible(items: Iterable[V]) -> Iterator[V]:
+    """Lets other threads run during an iteration. `list` of a trie with 100,000 entries would block them for 0.3 s."""
+    return (item for item in items)
+
+
+def _updated(trie: HashTrieMap[K, V], entries: dict[K, V]) -> HashTrieMap[K, V]:
+    items = iter(entries.items())
+    while batch := dict(islice(items, _BATCH)):
+        trie = trie.update(batch)
+    return trie
