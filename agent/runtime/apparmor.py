@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import re
 from pathlib import Path
 
 from swarm.errors import SwarmError
 from swarm.host.process import run
+from swarm.identity.peers import write_atomically
 
 from agent.runtime.host import program
 
@@ -59,15 +61,18 @@ profile {PROFILE_NAME} flags=(attach_disconnected, mediate_deleted) {{
 
 _ENABLED = Path("/sys/module/apparmor/parameters/enabled")
 _REMOVE = Path("/sys/kernel/security/apparmor/.remove")
+_PROFILES = Path("/etc/apparmor.d")
+_ALLOWS_ALL = re.compile(rb"^profile crun \S+ flags=\(unconfined\)", re.MULTILINE)
+_CRUN_RULE = b"network,  # added by swarmd, for containers with no-new-privileges\n"
 
 log = logging.getLogger(__name__)
 
 
-async def load_profile(enabled: Path = _ENABLED) -> str:
+async def load_profile(enabled: Path = _ENABLED, profiles: Path = _PROFILES) -> str:
     """Loads the profile into the kernel and returns its name.
 
     Returns "" and logs the reason if containers must run without it.
-    `enabled` is the file in which the kernel reports whether it uses AppArmor.
+    `enabled` is the file in which the kernel reports whether it uses AppArmor. `profiles` has the host's profiles.
     """
     if not enabled.exists() or enabled.read_text().strip() != "Y":
         log.info("this host does not use AppArmor; containers run without it")
@@ -77,9 +82,34 @@ async def load_profile(enabled: Path = _ENABLED) -> str:
     except SwarmError as error:
         log.warning("containers run without AppArmor, because its profile cannot be loaded: %s", error)
         return ""
+    try:
+        await _add_crun_rule(profiles)
+    except (SwarmError, OSError) as error:
+        log.warning("containers with no-new-privileges may have no network; crun's profile is unchanged: %s", error)
+        remove_crun_rule(profiles)  # so that the next start tries again
     return PROFILE_NAME
 
 
+async def _add_crun_rule(profiles: Path) -> None:
+    """The host's profile for crun is meant to allow everything. But Ubuntu's kernel denies it sockets once ours is stacked
+    on it. A profile that really confines crun stays as it is."""
+    crun, local = profiles / "crun", profiles / "local/crun"
+    rules = local.read_bytes() if local.exists() else b""
+    if _CRUN_RULE not in rules and crun.exists() and _ALLOWS_ALL.search(crun.read_bytes()):
+        local.parent.mkdir(exist_ok=True)
+        write_atomically(local, _CRUN_RULE + rules, 0o644)
+        await run([program("apparmor_parser"), "--replace", "--skip-cache", str(crun)])
+
+
+def remove_crun_rule(profiles: Path = _PROFILES) -> None:
+    """The kernel keeps the rule until the host loads its profiles again."""
+    local = profiles / "local/crun"
+    with contextlib.suppress(OSError):  # it was never written
+        if _CRUN_RULE in (rules := local.read_bytes()):
+            write_atomically(local, rules.replace(_CRUN_RULE, b""), 0o644)
+
+
 def unload_profile() -> None:
+    remove_crun_rule()
     with contextlib.suppress(OSError):  # it is not loaded
         _REMOVE.write_text(PROFILE_NAME)
