@@ -25,6 +25,10 @@ from orchestrator.servers.installation import layout, units
 
 GROUPS = (SOCKET_GROUP, "docker")
 START_TIMEOUT = 300.0  # seconds for systemctl, and then for swarmd
+# Ubuntu runs needrestart unattended. The manager outlives a restart with its old libraries, so each run would restart again.
+NO_AUTOMATIC_RESTART = r"""# Installations replace this file. A slow restart makes the swarm replace this host's tasks.
+$nrconf{override_rc}{qr(^swarmd(-shutdown)?\.service$)} = 0;
+"""
 
 
 @dataclass(frozen=True)
@@ -68,6 +72,7 @@ async def install(directory: Path, *, restart: bool) -> bool:
         await run(["groupadd", "--system", "--force", group])
     for name, text in layout.units().items():
         _write(layout.UNIT.with_name(name), text)
+    _write(layout.NEEDRESTART, NO_AUTOMATIC_RESTART)
     _adopt()
     _switch(directory)
     _link_command()

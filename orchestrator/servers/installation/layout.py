@@ -19,6 +19,7 @@ UNIT = Path("/usr/lib/systemd/system/swarmd.service")
 OWN_UNIT = Path("/etc/systemd/system/swarmd.service")  # earlier releases told the operator to write it
 DROP_INS = Path("/etc/systemd/system/swarmd.service.d")
 DEFAULTS = Path("/etc/default/swarmd")
+NEEDRESTART = Path("/etc/needrestart/conf.d/swarmd.conf")
 COMMAND = Path("/usr/local/bin/swarmctl")  # a link, for pip installations
 
 

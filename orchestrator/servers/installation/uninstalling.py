@@ -43,6 +43,7 @@ async def remove_daemon(*, force: bool, volumes: bool, say: Callable[[str], None
         say(note)
     if layout.COMMAND.is_symlink() and layout.PACKAGED.exists():
         layout.COMMAND.unlink()
+    layout.NEEDRESTART.unlink(missing_ok=True)
     layout.OWN_UNIT.unlink(missing_ok=True)
 
 
