@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import platform
 import re
 import socket
 import subprocess
@@ -22,6 +23,7 @@ from swarm.names import CONTROL_SOCKET, NODE_SOCKET
 
 TIMEOUT = 30  # seconds for the host to respond; it does not limit a password prompt
 FAILOVER_TIMEOUT = 5  # the same, if there are other hosts to try
+FAILED = 255  # the exit code of ssh for its own errors
 SESSION_OPTIONS = ("-T", "-o", "RemoteCommand=none")  # the user's settings for interactive logins do not apply
 _IPV6 = r"(?:[0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F.]*"  # as for ssh itself, it needs brackets only before a port
 _ADDRESS = re.compile(
@@ -60,6 +62,8 @@ class Connection:
     """An `ssh` that stays logged in until it is closed or this process exits. `directory` is for its sockets."""
 
     def __init__(self, destination: Destination) -> None:
+        if platform.system() == "Windows":
+            raise FailedPrecondition("swarmctl cannot use ssh on Windows; install and run it in WSL")
         self.destination = destination
         usable = _USABLE_FOR_SOCKETS.fullmatch(tempfile.gettempdir())
         self.directory = Path(tempfile.mkdtemp(prefix="swarm-ssh-", dir=None if usable else "/tmp"))
@@ -87,8 +91,15 @@ class Connection:
                 env=None if ask else {**os.environ, "SSH_ASKPASS_REQUIRE": "never"},
             )  # fmt: skip
         try:
-            if not any(_READY.encode() in line for line in ssh.stdout or ()):
-                raise _failure(log.read_text(errors="replace"), far)
+            answer = ""
+            for line in ssh.stdout or ():
+                if _READY.encode() in line:
+                    return
+                answer = line.decode(errors="replace").strip() or answer
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                if answer and ssh.wait(timeout) != FAILED:  # cloud images name the right user in this way
+                    raise Unavailable(f"the host ended the login with {answer!r}; `{far.command}` must work first")
+            raise _failure(log.read_text(errors="replace"), far)
         except BaseException:
             with ssh:
                 ssh.terminate()

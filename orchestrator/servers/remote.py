@@ -37,7 +37,8 @@ export LC_ALL=C.UTF-8 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sb
 unset SWARM_HOST SWARM_LAB SWARM_NODE; export SWARM_CONTEXT=default
 set -e; umask 022; cd /
 """
-_SSH_FAILED = 255
+# How sudo and sudo-rs refuse a user. A path such as /etc/sudoers is part of a warning about that file.
+_FORBIDDEN = re.compile("(?<!/)sudoers|not allowed|may not run|afraid I can't do that")
 
 
 class Result(NamedTuple):
@@ -114,7 +115,7 @@ class Server:
             )
         except subprocess.TimeoutExpired:
             raise DeadlineExceeded(f"a command did not finish within {timeout:.0f} s") from None
-        if done.returncode == _SSH_FAILED or done.returncode < 0:
+        if done.returncode == ssh.FAILED or done.returncode < 0:
             raise Unavailable("the ssh connection broke")
         out, err = (data.decode(errors="replace").split(f"{_START}\n", 1)[-1] for data in (done.stdout, done.stderr))
         return Result(done.returncode, out, err)
@@ -142,17 +143,20 @@ class Server:
         if self.run("command -v sudo", root=False, check=False).code:
             raise FailedPrecondition(f"{self.user} is not root, and sudo is not installed; log in as root")
         self._sudo = "sudo -k -n "
-        return not self.run("true", check=False).code
+        return self._admitted(self.run("true", check=False))
 
     def _accepts(self, password: str) -> bool:
         """Tries a password for sudo, and keeps it if it is right."""
         # -k: sudo always reads the password, so it never reaches the script.
         sudo, line = "sudo -k -S -p '' ", os.fsencode(password) + b"\n"
-        result = self._call(sudo + "sh -c true", line, 60.0)
-        if re.search("sudoers|not allowed|may not run", result.err):
-            raise FailedPrecondition(f"{self.user} may not run commands with sudo; log in as root")
-        if not result.code:
+        if accepted := self._admitted(self._call(sudo + "sh -c true", line, 60.0)):
             self._sudo, self._password = sudo, line
+        return accepted
+
+    def _admitted(self, result: Result) -> bool:
+        """Whether sudo ran the command. Raises FailedPrecondition if no password would help."""
+        if result.code and _FORBIDDEN.search(result.err):
+            raise FailedPrecondition(f"{self.user} may not run commands with sudo; log in as root")
         return not result.code
 
 
