@@ -16,9 +16,10 @@ from typing import Any
 from swarm.errors import FailedPrecondition
 from swarm.names import RUN_DIRECTORY, STATE_DIRECTORY
 
+from orchestrator.servers import systems
 from orchestrator.servers.installation import layout
 from orchestrator.servers.package import describe
-from orchestrator.servers.package.target import DEBIAN_PYTHONS, Target
+from orchestrator.servers.package.target import Target
 from orchestrator.servers.remote import Server
 
 SWARMCTL = f"swarmctl --host unix://{RUN_DIRECTORY}"  # on a server: calls that server itself
@@ -31,6 +32,9 @@ set +e
 fact() {{ key=$1; shift; "$@" 2>/dev/null | sed "s/^/$key /"; echo; }}
 fact time date +%s
 fact system sh -c '. /etc/os-release && echo "$ID $VERSION_ID" || uname -s'
+fact name sh -c '. /etc/os-release && echo "$PRETTY_NAME"'
+fact family sh -c '. /etc/os-release && echo "$ID $ID_LIKE"'
+fact cloud-init timeout 30 cloud-init status
 fact hostname uname -n
 fact kernel uname -r
 fact machine cat /proc/sys/kernel/random/boot_id
@@ -38,6 +42,10 @@ fact machine readlink /proc/self/ns/net
 fact architecture dpkg --print-architecture
 fact python /usr/bin/python3 -c 'import sys; print(*sys.version_info[:2], sep=".")'
 fact systemd ls -d /run/systemd/system
+fact users cat /proc/self/uid_map
+fact memory grep MemTotal /proc/meminfo
+fact component apt-get indextargets --no-release-info --format '$(COMPONENT)'
+fact available apt-cache pkgnames netavark
 fact disk df -Pk /usr /var/lib /var/tmp
 fact port ss -Hlntup
 fact address ip -o address show up scope global
@@ -68,6 +76,8 @@ patiently apt-get install --yes --no-remove --no-install-recommends --allow-down
     -o Dpkg::Options::=--force-confold "$package" || {{ cat "$log"; exit 1; }}
 """
 
+_ALL_USERS = ["0", "0", "4294967295"]  # uid_map outside a user namespace
+
 IpAddress = IPv4Address | IPv6Address
 
 
@@ -97,6 +107,12 @@ class Facts:
     ports: Mapping[str, str]  # the listening programs, by "2377/tcp"
     addresses: Sequence[Address]
     groups: Sequence[str]  # of the user who logs in
+    system_name: str = ""  # "Debian GNU/Linux 12 (bookworm)"
+    family: Sequence[str] = ()  # its distribution, and those that it derives from
+    memory_bytes: int = 0  # 0 if unknown
+    user_namespace: bool = False  # its root is not the kernel's
+    has_universe: bool = False  # apt has that component of Ubuntu, or another source of our dependencies
+    cloud_init_runs: bool = False
     package: str = ""  # the version of the package, if it is completely installed
     program: str = ""  # the version of `swarmctl`, however it was installed
     has_record: bool = False  # of a membership; it is also known while swarmd is stopped
@@ -133,13 +149,14 @@ def parse_facts(text: str, asked: float, answered: float) -> Facts:
 
     clock = int(one("time") or asked)
     node = _node(one("info"))
+    listed = systems.find(one("system"))
     return Facts(
         hostname=one("hostname"),
         machine=one("machine"),
         system=one("system"),
         kernel=one("kernel"),
         architecture=one("architecture"),
-        python=DEBIAN_PYTHONS.get(one("system").removeprefix("debian "), one("python")),
+        python=listed.python if listed and listed.python else one("python"),
         systemd=bool(one("systemd")),
         free_bytes=min((int(free) * 1024 for free in re.findall(r"(\d+) +\d+% ", one("disk"))), default=0),
         clock_ahead=clock - min(max(clock, asked), answered),
@@ -149,6 +166,12 @@ def parse_facts(text: str, asked: float, answered: float) -> Facts:
             *_addresses("inet6", lines["address"], lines["route6"]),
         ],
         groups=one("groups").split(),
+        system_name=one("name") or one("system"),
+        family=one("family").split(),
+        memory_bytes=int(re.sub(r"\D", "", one("memory")) or 0) * 1024,
+        user_namespace=one("users").split() not in ([], _ALL_USERS),
+        has_universe="universe" in lines["component"] or "netavark" in lines["available"],
+        cloud_init_runs="status: running" in lines["cloud-init"],
         package=one("package").removeprefix("installed ") if one("package").startswith("installed ") else "",
         program=one("program").rpartition(" ")[2],
         has_record=bool(one("record")),

@@ -9,7 +9,6 @@ from packaging import tags
 from swarm.errors import InvalidArgument
 
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # dpkg's names of processors, and the kernel's
-DEBIAN_PYTHONS = {"12": "3.11", "13": "3.13"}
 GLIBC_MINOR = 36  # that of Debian 12
 
 

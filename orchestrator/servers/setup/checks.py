@@ -12,11 +12,13 @@ from swarm.errors import InvalidArgument
 from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, OLDEST_KERNEL, VXLAN_PORT, WIREGUARD_PORTS
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.servers import systems
 from orchestrator.servers.hosts import Facts
-from orchestrator.servers.package import Target
+from orchestrator.servers.package.target import MACHINES, Target
 from orchestrator.servers.setup.wishes import Wish
 
 LEAST_FREE_BYTES = 1 << 30  # the package with its dependencies takes about half of it
+LEAST_MEMORY_BYTES = 256 << 20  # the daemons of a manager take about two thirds of it
 MAX_CLOCK_ERROR = 60.0  # seconds; `doctor` reports smaller differences
 
 
@@ -51,6 +53,14 @@ def problems(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
         yield from _of_newcomer(host, wish, swarm)
 
 
+def warnings(host: Facts) -> Iterator[str]:
+    """What the user should know about a host that joins."""
+    if systems.find(host.system) is None:
+        yield f"{host.system_name} is not tested; if it fails, {systems.ADVICE}"
+    if host.cloud_init_runs:
+        yield "cloud-init has not finished, and may still change the host; see `cloud-init status --long` there"
+
+
 def _of_member(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
     node = next((one for one in swarm.nodes if one.id == host.node_id), None)
     if node is None:
@@ -68,18 +78,29 @@ def _of_member(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
 
 
 def _of_system(host: Facts) -> Iterator[str]:
+    unsupported = f"{host.system_name} is not supported"
+    if (listed := systems.find(host.system, host.family)) and listed.refusal:
+        yield f"{unsupported}: {listed.refusal}; {systems.ADVICE}"
     if not host.architecture or not host.python:
-        yield f"there is no package for its system ({host.system}); use Debian 12 or 13"
+        yield f"{unsupported}: it has no {'python3' if host.architecture else 'apt'}; {systems.ADVICE}"
+    if host.architecture not in MACHINES:
+        yield f"{unsupported} on the processor {host.architecture}; use a 64-bit system for {' or '.join(MACHINES)}"
     try:
         Target(host.python, host.architecture)
     except InvalidArgument as error:
-        yield str(error)
+        yield f"{unsupported} ({error}); {systems.ADVICE}"
+    if host.user_namespace:
+        yield "it is an unprivileged container (such as LXC), where networks and builds fail; use a virtual machine"
     if not host.systemd:
         yield "it does not run systemd, which starts swarmd"
     if tuple(int(number) for number in re.findall(r"\d+", host.kernel)[:2]) < OLDEST_KERNEL:
         yield f"Linux {host.kernel} is too old; use Linux {'.'.join(map(str, OLDEST_KERNEL))} or newer"
     if not host.version and host.free_bytes < LEAST_FREE_BYTES:
         yield f"only {host.free_bytes >> 20} MiB are free in /usr or /var; it needs {LEAST_FREE_BYTES >> 20} MiB"
+    if 0 < host.memory_bytes < LEAST_MEMORY_BYTES:
+        yield f"it has only {host.memory_bytes >> 20} MiB of memory; it needs {LEAST_MEMORY_BYTES >> 20} MiB"
+    if "ubuntu" in host.family and not host.has_universe:
+        yield "apt lacks Ubuntu's component universe, which has crun and buildah; run `add-apt-repository universe` there"
 
 
 def _of_newcomer(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:

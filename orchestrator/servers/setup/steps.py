@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from swarm.errors import FailedPrecondition
 from swarm.names import SOCKET_GROUP
@@ -17,7 +17,18 @@ from orchestrator.servers.setup.plan import Plan
 
 SETTLE_TIMEOUT = 90.0  # seconds for a start or a join that is under way
 MEMBERSHIP_TIMEOUT = 960.0  # longer than that of the command on the host, so that it can report its error
+CLOUD_INIT_TIMEOUT = 300
 POLL_INTERVAL = 1.0
+
+
+def first_facts(server: Server, say: Callable[[str], None]) -> Facts:
+    """Waits a while for cloud-init, which may still change a new host's name, addresses and package sources."""
+    found = settled_facts(server)
+    if found.node_id or not found.cloud_init_runs:
+        return found
+    say(f"Waiting up to {CLOUD_INIT_TIMEOUT // 60} minutes for cloud-init on {server.name}…")
+    server.run(f"timeout {CLOUD_INIT_TIMEOUT} cloud-init status --wait", timeout=CLOUD_INIT_TIMEOUT + 60, check=False)
+    return settled_facts(server)
 
 
 def settled_facts(server: Server, unsettled: Collection[str] = ("pending",)) -> Facts:

@@ -34,7 +34,7 @@ from orchestrator.servers import hosts
 from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, connected, each, fail
 from orchestrator.servers.setup import steps
-from orchestrator.servers.setup.checks import Swarm
+from orchestrator.servers.setup.checks import Swarm, warnings
 from orchestrator.servers.setup.plan import Plan, first_manager, plan
 from orchestrator.servers.setup.wishes import MANAGER, Wish, parse_wish
 from orchestrator.validation.clusters import check_cluster_spec
@@ -164,7 +164,8 @@ class _Setup:
         """Also reads the facts."""
         output.note(f"Checking {words.plural(len(self.wishes), 'host')}…")
         with connected(list(self.wishes)) as unreachable, self.progress:
-            self.facts, silent = each([one for one in self.wishes if one not in unreachable], steps.settled_facts)
+            read = partial(steps.first_facts, say=output.note)
+            self.facts, silent = each([one for one in self.wishes if one not in unreachable], read)
             self.refused = unreachable | silent
             yield
 
@@ -193,6 +194,9 @@ class _Setup:
         ]
         output.table(("HOST", "HOSTNAME", "ADDRESS", "ROLE", "TO DO"), rows, whole=True)
         sys.stdout.flush()  # before the progress, also in a pipe
+        for server, one in self.plans.items():
+            for warning in warnings(one.facts) if one.joins else ():
+                output.note(f"Warning: {server.name}: {warning}")
         if swarm.encrypted or swarm.has_mesh:
             announce_ports()
         if dry_run:

@@ -40,8 +40,6 @@ def wish(text: str) -> Wish:
 @pytest.mark.parametrize(
     ("changes", "settings", "reason"),
     [
-        ({"system": "fedora 41", "architecture": ""}, "", "its system (fedora 41)"),
-        ({"system": "debian 11", "python": "3.9"}, "", "Python 3.9"),
         ({"architecture": "armhf"}, "", "processor armhf"),
         ({"systemd": False}, "", "systemd"),
         ({"kernel": "5.15.0-1"}, "", "Linux 5.15.0-1 is too old"),
