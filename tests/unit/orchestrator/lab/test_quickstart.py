@@ -277,8 +277,7 @@ def test_what_keeps_services_from_starting_goes_with_the_installation(tmp_path: 
     programs = {
         "dpkg-query": "exit 1",
         "id": "echo 0",
-        "apt-get": f'[ "$1" = install ] || exit 0; cp {policy} {policy_copy}.new; mv {policy_copy}.new {policy_copy}; {ends}',
-        "cut": "exit 1",  # the way ends here, where the packages are installed
+        "apt-get": f'[ "$2" = -y ] || exit 0; cp {policy} {policy_copy}.new; mv {policy_copy}.new {policy_copy}; {ends}',
     }
     (tmp_path / "bin").mkdir()
     for name, text in programs.items():
@@ -286,7 +285,10 @@ def test_what_keeps_services_from_starting_goes_with_the_installation(tmp_path: 
         (tmp_path / "bin" / name).chmod(0o755)
     path = f"{tmp_path / 'bin'}:{os.environ['PATH']}"
     with subprocess.Popen(
-        ["sh", dev, "setup"], env={**os.environ, "PATH": path}, stderr=subprocess.DEVNULL, start_new_session=True
+        ["sh", dev, "setup"],
+        env={**os.environ, "PATH": path, "PYTHON": "false"},
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
     ) as program:
         end = time.monotonic() + 50
         while not policy_copy.exists() and time.monotonic() < end:
@@ -306,10 +308,9 @@ def test_an_environment_that_was_not_finished_is_made_again(tmp_path: Path, good
     (tmp_path / ".venv" / "bin").mkdir(parents=True)
     programs = {
         tmp_path / ".venv" / "bin" / "python": 'echo "No module named pip"; exit 1',
-        tmp_path / "python": f'[ "$1" = -m ] || exit {0 if good else 1}; echo "made again: $*"; exit 3',
+        tmp_path
+        / "python": f'[ "$1" = -m ] || {{ echo "$0"; exit {0 if good else 1}; }}; echo "made again: $*"; exit 3',
     }
-    for name in ("python3", "python3.13", "python3.12", "python3.11"):
-        programs[tmp_path / name] = "exit 1"
     for program, text in programs.items():
         program.write_text(f"#!/bin/sh\n{text}\n")
         program.chmod(0o755)
@@ -318,10 +319,13 @@ def test_an_environment_that_was_not_finished_is_made_again(tmp_path: Path, good
         [tmp_path / "dev", "lint"], env=environment, capture_output=True, text=True, timeout=60, check=False
     )
     if good:
-        assert (done.stdout, done.returncode) == ("made again: -m venv .venv\n", 3)
+        assert (done.stdout, done.returncode) == ("made again: -m venv --clear .venv\n", 3)
     else:
         last = done.stderr.splitlines()[-1]
-        assert (last, done.returncode) == ("Error: Python 3.11 or newer with the venv module is needed", 1)
+        assert (last.partition(";")[0], done.returncode) == (
+            "Error: Python 3.11.2 or newer with the venv module is needed",
+            1,
+        )
 
 
 @pytest.mark.parametrize("moved", [True, False])

@@ -1,0 +1,63 @@
+"""`./dev lock`: writes the three locks from pyproject.toml, with uv. Arguments go to `uv pip compile`.
+
+Locked versions stay unless pyproject.toml excludes them, or `--upgrade` or `--upgrade-package NAME` is given. Each lock is
+constrained by those before it, so they agree. The first line has a digest of the requirements, which reveals a stale lock.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+from tests import ROOT
+
+RUNTIME = ROOT / "orchestrator/servers/package/runtime.lock"
+BUILD = ROOT / "orchestrator/servers/package/build.lock"
+TOOLS = ROOT / "tests/tools.lock"
+PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+OLDEST_PYTHON = "3.11.2"  # Debian 12's
+# For `pip install --editable`, and for dependencies that come as source archives.
+BUILDERS = ("editables", "pip", "setuptools>=70.1")
+UV = (sys.executable, "-m", "uv", "--quiet", "--no-python-downloads")
+
+
+def requirements() -> dict[Path, list[str]]:
+    """What pyproject.toml asks of each lock."""
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    extras = settings["project"]["optional-dependencies"].values()
+    return {
+        RUNTIME: settings["project"]["dependencies"],
+        BUILD: [*settings["build-system"]["requires"], *BUILDERS],
+        TOOLS: [line for extra in extras for line in extra if not line.startswith("swarmctl[")],
+    }
+
+
+def heading(lines: list[str]) -> str:
+    digest = hashlib.sha256(repr((OLDEST_PYTHON, sorted(lines))).encode()).hexdigest()[:16]
+    return f"# Written by `./dev lock` from the requirements {digest} of pyproject.toml. Do not edit.\n"
+
+
+def main() -> None:
+    texts: dict[Path, str] = {}
+    with tempfile.TemporaryDirectory() as scratch:
+        for path, lines in requirements().items():
+            draft = Path(scratch, path.name)
+            draft.write_text(path.read_text() if path.exists() else "")
+            command = [
+                *UV, "pip", "compile", "-", "--universal", "--generate-hashes", "--no-header", "--no-annotate",
+                f"--python={sys.executable}", f"--python-version={OLDEST_PYTHON}", "--fork-strategy=fewest",
+                *(f"--constraints={scratch}/{earlier.name}" for earlier in texts), f"--output-file={draft}", *sys.argv[1:],
+            ]  # fmt: skip
+            if subprocess.run(command, input="\n".join(lines), text=True, cwd=ROOT, check=False).returncode:
+                sys.exit(f"Error: uv could not resolve {path.name}, so no lock was changed; see above")
+            texts[path] = heading(lines) + draft.read_text()
+    for path, text in texts.items():
+        path.write_text(text)
+
+
+if __name__ == "__main__":
+    main()
