@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from backports import zstd
 from swarm.errors import (
     FailedPrecondition,
     InUse,
@@ -40,6 +39,7 @@ from agent.images.store import BuildahImages
 from tests.cluster import registry as registries
 from tests.cluster.registry import Authority, Registry
 from tests.support.building import LocalClient, build_with
+from tests.support.zstandard import zstd
 
 pytestmark = [
     pytest.mark.cluster,

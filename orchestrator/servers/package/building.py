@@ -1,7 +1,7 @@
 """Arranges our code, its dependencies, the units and the manual as a package.
 
-A package's version ends with a digest of all that it is made of. So a file with the right name is never stale, and
-two builds that differ never share a directory on a host.
+A package's version ends with a digest of our code and the locks, the same for every target. So a file with the right
+name is never stale, and two builds that differ never share a directory on a host.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import re
 import tempfile
 import threading
 import time
-from importlib import metadata
 from pathlib import Path, PurePosixPath
 
 from swarm.errors import InvalidArgument
@@ -22,7 +21,7 @@ from swarm.host.python import python
 from swarm.version import VERSION
 
 from orchestrator.servers.installation import layout
-from orchestrator.servers.package import contents, deb
+from orchestrator.servers.package import contents, deb, wheels
 from orchestrator.servers.package.target import GLIBC_MINOR, Package, Target
 
 DEPENDS = (
@@ -33,7 +32,6 @@ DESCRIPTION = """container orchestrator in the style of Docker Swarm
  The daemon swarmd runs the containers, networks and volumes of one host, and
  joins it to a swarm. The command swarmctl manages the swarm."""
 PROGRAMS = {"swarmctl": "orchestrator.swarmctl", "swarmd": "agent.main"}
-CACHE_LIFETIME = 7 * 86400  # seconds after its last use
 MANUAL_TIMEOUT = 300.0
 _SCRIPTS = Path(__file__).with_name("scripts")
 _building = threading.Lock()  # hosts of one kind wait for the same build
@@ -44,19 +42,24 @@ def build(target: Target, directory: Path | None = None, *, version: str = VERSI
 
     Raises SwarmError and OSError."""
     with _building:
-        requirements = contents.own_requirements()
-        dependencies = contents.dependencies(requirements, target)
-        code = {**contents.own_files(), "swarm/version.py": f'VERSION = "{version}"\n'.encode()}
-        digest = hashlib.sha256(repr([(each.name, each.version) for each in dependencies]).encode())
-        for name, data in sorted(code.items()):
-            digest.update(f"{name} {len(data)} ".encode() + data)
-        package = Package(f"{version}+py{target.python.replace('.', '')}.{digest.hexdigest()[:8]}", target)
-        path = (directory or contents.cache_directory()) / package.file_name
+        code = _code(version)
+        package = Package(f"{version}+py{target.python.replace('.', '')}.{_digest(code)}", target)
+        path = (directory or wheels.cache_directory()) / package.file_name
         if not path.exists():
-            _write(path, package, _files(package, {**code, **_metadata(version, requirements)}, dependencies))
+            _write(path, package, _files(package, {**contents.dependencies(target), **code}))
         if directory is None:
-            _note_use(path)
+            wheels.note_use(path, "swarmctl_*.deb")
         return path
+
+
+def own_build() -> str:
+    """RELEASE+DIGEST of the packages that `build` makes."""
+    return f"{VERSION}+{_digest(_code(VERSION))}"
+
+
+def build_of(package_version: str) -> str:
+    """RELEASE+DIGEST: a package's version without its Python."""
+    return re.sub(r"\+py\d+\.", "+", package_version)
 
 
 def describe(path: Path) -> Package:
@@ -72,6 +75,17 @@ def describe(path: Path) -> Package:
     return Package(found[0], Target(f"3.{found[1]}", fields.get("Architecture", "")))
 
 
+def _code(version: str) -> dict[str, bytes]:
+    return {**contents.own_files(), "swarm/version.py": f'VERSION = "{version}"\n'.encode()}
+
+
+def _digest(code: dict[str, bytes]) -> str:
+    digest = hashlib.sha256()
+    for name, data in sorted(code.items()):
+        digest.update(f"{name} {len(data)} ".encode() + data)
+    return digest.hexdigest()[:8]
+
+
 def _write(path: Path, package: Package, files: deb.Tree) -> None:
     fields = {
         "Package": "swarmctl",
@@ -81,7 +95,7 @@ def _write(path: Path, package: Package, files: deb.Tree) -> None:
         "Section": "admin",
         "Priority": "optional",
         "Depends": ", ".join([f"python{package.target.python}", f"libc6 (>= 2.{GLIBC_MINOR})", *DEPENDS]),
-        "Suggests": "apparmor, python3-pip",
+        "Suggests": "apparmor",
         "Description": DESCRIPTION,
     }
     scripts = {
@@ -95,16 +109,14 @@ def _write(path: Path, package: Package, files: deb.Tree) -> None:
         Path(scratch, path.name).replace(path)
 
 
-def _files(package: Package, code: dict[str, bytes], dependencies: list[metadata.Distribution]) -> deb.Tree:
+def _files(package: Package, code: dict[str, bytes]) -> deb.Tree:
     interpreter = f"python{package.target.python}"
     libraries = f"{layout.PACKAGED}/lib/{interpreter}/site-packages"
-    for distribution in dependencies:
-        code = {**contents.files_of(distribution), **code}
     files: dict[str, bytes | PurePosixPath] = {
         **{f"{libraries}/{name}": data for name, data in code.items()},
         **{f"/usr/share/{name}": data for name, data in _manual().items()},
         **{str(layout.UNIT.with_name(name)): text.encode() for name, text in layout.units().items()},
-        "/usr/share/doc/swarmctl/copyright": _copyright(libraries, dependencies),
+        "/usr/share/doc/swarmctl/copyright": _copyright(libraries, wheels.pins(wheels.RUNTIME_LOCK, package.target)),
         f"{layout.PACKAGED}/pyvenv.cfg": b"home = /usr/bin\ninclude-system-site-packages = false\n",
         f"{layout.PACKAGED}/bin/python": PurePosixPath("/usr/bin", interpreter),
         str(layout.PACKAGED_VERSION): package.version.encode(),
@@ -115,13 +127,6 @@ def _files(package: Package, code: dict[str, bytes], dependencies: list[metadata
         files[f"{layout.PACKAGED}/bin/{name}"] = script.encode()
         files[f"/usr/bin/{name}"] = PurePosixPath("..", layout.CURRENT.relative_to("/usr"), "bin", name)
     return {path.removeprefix("/"): content for path, content in files.items()}
-
-
-def _metadata(version: str, requirements: list[str]) -> dict[str, bytes]:
-    """What an installed package needs to build packages itself."""
-    lines = ["Metadata-Version: 2.1", "Name: swarmctl", f"Version: {version}"]
-    lines += [f"Requires-Dist: {line}" for line in requirements]
-    return {f"swarmctl-{version}.dist-info/METADATA": "".join(f"{line}\n" for line in lines).encode()}
 
 
 def _manual() -> dict[str, bytes]:
@@ -136,18 +141,10 @@ def _manual() -> dict[str, bytes]:
         }
 
 
-def _copyright(libraries: str, dependencies: list[metadata.Distribution]) -> bytes:
+def _copyright(libraries: str, dependencies: list[wheels.Pin]) -> bytes:
     return (
         "Copyright: the swarmctl maintainers\n"
         "License: Apache-2.0; see /usr/share/common-licenses/Apache-2.0\n\n"
         f"The Python packages below are included. Each has its own license, in its directory NAME-VERSION.dist-info of\n"
         f"{libraries}.\n\n" + "".join(f"  {each.name} {each.version}\n" for each in dependencies)
     ).encode()
-
-
-def _note_use(path: Path) -> None:
-    """Keeps this package in the cache, and removes those that were not used for long."""
-    path.touch()
-    for other in path.parent.glob("swarmctl_*.deb"):
-        if other.stat().st_mtime < time.time() - CACHE_LIFETIME:
-            other.unlink(missing_ok=True)

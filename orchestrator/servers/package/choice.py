@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from swarm.errors import InvalidArgument
 from swarm.version import VERSION
 
-from orchestrator.servers.package.building import build, describe
+from orchestrator.servers.package import contents
+from orchestrator.servers.package.building import build, build_of, describe, own_build
 from orchestrator.servers.package.target import Target
 
 
@@ -22,6 +23,12 @@ class Packages:
         if len(releases) > 1:
             raise InvalidArgument(f"--package names different versions: {', '.join(releases)}; choose one")
         self.version = releases[0] if releases else VERSION
+        self._builds = {build_of(one.version) for one in described.values()}
+
+    def build(self) -> str:
+        """RELEASE+DIGEST. Only RELEASE if the files' digests differ, as those of releases without a lock do."""
+        first, *others = self._builds or {own_build()}
+        return self.version if others else first
 
     def lack(self, target: Target, version: str) -> str:
         """The reason why no package of this version fits the target. Empty if one fits."""
@@ -33,6 +40,11 @@ class Packages:
         if self._files and target not in self._files:
             return f"no --package is for Python {target.python} on {target.architecture}; add one, or name none"
         return ""
+
+    def check(self, targets: Iterable[Target]) -> None:
+        """For a dry run: fails if a wheel is missing. The downloads stay in the cache."""
+        for target in set(targets) - self._files.keys():
+            contents.dependencies(target)
 
     def get(self, target: Target) -> Path:
         return self._files.get(target) or build(target)

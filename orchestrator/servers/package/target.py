@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from packaging import tags
 from swarm.errors import InvalidArgument
 
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # dpkg's names of processors, and the kernel's
@@ -32,16 +31,6 @@ class Target:
         """The platform tags of the wheels that run here, newest first."""
         names = [*(f"manylinux_2_{minor}" for minor in range(GLIBC_MINOR, 16, -1)), "manylinux2014"]
         return [f"{name}_{MACHINES[self.architecture]}" for name in names]
-
-    def runs(self, wheel_tags: list[str]) -> bool:
-        """Whether a wheel with these tags runs here."""
-        version = tuple(map(int, self.python.split(".")))
-        interpreter = f"cp{version[0]}{version[1]}"
-        accepted = {
-            *tags.cpython_tags(version, [interpreter], self.platforms),
-            *tags.compatible_tags(version, interpreter, self.platforms),
-        }
-        return any(accepted & tags.parse_tag(tag) for tag in wheel_tags)
 
     @property
     def markers(self) -> dict[str, str]:

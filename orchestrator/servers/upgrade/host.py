@@ -13,11 +13,13 @@ from swarm.names import STATE_DIRECTORY
 from orchestrator.servers import hosts
 from orchestrator.servers.installation import layout
 from orchestrator.servers.package import Target
+from orchestrator.servers.package.building import build_of
 from orchestrator.servers.remote import Server
 from orchestrator.servers.upgrade.plan import Host, Installed
 
 NEEDED_BYTES = 500 << 20  # for the package, its files and a snapshot
 TIMEOUT = 660.0  # seconds; longer than the timeouts of the commands, so that they can report their errors
+_DAEMONS = f"^{layout.ROOT}/[^ ]+ -P ([^ ]+/swarmd|-m orchestrator.manager)( |$)"
 _DESCRIBE = (
     "from swarm.version import VERSION; from orchestrator.store.features import SUPPORTED; print(VERSION, SUPPORTED)"
 )
@@ -26,14 +28,15 @@ _DESCRIBE = (
 def look(server: Server) -> Host:
     """Which node the server is, and what runs there. It also works while swarmd is down."""
     script = f"""
-        echo "$(cat {layout.PACKAGED_VERSION})"
+        echo "$(cat {layout.PACKAGED_VERSION}) $(pgrep -u root -af '{_DAEMONS}' | tr '\\n' ' ')"
         echo "$(tr -d '\\n' <{STATE_DIRECTORY}/node.json)"
         {hosts.SWARMCTL} info --format json"""
     return parse_host(server.run(script, timeout=TIMEOUT, check=False).out)
 
 
 def parse_host(text: str) -> Host:
-    packaged, record, info = [*text.split("\n", 2), "", ""][:3]
+    first, record, info = [*text.split("\n", 2), "", ""][:3]
+    packaged, _, processes = first.partition(" ")
     recorded = re.search(r'"node_id": *"(\w+)"', record)
     try:
         document = json.loads(info)
@@ -44,7 +47,8 @@ def parse_host(text: str) -> Host:
         node_id=daemon.get("node_id") or (recorded[1] if recorded else ""),
         daemon=daemon.get("version", ""),
         manager=manager["version"] if manager.get("leader_id") else "",
-        packaged=packaged.partition("+")[0],
+        packaged=build_of(packaged),
+        running=frozenset(map(build_of, re.findall(rf"{layout.ROOT}/(\d[^/]*)/bin/python", processes))),
     )
 
 
@@ -56,6 +60,8 @@ def with_installed(server: Server, host: Host) -> Host:
         if result.code:
             return None
         directory, version, level = result.out.rsplit(maxsplit=2)
+        if Path(directory).parent == layout.ROOT:
+            version = build_of(Path(directory).name)
         return Installed(directory, version, int(level))
 
     return replace(host, current=installed(layout.CURRENT), previous=installed(layout.PREVIOUS))

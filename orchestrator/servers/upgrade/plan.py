@@ -1,6 +1,9 @@
 """Decides which hosts change their version and in which order, or why none may. Pure functions.
 
 A host gets a step unless it is already healthy in the wanted version. So the same command continues after an interruption.
+
+Packages have versions of the form RELEASE+DIGEST, so two builds of one release differ, for example in their locks. Daemons
+and pip installations report only RELEASE, which matches each of its builds. Only releases have an order.
 """
 
 from __future__ import annotations
@@ -55,11 +58,12 @@ class Host:
     current: Installed | None = None
     previous: Installed | None = None
     packaged: str = ""  # the version of the installed package, whether it runs or not
+    running: frozenset[str] = frozenset()  # the versions of the packages from which swarmd and the manager were started
 
     def runs(self, version: str, node: Node) -> bool:
         """Whether the node is healthy in this version."""
-        versions = {node.version, self.daemon, self.manager if node.is_manager else version}
-        return node.is_up and versions == {version}
+        versions = {node.version, self.daemon, self.manager if node.is_manager else version, *self.running}
+        return node.is_up and all(is_same(each, version) for each in versions)
 
 
 @dataclass(frozen=True)
@@ -86,7 +90,7 @@ def plan_upgrade(
     """`hosts` are by node id, and lack the nodes that are left out. `problems` are those of `status`.
 
     Raises FailedPrecondition."""
-    if swarm.unfinished not in ("", version):
+    if swarm.unfinished and not is_same(swarm.unfinished, version):
         raise FailedPrecondition(
             f"the upgrade to {swarm.unfinished} is not finished; run `swarmctl swarm upgrade` with --finish or --rollback first"
         )
@@ -95,7 +99,7 @@ def plan_upgrade(
     steps = [
         Step(node, version)
         for node in swarm.nodes
-        if (host := hosts.get(node.id)) and not (host.packaged == version and host.runs(version, node))
+        if (host := hosts.get(node.id)) and not (is_same(host.packaged, version) and host.runs(version, node))
     ]
     silent = [step.node for step in steps if not (step.node.is_up and hosts[step.node.id].daemon)]
     problems = problems or [f"node {node.name} does not answer" for node in silent]
@@ -111,9 +115,9 @@ def plan_rollback(swarm: Swarm, hosts: Mapping[str, Host], *, parallelism: int, 
     steps, staying = [], []
     for node in swarm.nodes:
         host = hosts.get(node.id)
-        if host is None or host.packaged != swarm.unfinished:
+        if host is None or not is_same(host.packaged, swarm.unfinished):
             continue
-        kept = (each for each in (host.current, host.previous) if each and _is_older(each.version, swarm.unfinished))
+        kept = (each for each in (host.current, host.previous) if each and _may_precede(each.version, swarm.unfinished))
         back = next(kept, None)
         if back is None:
             staying.append(node)
@@ -188,5 +192,18 @@ def _notes(swarm: Swarm, hosts: Mapping[str, Host], steps: Sequence[Step]) -> li
     return notes
 
 
+def is_same(version: str, other: str) -> bool:
+    """Compares the digests only if both have one."""
+    return all(mine == theirs for mine, theirs in zip(version.split("+"), other.split("+"), strict=False))
+
+
+def _may_precede(version: str, other: str) -> bool:
+    return not is_same(version, other) and not _is_older(other, version)
+
+
 def _is_older(version: str, other: str) -> bool:
-    return [int(part) for part in re.findall(r"\d+", version)] < [int(part) for part in re.findall(r"\d+", other)]
+    return _release(version) < _release(other)
+
+
+def _release(version: str) -> list[int]:
+    return [int(part) for part in re.findall(r"\d+", version.partition("+")[0])]

@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import ClusterSpec
 from orchestrator.servers.installation import layout
 from orchestrator.servers.remote import Server, connected, each, fail
 from orchestrator.servers.upgrade import host, settings
-from orchestrator.servers.upgrade.plan import Host, Plan, Step, Swarm, check_quorum
+from orchestrator.servers.upgrade.plan import Host, Plan, Step, Swarm, check_quorum, is_same
 
 POLL_INTERVAL = 0.5  # seconds
 
@@ -123,10 +123,12 @@ class Rollout:
             if step.node.is_manager and self.unlock_key:
                 host.unlock(server, self.unlock_key)
             seen = host.look(server)
-            if seen.daemon != step.version:
+            if not is_same(seen.daemon, step.version):
                 return f"its swarmd runs {seen.daemon}" if seen.daemon else "its swarmd does not answer"
-            if step.node.is_manager and seen.manager != step.version:
+            if step.node.is_manager and not is_same(seen.manager, step.version):
                 return f"its manager runs {seen.manager}" if seen.manager else "its manager is down or knows no leader"
+            if others := [each for each in seen.running if not is_same(each, step.version)]:
+                return f"its swarmd or manager still runs {min(others)}"
             is_back = any(
                 seen.runs(step.version, node) for node in self.managers.read().nodes if node.id == step.node.id
             )

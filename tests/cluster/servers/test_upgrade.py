@@ -1,19 +1,22 @@
-"""`swarm upgrade` from a laptop, on servers that were installed with pip as the last release's manual says."""
+"""`swarm upgrade` from a laptop: from a release that was installed with pip, and between two builds of one release."""
 
 from __future__ import annotations
 
 import json
 import re
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 from swarm.version import VERSION
 
+from orchestrator.servers.package.building import own_build
 from orchestrator.store import features
 from tests.support.servers import Host, Site, load, servers
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
+from tests.support.wheels import write_wheel
 
 TIMEOUT = 900  # seconds until a test gives up
 RELEASE, PACKAGE = "/opt/swarmctl/", f"/usr/lib/swarmctl/{VERSION}+"
@@ -86,7 +89,7 @@ def check_host_that_does_not_return(site: Site) -> None:
     second.put(DROP_IN, ONLY_THE_RELEASE_STARTS)
     assert "Stopped, because a host did not return" in upgrade(site, "--ssh", f"ann@{second.name}", code=10)
     assert not any(host.run("ls /usr/lib/swarmctl", check=False).stdout for host in (first, third))
-    assert cluster(site) == {**settings, "Labels": {"swarm.upgrade": VERSION}}
+    assert cluster(site) == {**settings, "Labels": {"swarm.upgrade": own_build()}}
     assert "not every node runs" in upgrade(site, "--finish", code=10)
     assert f"(manager, ann@{second.name})" in upgrade(site, "--rollback"), "the context remembers the destination"
     assert cluster(site) == settings
@@ -150,3 +153,33 @@ def test_a_swarm_of_the_last_release_is_upgraded_taken_back_and_upgraded_under_l
     laptop.put("routes.pem", eventually(lambda: laptop.swarmctl("route", "ca").stdout, timeout=TIMEOUT))
     first.run("ufw allow 443/tcp")
     site.check_https(first, "web.test", TIMEOUT)
+
+
+def test_a_change_of_the_lock_alone_is_rolled_out_and_taken_back(tmp_path: Path) -> None:
+    with servers(["bookworm"], installed=True) as site:
+        host, laptop = site.hosts[0], site.laptop
+        site.form_swarm()
+        host.swarmctl("service", "create", "--quiet", "--update-monitor", "0s", "--name", "web", "web")
+        laptop.swarmctl("context", "create", "shop", "--host", f"ssh://root@{host.name}")
+        laptop.swarmctl("context", "use", "shop")
+        before, started = host.run("readlink /usr/lib/swarmctl/current").stdout.strip(), containers(site)
+        assert "No host needs a change" in upgrade(site, "--dry-run"), "two clients of one commit differ"
+
+        wheel, line = write_wheel(tmp_path, "added", "1.0", {"added.py": ""})
+        laptop.run(
+            "tee -a /opt/client/lib/*/site-packages/orchestrator/servers/package/runtime.lock", stdin=line, user="root"
+        )
+        assert "no wheel of added==1.0" in upgrade(site, "--dry-run", code=10)
+        laptop.put(f"/srv/wheels/{wheel.name}", wheel, user="root")
+        assert f"{own_build()} → {VERSION}+" in upgrade(site)
+        after = host.run("readlink /usr/lib/swarmctl/current").stdout.strip()
+        assert after != before
+        check_code(host, after)
+        assert "No host needs a change" in upgrade(site, "--dry-run")
+        # The server can pass the library on, although its own index lacks it.
+        host.run(f"{after}/bin/python -m orchestrator.servers.package --debian 12", timeout=TIMEOUT)
+        assert "/added.py" in host.run(f"dpkg-deb --contents dist/swarmctl_{Path(after).name}_*.deb").stdout
+
+        upgrade(site, "--rollback")
+        check_code(host, before)
+        assert containers(site) == started

@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import functools
 import hashlib
-import importlib.metadata
 import os
 import shutil
 import subprocess
 import sys
 import time
-import tomllib
 from pathlib import Path
 
-from packaging.requirements import Requirement
-
 from orchestrator.servers import package
+from orchestrator.servers.package.wheels import SOURCE_ONLY, Pin, fetch, pins
+from tests.support import locks
 
 PROJECT = Path(__file__).parents[3]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "swarmctl-tests" / "servers"
@@ -37,16 +36,7 @@ DEPENDENCIES = (
     " haproxy wireguard-go busybox-static"
 )
 OPTIONAL = "firewalld docker.io"
-# What pip needs, beside our dependencies, to install this checkout or a release from its source.
-FOR_RELEASES = (
-    "hatchling",
-    "grpcio-tools",
-    "mypy-protobuf",
-    "types-protobuf",
-    "pynacl",
-    "backports-tarfile",
-    "immutables",
-)
+FOR_RELEASES = ("backports-tarfile", "immutables", "pynacl")  # dependencies that only earlier releases have
 
 # The package index of a server is a directory, because servers have no route to a mirror.
 BARE = r"""
@@ -79,6 +69,15 @@ env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive chroot ../root sh 
 rm ../root/usr/sbin/policy-rc.d
 """
 
+# $1 lists the source archives, and the other arguments are directories of wheels.
+WHEELS = r"""
+echo "$1" >../sources
+shift
+"$PYTHON" -m pip download -qq --no-deps --no-build-isolation --no-binary :all: --dest srv/wheels -r ../sources
+for directory in "$@"; do cp "$directory"/*.whl srv/wheels; done
+"""
+
+RELEASE_PYTHONS = ("3.11", "3.13")  # of the servers that install a release from its source
 UNPACK_RELEASE = "import pathlib, tests.support.releases as releases; releases.source(4, pathlib.Path('srv/release'))"
 INSTALL_RELEASE = r"""
 cd /srv/release
@@ -119,8 +118,11 @@ def with_package(suite: str, image: list[Path]) -> list[Path]:
 
 def package_file(suite: str) -> Path:
     """The package of this checkout, for this machine's processor."""
-    architecture = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
-    return package.build(package.Target(PYTHONS[suite], architecture))
+    return package.build(_target(PYTHONS[suite]))
+
+
+def _target(python: str) -> package.Target:
+    return package.Target(python, subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip())
 
 
 def released(suite: str) -> list[Path]:
@@ -131,48 +133,31 @@ def released(suite: str) -> list[Path]:
 
 def laptop() -> list[Path]:
     """Debian 12 with the client's dependencies in the virtual environment /opt/client."""
+    wanted = " ".join(f"{pin.name}=={pin.version}" for pin in pins(locks.RUNTIME, _target("3.11")))
     script = (
         "apt-get -qq install --no-install-recommends python3-venv busybox-static git; python3 -m venv /opt/client; "
-        f"/opt/client/bin/pip install -q {_pinned(requirements(), '3.11')}"
+        f"/opt/client/bin/pip install -q {wanted}"
     )
     return on_top("laptop", wheels() + bare("bookworm"), script)
 
 
 def wheels() -> list[Path]:
-    """A layer with /srv/wheels, which stands in for PyPI: this environment's versions, for both Pythons."""
-    wanted = [*requirements(), *FOR_RELEASES]
-    # `pip wheel` comes first, because PyPI has only the source of some pure Python packages. Debian 12's pip builds
-    # them only with --use-pep517.
-    script = f'"$PYTHON" -m pip wheel -q --use-pep517 --no-deps --wheel-dir srv/wheels {_pinned(wanted, "3.11")}\n'
-    for python in PYTHONS.values():
-        script += (
-            '"$PYTHON" -m pip download -q --no-deps --only-binary :all: --find-links srv/wheels --dest srv/wheels '
-            f"--python-version {python} {_pinned(wanted, python)}\n"
-        )
-    return [layer("wheels", script)]
+    """A layer with /srv/wheels, which stands in for PyPI: the locked files, for every supported Python."""
+    return [_wheels()]
 
 
-def requirements() -> list[str]:
-    return tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["dependencies"]
-
-
-def _pinned(lines: list[str], python: str) -> str:
-    """`NAME==VERSION` of the requirements and of all that they require, as this environment has them."""
-    found = {}
-    waiting = [Requirement(text) for text in lines]
-    while waiting:
-        wanted = waiting.pop()
-        try:
-            installed = importlib.metadata.distribution(wanted.name)
-        except importlib.metadata.PackageNotFoundError:  # only another Python needs it
-            found[wanted.name] = wanted.name
-            continue
-        found[installed.name] = f"{installed.name}=={installed.version}"
-        for required in map(Requirement, installed.requires or ()):
-            cases = [{"extra": extra, "python_version": python} for extra in ("", *wanted.extras)]
-            if required.marker is None or any(map(required.marker.evaluate, cases)):
-                waiting.append(required)
-    return " ".join(sorted(found.values()))
+@functools.cache
+def _wheels() -> Path:
+    directories: list[Path] = []
+    sources: set[Pin] = set()
+    for target in map(_target, locks.PYTHONS):
+        runtime = pins(locks.RUNTIME, target)
+        sources |= {pin for pin in runtime if pin.name in SOURCE_ONLY}
+        directories.append(fetch(runtime, target))
+        if target.python in RELEASE_PYTHONS:
+            more = pins(locks.BUILD, target) + [pin for pin in pins(locks.TOOLS, target) if pin.name in FOR_RELEASES]
+            directories.append(fetch([pin for pin in more if pin not in runtime], target))
+    return layer("wheels", WHEELS, "\n".join(sorted(map(str, sources))), *map(str, directories))
 
 
 def on_top(name: str, image: list[Path], script: str, stdin: Path = NOTHING) -> list[Path]:

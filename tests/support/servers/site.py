@@ -14,8 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.version import VERSION
-
 from tests.support.servers import images
 from tests.support.servers.host import BOOT_TIMEOUT, DISK, Host, descendant
 from tests.support.waiting import eventually
@@ -177,12 +175,6 @@ def _install_client(laptop: Host) -> None:
     packages = f"/opt/client/lib/python{laptop.python}/site-packages"
     for source in ("proto/swarm", "orchestrator", "agent"):
         laptop.put(f"{packages}/{Path(source).name}", images.PROJECT / source, user="root")
-    record = f"swarmctl-{VERSION}.dist-info"
-    fields = ["Metadata-Version: 2.1", "Name: swarmctl", f"Version: {VERSION}"]
-    fields += [f"Requires-Dist: {line}" for line in images.requirements()]
-    laptop.put(f"{packages}/{record}/METADATA", "\n".join(fields), user="root")
-    laptop.put(f"{packages}/{record}/LICENSE", images.PROJECT / "LICENSE", user="root")
-    laptop.put(f"{packages}/{record}/RECORD", f"{record}/LICENSE,,\n", user="root")
     script = "#!/opt/client/bin/python\nfrom orchestrator.swarmctl import main\nmain()\n"
     laptop.put("/usr/local/bin/swarmctl", script, 0o755, user="root")
     laptop.run(f"rm /etc/sudoers.d/ann; python3 -m compileall -q {packages}/swarm {packages}/orchestrator", user="root")

@@ -200,6 +200,7 @@ class _Setup:
         if swarm.encrypted or swarm.has_mesh:
             announce_ports()
         if dry_run:
+            self.packages.check(one.facts.target for one in self.plans.values() if one.installs)
             output.line("This was a dry run: nothing was changed.")
         return not dry_run
 

@@ -175,16 +175,18 @@ class _Command:
     timeout: float
 
     def upgrade(self, packages: Packages) -> None:
-        swarm, servers, version = self.swarm, self.reached.servers, packages.version
+        swarm, servers, version = self.swarm, self.reached.servers, packages.build()
         problems = self.managers.problems()
         planned = plan.plan_upgrade(
             swarm, self.reached.hosts, version, problems, parallelism=self.parallelism, force=self.options.force
         )
         targets, failures = each([servers[step.node.id] for step in planned.steps], host.target_of)
         for server, needed in targets.items():
-            if lack := packages.lack(needed, version):
+            if lack := packages.lack(needed, packages.version):
                 failures[server] = FailedPrecondition(lack)
         fail(failures, "nothing was changed, because these hosts cannot be upgraded:")
+        if self.options.dry_run:
+            packages.check(targets.values())
         if not self._show(planned):
             return
         by_target = {}
@@ -192,7 +194,7 @@ class _Command:
             output.note(f"Preparing the package for Python {needed.python} on {needed.architecture}…")
             by_target[needed] = packages.get(needed)
         if planned.steps and not swarm.unfinished:
-            self._save_snapshot(version)
+            self._save_snapshot(packages.version)
         self._run(planned, version, lambda server, _: install(server, by_target[targets[server]]))
         output.line(f"{'Every host' if len(servers) == len(swarm.nodes) else 'Every other host'} runs {version}.")
         if planned.steps or swarm.unfinished:
@@ -215,7 +217,8 @@ class _Command:
             for step in batch:
                 node, server = step.node, self.reached.servers[step.node.id]
                 role = "leader" if node.is_leader else "manager" if node.is_manager else "worker"
-                output.line(f"{number}. {node.name} ({role}, {server.name}): {node.version} → {step.version}")
+                running = min(self.reached.hosts[node.id].running, default=node.version)
+                output.line(f"{number}. {node.name} ({role}, {server.name}): {running} → {step.version}")
         for note in planned.notes:
             output.line(note)
         if self.options.dry_run:

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from backports import zstd
 from swarm.errors import InvalidArgument, ResourceExhausted
 from swarm.v1.image_uploads_pb2 import UploadRequest
 
 from agent.services.image_uploads import receive_image
 from tests.support.image_archives import SmallImage, digest
+from tests.support.zstandard import zstd
 
 LAYER = b"first second"
 IMAGE = SmallImage([b"stored already", LAYER])

@@ -14,7 +14,6 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from backports import zstd
 from swarm.errors import (
     FailedPrecondition,
     InternalError,
@@ -34,6 +33,7 @@ from agent.images.registry.credentials import check_auth
 from agent.images.storage.layers import KEPT, Layers, parse_configuration
 from agent.images.storage.rootfs import RootFilesystems
 from agent.images.store import BuildahImages
+from tests.support.zstandard import zstd
 
 IMAGE = "ab" * 32
 LIST, MANIFEST = "sha256:" + "1" * 64, "sha256:" + "2" * 64

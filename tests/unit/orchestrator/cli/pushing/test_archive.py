@@ -11,11 +11,11 @@ import random
 from collections.abc import Callable
 
 import pytest
-from backports import zstd
 from swarm.errors import InvalidArgument
 
 from orchestrator.cli.pushing.archive import open_archive
 from tests.support.image_archives import SmallImage, classic_archive, containerd_archive, tar_of
+from tests.support.zstandard import zstd
 
 BASE, APP = tar_of({"base": b"b" * (3 << 20)}), tar_of({"app": b"a"})
 

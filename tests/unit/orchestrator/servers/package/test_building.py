@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path, PurePosixPath
 
 import pytest
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.errors import InvalidArgument
 
 from orchestrator.servers.package import Package, Target, build, contents, deb, describe
 
@@ -54,35 +54,13 @@ def test_a_host_without_a_package_is_refused(python: str, architecture: str) -> 
         Target(python, architecture)
 
 
-def test_only_wheels_for_the_target_fit() -> None:
-    for tag in ("py2.py3-none-any", "cp39-abi3-manylinux_2_34_x86_64", "cp311-cp311-manylinux2014_x86_64"):
-        assert TARGET.runs([tag])
-    for platform in ("macosx_11_0_x86_64", "linux_x86_64", "manylinux_2_39_x86_64", "manylinux2014_aarch64"):
-        assert not TARGET.runs([f"cp311-cp311-{platform}"])
-    assert not TARGET.runs(["cp313-cp313-manylinux2014_x86_64"])
-
-
-def test_dependencies_follow_extras_and_the_markers_of_the_target() -> None:
-    found = contents.dependencies(["httpcore[asyncio]", "absent; sys_platform == 'darwin'"], TARGET)
-    assert {"httpcore", "h11", "anyio", "idna"} <= {each.name for each in found}
-
-
-@pytest.mark.slow
-def test_a_dependency_that_cannot_be_fetched_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    monkeypatch.setenv("PIP_NO_INDEX", "1")
-    with pytest.raises(FailedPrecondition, match=r"needs immutables==\S+ from PyPI, but pip failed"):
-        contents.dependencies(["immutables"], Target("3.99", "arm64"))
-    assert not list(tmp_path.glob("swarmctl/downloads/*/*"))
-
-
 @pytest.mark.slow
 def test_a_package_has_its_manual_and_is_built_again_only_after_a_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     code = {"agent/a.py": b"1"}
     monkeypatch.setattr(contents, "own_files", lambda: code)
-    monkeypatch.setattr(contents, "own_requirements", lambda: ["h11"])
+    monkeypatch.setattr(contents, "dependencies", lambda _: {"h11-1.dist-info/LICENSE.txt": b""})
     path = build(TARGET, tmp_path)
     inode = path.stat().st_ino
     assert build(TARGET, tmp_path).stat().st_ino == inode

@@ -59,6 +59,22 @@ def test_a_pip_installation_of_the_same_version_is_adopted() -> None:
     assert order(upgrade(swarm, {"m1": replace(hosts["m1"], packaged="")})) == "m1"
 
 
+def test_another_build_of_the_same_release_is_rolled_out_and_back() -> None:
+    before, after = (replace(NEW, directory=digest, version=f"{NEW.version}+{digest}") for digest in ("99", "11"))
+    swarm, hosts = state("m1 w1 w2", upgraded=["m1", "w1", "w2"])
+    swarm = replace(swarm, unfinished=after.version)
+    switched = {"packaged": after.version, "current": after, "previous": before}
+    hosts = {
+        "m1": replace(hosts["m1"], **switched, running=frozenset({after.version})),
+        "w1": replace(hosts["w1"], **switched, running=frozenset({before.version})),  # not restarted yet
+        "w2": replace(hosts["w2"], packaged=before.version, current=before, running=frozenset({before.version})),
+    }
+    assert order(plan_upgrade(swarm, hosts, after.version, (), parallelism=1, force=False)) == "w1 w2"
+    assert [(step.node.name, step.directory) for step in rollback(swarm, hosts).steps] == [("m1", "99"), ("w1", "99")]
+    with pytest.raises(FailedPrecondition, match="is not finished"):
+        plan_upgrade(swarm, hosts, f"{NEW.version}+22", (), parallelism=1, force=False)
+
+
 def test_problems_prevent_an_upgrade_unless_it_is_forced() -> None:
     with pytest.raises(FailedPrecondition, match="or add --force\n  service web fails"):
         upgrade(*state(ALL), ["service web fails"])

@@ -1,0 +1,32 @@
+"""The locks agree with pyproject.toml and with each other. tests/integration/test_locks.py asks PyPI for their wheels."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from packaging.requirements import Requirement
+
+from orchestrator.servers.package import Target
+from orchestrator.servers.package.wheels import Pin, pins
+from tests.support import locks
+
+
+def test_no_lock_is_stale_or_names_an_index() -> None:
+    for path, lines in locks.requirements().items():
+        text = path.read_text()
+        assert text.startswith(locks.heading(lines)), f"{path.name} is stale; run ./dev lock"
+        assert not re.findall(r"://|^-.*", text, re.MULTILINE)
+
+
+@pytest.mark.parametrize("architecture", ["amd64", "arm64"])
+@pytest.mark.parametrize("python", locks.PYTHONS)
+def test_each_requirement_has_one_fitting_version_with_hashes(python: str, architecture: str) -> None:
+    target = Target(python, architecture)
+    found: dict[str, Pin] = {}
+    for path, lines in locks.requirements().items():
+        for pin in pins(path, target):
+            assert pin.hashes and found.setdefault(pin.name, pin).version == pin.version
+        for wanted in map(Requirement, lines):
+            if wanted.marker is None or wanted.marker.evaluate(target.markers):
+                assert found[wanted.name].version in wanted.specifier
