@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-import shutil
 import statistics
 import subprocess
 import sys
@@ -23,10 +22,10 @@ from typing import NamedTuple
 
 from agent.proxy import process
 from tests.bench.ours import usable
-from tests.cluster.programs import program
 from tests.support.https.lab import host_programs
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.programs import program
 from tests.support.waiting import eventually
 
 DOMAIN = "bench.test"
@@ -109,20 +108,15 @@ def _subjects(lab: TestLab, directory: Path) -> Iterator[dict[str, list[int]]]:
     )  # fmt: skip
     (directory / "haproxy.cfg").write_text(BY_HAND.replace("ADDRESS", address))
     commands = {"HAProxy": ["haproxy", "-f", "haproxy.cfg"]}
-    if not (shutil.which("traefik") or shutil.which("micromamba")):
-        print("Traefik is left out: it needs `traefik` in PATH, or micromamba to install it", file=sys.stderr)
-    else:
-        traefik = str(program(directory, "traefik", "traefik=3"))
-        routers = {"site": {"rule": f"Host(`{DOMAIN}`)", "service": "site", "tls": {}}}
-        services = {"site": {"loadBalancer": {"servers": [{"url": f"http://{address}"}]}}}
-        tls = {"certificates": [{"certFile": "site.pem", "keyFile": "site.pem.key"}]}
-        (directory / "sites.yaml").write_text(
-            json.dumps({"http": {"routers": routers, "services": services}, "tls": tls})
-        )
-        commands["Traefik"] = [
-            traefik, f"--entrypoints.https.address=:{PORTS['Traefik']}", "--providers.file.filename=sites.yaml",
-            "--global.checknewversion=false", "--global.sendanonymoususage=false",
-        ]  # fmt: skip
+    traefik = str(program("traefik"))
+    routers = {"site": {"rule": f"Host(`{DOMAIN}`)", "service": "site", "tls": {}}}
+    services = {"site": {"loadBalancer": {"servers": [{"url": f"http://{address}"}]}}}
+    tls = {"certificates": [{"certFile": "site.pem", "keyFile": "site.pem.key"}]}
+    (directory / "sites.yaml").write_text(json.dumps({"http": {"routers": routers, "services": services}, "tls": tls}))
+    commands["Traefik"] = [
+        traefik, f"--entrypoints.https.address=:{PORTS['Traefik']}", "--providers.file.filename=sites.yaml",
+        "--global.checknewversion=false", "--global.sendanonymoususage=false",
+    ]  # fmt: skip
     with contextlib.ExitStack() as stack:
         subjects = {"swarmctl": ours}
         for name, command in commands.items():

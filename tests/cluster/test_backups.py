@@ -1,4 +1,4 @@
-"""Scheduled backups with restic, to a real S3 server (MinIO) and a real sftp server (rclone)."""
+"""Scheduled backups with restic, to a real S3 server (SeaweedFS) and a real sftp server (rclone)."""
 
 from __future__ import annotations
 
@@ -10,18 +10,23 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.cluster.programs import program
+from tests.support import s3
 from tests.support.lab import TestLab
+from tests.support.programs import program
 from tests.support.waiting import eventually
 
 PORT = 9000
 PASSWORD = "RESTIC_PASSWORD=open sesame\n"
 
 
+def beside_registry(lab: TestLab) -> tuple[str, ...]:
+    return "nsenter", f"--net=/run/netns/lab-{lab.name}-switch"
+
+
 @contextmanager
 def server(lab: TestLab, *command: str | Path, **variables: str) -> Iterator[None]:
     """Runs a server beside the lab's registry."""
-    words = ["nsenter", f"--net=/run/netns/lab-{lab.name}-switch", *command]
+    words = [*beside_registry(lab), *command]
     with subprocess.Popen(words, env={"PATH": os.environ["PATH"], **variables}) as process:
         try:
             eventually(lambda: socket.create_connection((lab.layout.registry_address, PORT), 3), timeout=90).close()
@@ -47,18 +52,14 @@ def inside(lab: TestLab, line: str) -> str:
 
 
 def test_a_volume_comes_back_from_s3_also_without_its_node(lab: TestLab, tmp_path: Path) -> None:
-    address = f"{lab.layout.registry_address}:{PORT}"
-    minio = (program(tmp_path, "minio", "minio-server"), "server", "--quiet", "--address", address, tmp_path / "s3")
-    settings = {"MINIO_ROOT_USER": "ann", "MINIO_ROOT_PASSWORD": "umbrellas", "HOME": str(tmp_path)}
     with (
-        server(lab, *minio, **settings, MINIO_UPDATE="off", MINIO_BROWSER="off", MINIO_CALLHOME_ENABLE="off"),
-        secret(lab, f"{PASSWORD}AWS_ACCESS_KEY_ID=ann\nAWS_SECRET_ACCESS_KEY=umbrellas\n"),
+        s3.serving(tmp_path, lab.layout.registry_address, *beside_registry(lab)) as bucket_host,
+        secret(lab, PASSWORD + s3.KEYS),
     ):
         mount = "type=volume,source=data,target=/data"
         lab.swarmctl("service", "create", "--name", "db", "--mount", mount, "--constraint", "node.role==worker", "web")
-        eventually(lambda: lab.fetch(f"http://{address}/minio/health/cluster") == "", timeout=90)
         inside(lab, "echo monday > /data/day; chown 7:8 /data; chmod 710 /data")
-        plan = ("--backup-to", f"s3:http://{address}/vault", "--backup-secret", "vault", "--backup-schedule", "@yearly")
+        plan = ("--backup-to", f"{bucket_host}/vault", "--backup-secret", "vault", "--backup-schedule", "@yearly")
         lab.swarmctl("volume", "create", *plan, "data")
         eventually(
             lambda: (lab.json("volume", "inspect", "data")[0]["backup"] or {})["contents_at"], timeout=180, period=1
@@ -91,7 +92,7 @@ def test_the_swarm_is_backed_up_over_sftp_and_a_failure_is_a_finding(lab: TestLa
 
     keys = ("--key", tmp_path / "host", "--authorized-keys", tmp_path / "user.pub")
     with (
-        server(lab, program(tmp_path, "rclone"), "serve", "sftp", "--addr", address, *keys, files, HOME=str(tmp_path)),
+        server(lab, program("rclone"), "serve", "sftp", "--addr", address, *keys, files, HOME=str(tmp_path)),
         secret(lab, f"{PASSWORD}SSH_HOST_KEY={(tmp_path / 'host.pub').read_text()}{(tmp_path / 'user').read_text()}"),
     ):
         lab.swarmctl("swarm", "update", "--backup-to", "/not/mounted", "--backup-secret", "vault")

@@ -19,9 +19,9 @@ from pathlib import Path
 import pytest
 from docker import APIClient
 
-from tests.cluster.programs import program
 from tests.support.docker26 import Client
 from tests.support.lab import TestLab
+from tests.support.programs import program
 from tests.support.waiting import eventually
 
 # conda-forge's buildx does not know its version, and `docker compose` refuses such a plugin.
@@ -228,10 +228,10 @@ def newest(lab: TestLab, tmp_path: Path) -> Docker:
     """Runs the newest `docker` against a worker. Returns what it prints."""
     plugins = tmp_path / "configuration/cli-plugins"
     plugins.mkdir(parents=True)
-    (plugins / "docker-compose").symlink_to(program(tmp_path, "docker-compose"))
-    (plugins / "docker-buildx").write_text(PLUGIN.replace("PROGRAM", str(program(tmp_path, "docker-buildx"))))
+    (plugins / "docker-compose").symlink_to(program("docker-compose"))
+    (plugins / "docker-buildx").write_text(PLUGIN.replace("PROGRAM", str(program("docker-buildx"))))
     (plugins / "docker-buildx").chmod(0o755)
-    command = str(program(tmp_path, "docker", "docker-cli"))
+    command = str(program("docker"))
     socket = lab.layout.hosts[-1].docker_socket
     environment = {**os.environ, "DOCKER_HOST": f"unix://{socket}", "DOCKER_CONFIG": str(plugins.parent)}
 

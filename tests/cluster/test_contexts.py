@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.programs import program
 from tests.support.lab import SWARMCTL, TestLab
+from tests.support.programs import program
 from tests.support.waiting import eventually
 
 
 def prepare_ssh(here: Path, docker_socket: Path) -> None:
     """Writes here/bin/ssh. At its far end, `docker` is only a link to `swarmctl`."""
-    sshd = program(here, "sshd", "openssh")
-    ssh = Path(shutil.which("ssh") or sshd.with_name("ssh"))
+    sshd = program("sshd")
+    ssh = Path("/usr/bin/ssh")  # the client that users have
     for directory in ("bin", "far"):
         (here / directory).mkdir()
     (here / "far/docker").symlink_to(SWARMCTL)

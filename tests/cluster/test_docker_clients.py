@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -12,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.programs import program
 from tests.support.lab import TestLab
+from tests.support.programs import directory, program
 
 COMPOSE = """
 services:
@@ -72,10 +71,6 @@ const {GenericContainer, Wait} = require('testcontainers');
   } finally { await container.stop(); }
 })().then(() => process.exit(0), error => { console.error(error); process.exit(1); });
 """
-OLD_COMPOSE = (
-    "docker-compose==1.29.2", "docker<7", "requests<2.32", "jsonschema<4", "python-dotenv<1", "attrs", "distro", "dockerpty",
-    "docopt", "pyrsistent", "setuptools", "six", "texttable",
-)  # fmt: skip
 Run = Callable[..., str]
 
 
@@ -95,42 +90,17 @@ def run(lab: TestLab, tmp_path: Path) -> Run:
 
 
 @pytest.fixture(scope="module")
-def node_modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    if not shutil.which("npm"):
-        pytest.skip("needs `npm` in PATH to get the clients for Node.js")
-    directory = tmp_path_factory.mktemp("node")
-    command = [
-        "npm",
-        "install",
-        "--no-audit",
-        "--no-fund",
-        "--ignore-scripts",
-        "--prefer-offline",
-        "--prefix",
-        str(directory),
-    ]
-    subprocess.run([*command, "dockerode", "testcontainers@10", "@devcontainers/cli"], check=True, timeout=240)
-    return directory / "node_modules"
+def node_modules() -> Path:
+    return directory("node") / "clients/node_modules"
 
 
 @pytest.mark.parametrize("version", ["1.29", "newest"])
 def test_compose_runs_a_project(run: Run, tmp_path: Path, version: str) -> None:
     (tmp_path / "compose.yaml").write_text(COMPOSE)
     if version == "newest":
-        command: list[str | Path] = [program(tmp_path, "docker-compose")]
-    else:  # its own list asks for a PyYAML that no longer builds
-        run(
-            sys.executable,
-            "-m",
-            "pip",
-            "install",
-            "--quiet",
-            "--no-deps",
-            "--target",
-            "packages",
-            *OLD_COMPOSE,
-        )
-        command = ["env", "PYTHONPATH=packages", sys.executable, "-m", "compose"]
+        command: list[str | Path] = [program("docker-compose")]
+    else:
+        command = ["env", f"PYTHONPATH={directory('compose1')}", sys.executable, "-m", "compose"]
 
     def compose(*words: str, colour: str = "red") -> str:
         return run(*command, "--project-name", "shop", *words, COLOUR=colour)
@@ -153,9 +123,8 @@ def test_compose_runs_a_project(run: Run, tmp_path: Path, version: str) -> None:
     assert compose("ps", "-aq") == ""
 
 
-def test_testcontainers_for_python(run: Run, tmp_path: Path) -> None:
-    run(sys.executable, "-m", "pip", "install", "--quiet", "--target", "packages", "testcontainers")
-    variables = {"PYTHONPATH": str(tmp_path / "packages"), "TESTCONTAINERS_RYUK_DISABLED": "true"}
+def test_testcontainers_for_python(run: Run) -> None:
+    variables = {"PYTHONPATH": str(directory("testcontainers")), "TESTCONTAINERS_RYUK_DISABLED": "true"}
     shown = run(sys.executable, "-c", TESTCONTAINERS, **variables)
     port, page = shown.split()
     assert int(port) > 0 and page == "hello"
@@ -163,12 +132,17 @@ def test_testcontainers_for_python(run: Run, tmp_path: Path) -> None:
 
 def test_dockerode(run: Run, node_modules: Path) -> None:
     run("/usr/bin/docker", "pull", "web")
-    assert run("node", "-e", DOCKERODE, NODE_PATH=str(node_modules)).split() == ["attached", "executed", "0", "true"]
+    assert run(program("node", "node"), "-e", DOCKERODE, NODE_PATH=str(node_modules)).split() == [
+        "attached",
+        "executed",
+        "0",
+        "true",
+    ]
 
 
 def test_testcontainers_for_node(lab: TestLab, run: Run, node_modules: Path) -> None:
     variables = {"TESTCONTAINERS_RYUK_DISABLED": "true", "TESTCONTAINERS_HOST_OVERRIDE": lab.layout.hosts[-1].address}
-    shown = run("node", "-e", TESTCONTAINERS_NODE, NODE_PATH=str(node_modules), **variables)
+    shown = run(program("node", "node"), "-e", TESTCONTAINERS_NODE, NODE_PATH=str(node_modules), **variables)
     assert shown.split() == ["copied", "executed"]
 
 
@@ -176,7 +150,8 @@ def test_dev_containers(run: Run, node_modules: Path, tmp_path: Path) -> None:
     (tmp_path / ".devcontainer.json").write_text(
         json.dumps({"image": "web", "containerUser": "0", "postCreateCommand": "echo made > note"})
     )
-    command = ("unshare", "--net", node_modules / ".bin/devcontainer")  # it would check for updates
+    offline = ("unshare", "--net")  # it would check for updates
+    command = (*offline, program("node", "node"), node_modules / ".bin/devcontainer")
     run("/usr/bin/docker", "pull", "web")
     made = json.loads(run(*command, "up", "--workspace-folder", "."))
     try:
@@ -188,7 +163,7 @@ def test_dev_containers(run: Run, node_modules: Path, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("version", ["Debian's", "newest"])
 def test_the_docker_command(run: Run, tmp_path: Path, version: str) -> None:
-    docker = program(tmp_path, "docker", "docker-cli") if version == "newest" else "/usr/bin/docker"
+    docker = program("docker") if version == "newest" else "/usr/bin/docker"
     (tmp_path / "sent").write_bytes(os.urandom(3 << 20))
     run(docker, "run", "--detach", "--rm", "--name", "box", "web")
     try:

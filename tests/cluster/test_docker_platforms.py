@@ -17,8 +17,8 @@ from typing import Any
 import docker  # type: ignore[import-untyped]
 import pytest
 
-from tests.cluster.programs import program
 from tests.support.lab import TestLab
+from tests.support.programs import program
 from tests.support.waiting import eventually
 
 QUICKLY = {"Parallelism": 0, "Monitor": 100_000_000}
@@ -97,7 +97,7 @@ def test_traefik_as_a_service_reads_the_socket_of_its_node(lab: TestLab, manager
     }
     manager.post("/networks/create", {"Name": "front", "Driver": "overlay", "Internal": True})
     task = manager.serve("shop", "w1", network="front", Labels=labels)
-    mounts = {manager.path: "/var/run/docker.sock", program(tmp_path, "traefik"): "/traefik"}
+    mounts = {manager.path: "/var/run/docker.sock", program("traefik"): "/traefik"}
     mounts |= {path: str(path) for path in (Path("/lib"), Path("/lib64")) if path.exists()}
     lab.swarmctl(
         "service", "create", "--name", "proxy", "--network", "front", "--constraint", "node.hostname==m1",

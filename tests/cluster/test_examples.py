@@ -16,9 +16,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.cluster.programs import program
 from tests.support.https.site import Site
 from tests.support.lab import SWARMCTL, TestLab
+from tests.support.programs import program
 from tests.support.waiting import eventually
 
 SOURCE = Path(__file__).parents[2] / "compose-examples"
@@ -161,7 +161,7 @@ def test_traefik_serves_sites_by_name_with_certificates(lab: TestLab, examples: 
         ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", *certificate, *files],
         cwd=example, check=True, capture_output=True,
     )  # fmt: skip
-    traefik = program(tmp_path, "traefik", "traefik=3")
+    traefik = program("traefik")
     volumes = [f"{tmp_path}:/run/swarm-docker", f"{traefik}:/usr/bin/traefik:ro"]
     override.write_text(yaml.safe_dump({"services": {"proxy": {"image": "examples", "volumes": volumes}}}))
     deploy = ("stack", "deploy", "--quiet", "-c", str(example / "compose.yaml"), "-c", str(override), "traefik")

@@ -1,12 +1,10 @@
 """A real Docker 26 with BuildKit, to compare builds with.
 
-These are Debian 13's packages, which also run on Debian 12. They are downloaded once and unpacked into the user's cache
-directory, so nothing is installed. The daemon has its own namespaces, without a route to anywhere.
+These are Debian 13's packages (`programs`). The daemon has its own namespaces, without a route to anywhere.
 """
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import shutil
@@ -17,51 +15,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-PACKAGES = ("docker.io", "containerd", "docker-cli", "docker-buildx", "docker-compose")
-SOURCE = "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian trixie main\n"
+from tests.support import programs
+
 START_TIMEOUT = 120.0
-
-
-def programs() -> Path:
-    """The directory into which the packages are unpacked."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "swarmctl-tests"
-    cache.mkdir(parents=True, exist_ok=True)
-    root = cache / "docker26"
-    with (cache / "docker26.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not root.exists():
-            with tempfile.TemporaryDirectory(dir=cache) as directory:
-                _download(Path(directory)).rename(root)
-    return root
-
-
-def _download(directory: Path) -> Path:
-    for name in ("lists/partial", "cache", "none"):
-        (directory / name).mkdir(parents=True)
-    (directory / "sources.list").write_text(SOURCE)
-    settings = {
-        "Dir::Etc::SourceList": directory / "sources.list",
-        "Dir::Etc::SourceParts": directory / "none",
-        "Dir::State::Lists": directory / "lists",
-        "Dir::State::Status": "/dev/null",
-        "Dir::Cache": directory / "cache",
-        "APT::Sandbox::User": "root",
-        "Acquire::Languages": "none",
-        "Acquire::Retries": 3,
-    }
-    apt = ["apt-get", "-qq", *(f"-o{name}={value}" for name, value in settings.items())]
-    subprocess.run([*apt, "update"], check=True, timeout=300)
-    subprocess.run([*apt, "download", *PACKAGES], cwd=directory, check=True, timeout=300)
-    for package in directory.glob("*.deb"):
-        subprocess.run(["dpkg", "-x", package, directory / "root"], check=True, timeout=300)
-    return directory / "root"
 
 
 class Client:
     """Docker 26's command line, with buildx and Compose, for the engine at `host`. Its settings go into `config`."""
 
     def __init__(self, host: str, config: Path) -> None:
-        root = programs()
+        root = programs.directory("debian13")
         config.mkdir(parents=True, exist_ok=True)
         plugins = [str(root / "usr/libexec/docker/cli-plugins")]
         (config / "config.json").write_text(json.dumps({"cliPluginsExtraDirs": plugins}))
@@ -86,7 +49,7 @@ class Client:
 @contextmanager
 def daemon() -> Iterator[Client]:
     """Starts dockerd, and yields a client for it. It has no images; give it one with `load` or `import`."""
-    root = programs()
+    root = programs.directory("debian13")
     directory = Path(tempfile.mkdtemp(prefix="docker26-"))
     (directory / "daemon.json").write_text("{}")
     # When the first process of a PID namespace dies, all others die with it, and their mounts and interfaces vanish.

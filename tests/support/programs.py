@@ -1,0 +1,155 @@
+"""The programs that tests need in other versions than the system has, with their pinned versions.
+
+`python -m tests.support.programs` fetches them into the user's cache directory, and `./dev test` runs that first. Tests only
+look them up there, never in PATH. To update a program, change its version in `PINNED`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "swarmctl-tests" / "programs"
+TIMEOUT = 900.0  # seconds for each download
+
+# Each group has a source and a directory of its own. Debian drops old revisions, so only its upstream versions are pinned.
+PINNED = {
+    "newest": (
+        "conda-forge",
+        "docker-buildx==0.34.1 docker-cli==29.5.2 docker-compose==5.5.1 openssh==10.5p1 rclone==1.73.3 seaweedfs==4.18 "
+        "traefik==3.7.1",
+    ),
+    "debian12": ("bookworm", "restic=0.14.0"),
+    "debian13": (
+        "trixie",
+        "containerd=1.7.24 docker-buildx=0.13.1 docker-cli=26.1.5 docker-compose=2.26.1 docker.io=26.1.5 restic=0.18.0",
+    ),
+    # These list all dependencies that our environment lacks. Compose 1 asks for a PyYAML that no longer builds.
+    "compose1": (
+        "pypi",
+        "docker-compose==1.29.2 attrs==26.1.0 distro==1.9.0 docker==6.1.3 dockerpty==0.4.1 docopt==0.6.2 jsonschema==3.2.0 "
+        "pyrsistent==0.20.0 python-dotenv==0.21.1 requests==2.31.0 setuptools==84.2.1 six==1.17.0 texttable==1.7.6",
+    ),
+    "testcontainers": ("pypi", "testcontainers==4.15.0 python-dotenv==1.2.5 wrapt==2.5.2"),
+    # Node.js itself comes from conda-forge. The date pins the dependencies.
+    "node": (
+        "npm",
+        "nodejs==22.22.3 --before=2026-12-28 @devcontainers/cli@0.92.0 dockerode@5.0.1 testcontainers@10.28.0",
+    ),
+}
+
+
+def directory(group: str) -> Path:
+    """The directory with the packages of a group of `PINNED`."""
+    assert _is_fetched(group), f'the programs "{group}" are missing; run: {sys.executable} -m tests.support.programs'
+    return _place(group)
+
+
+def program(name: str, group: str = "newest") -> Path:
+    """The path of an executable."""
+    root = directory(group)
+    found = shutil.which(name, path=f"{root}/bin:{root}/usr/bin")
+    assert found, f"there is no program {name} in {root}"
+    return Path(found)
+
+
+def _place(group: str) -> Path:
+    """The name depends on the versions, so checkouts with different ones can share the cache."""
+    source, packages = PINNED[group]
+    python = sys.implementation.cache_tag if source == "pypi" else ""
+    return CACHE / f"{group}-{hashlib.sha256(f'{source} {packages} {python}'.encode()).hexdigest()[:12]}"
+
+
+def _is_fetched(group: str) -> bool:
+    return (_place(group) / "complete").exists()
+
+
+def _fetch(group: str) -> None:
+    """Installs in the final place, because programs from conda-forge contain their own path."""
+    source, packages, root = PINNED[group][0], PINNED[group][1].split(), _place(group)
+    shutil.rmtree(root, ignore_errors=True)
+    root.mkdir()
+    with tempfile.TemporaryDirectory(dir=CACHE) as name:
+        scratch = Path(name)
+        if source == "conda-forge":
+            asyncio.run(_from_conda_forge(packages, root, scratch))
+        elif source == "pypi":
+            _run(sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", root, *packages)
+        elif source == "npm":
+            asyncio.run(_from_conda_forge(packages[:1], root, scratch))
+            options = (
+                "--no-audit",
+                "--no-fund",
+                "--no-update-notifier",
+                "--ignore-scripts",
+                f"--prefix={root}/clients",
+            )
+            _run(root / "bin/node", root / "bin/npm", "install", *options, *packages[1:])
+        else:
+            _from_debian(source, packages, root, scratch)
+    (root / "complete").touch()
+
+
+async def _from_conda_forge(packages: list[str], root: Path, scratch: Path) -> None:
+    import rattler
+
+    async with asyncio.timeout(TIMEOUT):
+        gateway, system = rattler.Gateway(cache_dir=scratch / "index"), rattler.VirtualPackage.detect()
+        records = await rattler.solve(["conda-forge"], packages, gateway=gateway, virtual_packages=system)
+        await rattler.install(records, root, cache_dir=scratch / "packages", show_progress=False)
+
+
+def _from_debian(suite: str, packages: list[str], root: Path, scratch: Path) -> None:
+    """Only unpacks the packages. They are Go programs, which run on other releases too."""
+    for name in ("lists/partial", "cache", "none"):
+        (scratch / name).mkdir(parents=True)
+    keys = "/usr/share/keyrings/debian-archive-keyring.gpg"
+    (scratch / "sources.list").write_text(f"deb [signed-by={keys}] http://deb.debian.org/debian {suite} main\n")
+    settings = {
+        "Dir::Etc::SourceList": scratch / "sources.list",
+        "Dir::Etc::SourceParts": scratch / "none",
+        "Dir::State::Lists": scratch / "lists",
+        "Dir::State::Status": "/dev/null",
+        "Dir::Cache": scratch / "cache",
+        "APT::Sandbox::User": "root",
+        "Acquire::Languages": "none",
+        "Acquire::Retries": 3,
+    }
+    apt = ["apt-get", "-qq", *(f"-o{name}={value}" for name, value in settings.items())]
+    _run(*apt, "update", "--error-on=any")
+    _run(*apt, "download", *(f"{package}*" for package in packages), cwd=scratch)
+    for package in scratch.glob("*.deb"):
+        _run("dpkg", "-x", package, root)
+
+
+def _run(*command: str | Path, cwd: Path | None = None) -> None:
+    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    if done.returncode != 0:
+        raise RuntimeError(done.stderr.strip())
+
+
+def main() -> int:
+    """Fetches the missing groups, all at once. Returns the exit code."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / "lock").open("w") as lock, ThreadPoolExecutor(len(PINNED)) as threads:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        fetches = {group: threads.submit(_fetch, group) for group in PINNED if not _is_fetched(group)}
+        if fetches:
+            print(f"Fetching programs for the tests into {CACHE}: {', '.join(fetches)}", file=sys.stderr)
+    errors = {group: error for group, fetch in fetches.items() if (error := fetch.exception())}
+    for group, error in errors.items():
+        reason = str(error) or type(error).__name__
+        print(f'Error: the programs "{group}" of {__file__} cannot be fetched: {reason}', file=sys.stderr)
+    return 1 if errors else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
