@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -18,11 +19,12 @@ from swarm.errors import DeadlineExceeded, FailedPrecondition, InternalError, Re
 
 DEFAULT_TIMEOUT = 60.0
 MAX_ERROR_OUTPUT = 600
+_WATCHED_BYTES = 64 * 1024  # of stderr, for `kill_on`
 
 
 @dataclass(frozen=True)
 class Completed:
-    """The result of a process that exited by itself."""
+    """The result of a process that ended before its deadline."""
 
     arguments: tuple[str, ...]
     exit_code: int
@@ -67,13 +69,17 @@ async def run(
     inherit_env: bool = True,
     cwd: Path | None = None,
     pass_fds: Sequence[int] = (),
+    kill_on: re.Pattern[bytes] | None = None,
 ) -> Completed:
     """Runs a process to completion.
 
     `env` is added to our own environment, or replaces it without `inherit_env`. Raises CommandFailed if `check` is set and
     the exit code is not 0, FailedPrecondition if the program is not installed, ResourceExhausted if the host cannot start
     it now, or DeadlineExceeded after `timeout` seconds.
+
+    The process is killed as soon as the start of its stderr contains `kill_on`. This cannot be combined with `stdin`.
     """
+    assert kill_on is None or stdin is None
     words = tuple(str(argument) for argument in arguments)
     try:
         process = await asyncio.create_subprocess_exec(
@@ -95,7 +101,7 @@ async def run(
         ) from error
     try:
         async with asyncio.timeout(timeout):
-            stdout, stderr = await process.communicate(stdin)
+            stdout, stderr = await (_output_until(process, kill_on) if kill_on else process.communicate(stdin))
     except TimeoutError as error:
         raise DeadlineExceeded(f"`{program_name(words)}` did not end within {timeout:g} s and was killed") from error
     finally:
@@ -104,6 +110,19 @@ async def run(
     if check and completed.exit_code != 0:
         raise CommandFailed(completed)
     return completed
+
+
+async def _output_until(process: asyncio.subprocess.Process, kill_on: re.Pattern[bytes]) -> tuple[bytes, bytes]:
+    assert process.stdout is not None and process.stderr is not None
+    stderr = bytearray()
+    async with asyncio.TaskGroup() as tasks:
+        stdout = tasks.create_task(process.stdout.read())
+        while chunk := await process.stderr.read(_WATCHED_BYTES):
+            stderr += chunk
+            if kill_on.search(stderr, 0, _WATCHED_BYTES):
+                tasks.create_task(kill_group(process))  # it waits until both pipes are read to their ends
+    await process.wait()
+    return stdout.result(), bytes(stderr)
 
 
 def missing_program(program: str) -> SwarmError:

@@ -30,8 +30,11 @@ DATA_TIMEOUT = 24 * 3600.0
 MAX_ERROR_LENGTH = 300  # characters
 # What a directory, an sftp server and S3 answer if the file is not there. Any other error says nothing about that.
 _NO_REPOSITORY = re.compile(
-    rb"unable to open config file: .*(no such file or directory|file does not exist|specified (key|bucket) does not exist)"
+    r"unable to open config file: .*(no such file or directory|file does not exist|specified (key|bucket) does not exist)"
 )
+# restic 0.18 retries for 15 minutes if it cannot open the repository, even if a key is wrong or the bucket does not exist yet.
+_CANNOT_OPEN = re.compile(rb"^Stat\(<config/\w*>\) returned error, retrying after \S+ (.*)\n", re.MULTILINE)
+_ID_LENGTH = 8  # as restic lists them
 _LOCKED = "repository is already locked"
 _INCOMPLETE = 3  # restic's exit code if it stored a backup without some files
 _LINKS = "symbolic-links"  # in a backup, beside the directory
@@ -56,7 +59,7 @@ class Restic:
 
         `init` of restic 0.14 takes any error for a missing repository. It then overwrites the key of all backups."""
         done = await self._run("unlock", check=False)
-        if not _NO_REPOSITORY.search(done.stderr):
+        if not _NO_REPOSITORY.search(_errors(done)):
             self._check(done)
         elif self._has_backups or await asyncio.to_thread(self._has_keys):
             raise FailedPrecondition(
@@ -93,7 +96,7 @@ class Restic:
         keep = (f"--keep-{key}={number}" for key, number in kept(self._plan).items())
         words = "forget", "--prune", self._ours, "--group-by=host", *keep
         done = await self._run(*words, check=False, timeout=DATA_TIMEOUT)
-        if done.exit_code != 0 and _LOCKED in done.stderr.decode(errors="replace"):
+        if done.exit_code != 0 and _LOCKED in _errors(done):
             # The lock of a lost host expires by itself. Breaking it would do harm if that host is only cut off.
             log.warning("%s is locked, so old backups stay until the next backup", self._location())
         else:
@@ -103,7 +106,7 @@ class Restic:
         """The oldest first."""
         listed = json.loads((await self._run("snapshots", "--json", "--no-lock")).stdout) or ()
         found = sorted(
-            (datetime.fromisoformat(each["time"]).timestamp(), each["id"][:8], each.get("tags") or [])
+            (datetime.fromisoformat(each["time"]).timestamp(), each["id"][:_ID_LENGTH], each.get("tags") or [])
             for each in listed
         )
         return [Backup(id=id_, contents_at=timestamp(at), tags=tags) for at, id_, tags in found]
@@ -147,14 +150,15 @@ class Restic:
                 options += ["-o", f"sftp.command=sh -c '{ssh} || true'"]
                 target = f"sftp:{sftp['host']}:{sftp['path']}"
             environment = {**variables, "RESTIC_REPOSITORY": f"{target.rstrip('/')}/{self._path}", "TZ": "UTC"}
-            done = await run(["restic", *options, *words], env=environment, cwd=cwd, timeout=timeout, check=False)
+            command = ["restic", *options, *words]
+            done = await run(command, env=environment, cwd=cwd, timeout=timeout, check=False, kill_on=_CANNOT_OPEN)
         if check:
             self._check(done)
         return done
 
     def _check(self, done: Completed) -> None:
         if done.exit_code != 0:
-            lines = done.stderr.decode(errors="replace").strip().splitlines() or [f"exit code {done.exit_code}"]
+            lines = _errors(done).strip().splitlines() or [f"exit code {done.exit_code}"]
             of_ssh = [line for line in lines if line.startswith("subprocess sh: ")]
             reason = of_ssh[-1] if of_ssh else next((line for line in lines if line.startswith("Fatal: ")), lines[0])
             reason = reason.removeprefix("Fatal: ").removeprefix("subprocess sh: ")
@@ -169,8 +173,24 @@ class Restic:
             raise FailedPrecondition(f"{self._plan.target}: {reason[:MAX_ERROR_LENGTH]}")
 
 
+def _errors(done: Completed) -> str:
+    """What restic wrote to stderr, in the same form for all its versions."""
+    if retry := _CANNOT_OPEN.search(done.stderr):
+        return f"Fatal: unable to open config file: {retry[1].decode(errors='replace')}"
+    return "\n".join(map(_as_text, done.stderr.decode(errors="replace").splitlines()))
+
+
+def _as_text(line: str) -> str:
+    """With --json, new versions also write their errors as JSON."""
+    try:
+        report = json.loads(line)
+        return str(report["message"] if "message" in report else report["error"]["message"])
+    except (ValueError, KeyError, TypeError):
+        return line
+
+
 def _snapshot_id(done: Completed) -> str:
-    return str(json.loads(done.text.splitlines()[-1])["snapshot_id"])
+    return str(json.loads(done.text.splitlines()[-1])["snapshot_id"])[:_ID_LENGTH]
 
 
 async def _check_mounted(target: str) -> None:

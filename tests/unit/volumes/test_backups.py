@@ -1,16 +1,12 @@
-"""Scheduled backups: their settings, when they are due, what `status` says, and restic with a directory."""
+"""Scheduled backups: their settings, when they are due, and what `status` says."""
 
 from __future__ import annotations
-
-from pathlib import Path
 
 import pytest
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.host.restic import Restic
 from swarm.specs.backups import check_plan, credentials, set_keep
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import BackupRepository
 
 from orchestrator.api.generic import PLAIN
 from orchestrator.controllers.volumes.backups import RETRY, due_at
@@ -73,22 +69,6 @@ def test_a_missing_backup_is_a_finding() -> None:
     (found,) = backup_findings(snapshot, 2 * DAY + LATE + 1)
     assert (found.kind, found.severity) == ("backup-missing", "warning")
     assert found.problem == "was last backed up at 1970-01-02 00:00 UTC: it is on w1, which is down"
-
-
-@pytest.mark.slow
-async def test_retention_removes_only_old_backups_of_this_swarm(tmp_path: Path) -> None:
-    def restic(cluster_id: str, secret: bytes = b"RESTIC_PASSWORD=a") -> Restic:
-        plan = types.BackupPlan(target=str(tmp_path), keep_last=1)
-        return Restic(BackupRepository(plan=plan, volume="data", secret=secret, cluster_id=cluster_id))
-
-    await restic("ours").prepare()
-    for day, cluster_id in enumerate(("earlier", "ours", "ours"), 1):
-        (tmp_path / f"day{day}").touch()
-        await restic(cluster_id).back_up(tmp_path / f"day{day}", day * DAY)
-    await restic("ours").remove_old()
-    assert [each.contents_at.seconds for each in await restic("ours").backups()] == [DAY, 3 * DAY]
-    with pytest.raises(FailedPrecondition, match="wrong password"):
-        await restic("ours", b"RESTIC_PASSWORD=b").prepare()
 
 
 def test_the_password_of_backups_cannot_be_rotated_away_but_can_be_put_back() -> None:

@@ -1,10 +1,11 @@
-"""The real restic, with directories and a stand-in for S3: no fault costs earlier backups, and restores are exact."""
+"""The restic of Debian 12 and 13, with directories and S3: no fault costs earlier backups, and restores are exact."""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
 import os
+import subprocess
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -17,18 +18,26 @@ from swarm.host.restic import Restic
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan
 
+from agent.network.kernel import namespaces
+from tests.support import s3
+from tests.support.programs import program
+
 pytestmark = pytest.mark.slow
 
-SECRET = b"RESTIC_PASSWORD=a\nAWS_ACCESS_KEY_ID=made-up\nAWS_SECRET_ACCESS_KEY=made-up\nAWS_DEFAULT_REGION=us-east-1"
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs mounts or namespaces")
+SECRET = f"RESTIC_PASSWORD=a\n{s3.KEYS}AWS_DEFAULT_REGION=us-east-1"
+DAY = 24 * 3600
 
 
-def restic(target: object, *, has_backups: bool = False) -> Restic:
+def restic(target: object, *, has_backups: bool = False, secret: str = SECRET, cluster_id: str = "ours") -> Restic:
     plan = BackupPlan(target=str(target), keep_last=1)
-    return Restic(BackupRepository(plan=plan, volume="data", secret=SECRET, cluster_id="ours", has_backups=has_backups))
+    return Restic(
+        BackupRepository(
+            plan=plan, volume="data", secret=secret.encode(), cluster_id=cluster_id, has_backups=has_backups
+        )
+    )
 
 
-class S3(ThreadingHTTPServer):
+class FaultyS3(ThreadingHTTPServer):
     """Answers every read of an object with `status`, and notes which objects are written."""
 
     def __init__(self) -> None:
@@ -38,7 +47,7 @@ class S3(ThreadingHTTPServer):
 
 
 class _S3Request(BaseHTTPRequestHandler):
-    server: S3
+    server: FaultyS3
 
     def do_GET(self) -> None:
         self._answer(200 if self.path.rstrip("/") == "/bucket" else self.server.status)
@@ -61,11 +70,37 @@ class _S3Request(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def s3() -> Iterator[S3]:
-    with S3() as server:
+def faulty() -> Iterator[FaultyS3]:
+    with FaultyS3() as server:
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.shutdown()
+
+
+@pytest.fixture(autouse=True, params=["debian12", "debian13"])
+def version(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(program("restic", request.param).parent), prepend=":")
+
+
+@pytest.fixture
+def offline(tmp_path: Path) -> Iterator[None]:
+    """Runs the test in a network namespace that has only loopback."""
+    host = namespaces.current_namespace()
+    try:
+        namespaces.create(tmp_path / "namespace")
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        yield
+    finally:
+        namespaces.enter(host)
+        os.close(host)
+        namespaces.delete(tmp_path / "namespace")
+
+
+@pytest.fixture
+def bucket(offline: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """A bucket of a real server. It does not exist yet."""
+    with s3.serving(tmp_path_factory.mktemp("s3"), "127.0.0.1") as server:
+        yield f"{server}/vault"
 
 
 @pytest.fixture
@@ -81,16 +116,51 @@ def content(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize(("status", "has_backups"), [(403, False), (400, False), (404, True)])
-async def test_a_fault_of_s3_never_creates_a_repository(s3: S3, status: int, has_backups: bool) -> None:
-    s3.status = status
+async def test_a_fault_of_s3_never_creates_a_repository(faulty: FaultyS3, status: int, has_backups: bool) -> None:
+    faulty.status = status
     with pytest.raises(FailedPrecondition):
-        await restic(s3.target, has_backups=has_backups).prepare()
-    assert not s3.written
+        await restic(faulty.target, has_backups=has_backups).prepare()
+    assert not faulty.written
 
 
-async def test_the_first_backup_to_s3_creates_the_repository(s3: S3) -> None:
-    await restic(s3.target).prepare()
-    assert "/bucket/volumes/data/config" in s3.written
+@pytest.mark.root
+async def test_a_backup_goes_to_a_new_bucket_and_comes_back(bucket: str, content: Path, tmp_path: Path) -> None:
+    with pytest.raises(FailedPrecondition, match="earlier backups is missing"):
+        await restic(bucket, has_backups=True).prepare()
+    await restic(bucket).prepare()
+    (content / "day").write_text("monday")
+    made = await restic(bucket).back_up(content, DAY)
+    wrong_key = f"RESTIC_PASSWORD=a\n{s3.KEYS.replace('umbrellas', 'wrong')}"
+    with pytest.raises(FailedPrecondition, match=r"vault: unable to open config file: .*signature"):
+        await restic(bucket, secret=wrong_key).prepare()
+    assert await restic(bucket).backups() == [made]
+    await restic(bucket).restore(made.id, tmp_path / "back")
+    assert (tmp_path / "back/content/day").read_text() == "monday"
+
+
+@pytest.mark.root
+@pytest.mark.exhaustive
+async def test_the_retention_spares_the_backups_of_another_swarm(bucket: str, tmp_path: Path) -> None:
+    await restic(bucket).prepare()
+    for day, cluster_id in enumerate(("theirs", "ours", "ours"), start=1):
+        (tmp_path / f"day{day}").write_text(str(day))
+        await restic(bucket, cluster_id=cluster_id).back_up(tmp_path / f"day{day}", day * DAY)
+    await restic(bucket).remove_old()
+    assert [each.contents_at.seconds for each in await restic(bucket).backups()] == [DAY, 3 * DAY]
+    with pytest.raises(FailedPrecondition, match=r"vault: wrong password.*put the earlier RESTIC_PASSWORD back"):
+        await restic(bucket, secret=f"RESTIC_PASSWORD=b\n{s3.KEYS}").prepare()
+
+
+@pytest.mark.root
+@pytest.mark.exhaustive
+async def test_a_server_that_is_down_is_named_as_the_reason(offline: None) -> None:
+    with pytest.raises(FailedPrecondition, match="connection refused"):
+        await restic(f"s3:http://127.0.0.1:{s3.PORT}/vault").backups()
+
+
+async def test_an_error_of_a_listing_is_plain_text(target: Path) -> None:
+    with pytest.raises(FailedPrecondition, match=r"my target: [\w :]*unable to open config file: .* or directory$"):
+        await restic(target).backups()
 
 
 async def test_a_repository_that_lost_its_config_gets_no_new_key(target: Path) -> None:
@@ -115,6 +185,7 @@ async def test_no_backup_goes_to_a_bare_mount_point(
     assert [path.name for path in target.rglob("*")] == ["below"]
 
 
+@pytest.mark.exhaustive
 async def test_a_restore_keeps_holes_link_targets_and_times(target: Path, content: Path, tmp_path: Path) -> None:
     with (content / "image").open("wb") as image:
         image.seek(20_000_000)
@@ -134,7 +205,8 @@ async def test_a_restore_keeps_holes_link_targets_and_times(target: Path, conten
         assert (back / name).lstat().st_mtime_ns == (content / name).lstat().st_mtime_ns
 
 
-@needs_root
+@pytest.mark.root
+@pytest.mark.exhaustive
 async def test_a_restore_that_does_not_fit_fails(target: Path, content: Path, tmp_path: Path) -> None:
     (content / "table").write_bytes(os.urandom(2_000_000))
     await restic(target).prepare()
@@ -147,7 +219,8 @@ async def test_a_restore_that_does_not_fit_fails(target: Path, content: Path, tm
         await run(["umount", tmp_path / "back"])
 
 
-@needs_root
+@pytest.mark.root
+@pytest.mark.exhaustive
 async def test_the_lock_of_a_lost_host_fails_no_backup(target: Path, content: Path) -> None:
     await restic(target).prepare()
     line = 'echo other > /proc/sys/kernel/hostname && exec restic --quiet --no-cache -r "$0" backup --stdin'
