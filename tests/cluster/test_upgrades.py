@@ -29,7 +29,7 @@ from tests.support.waiting import eventually
 NEW = Program()
 PORT = 8300
 KINDS = {1: ("node", "network", "service"), 3: ("node", "network", "service", "secret", "config", "volume")}
-KINDS[4] = KINDS[3]
+KINDS[5] = KINDS[4] = KINDS[3]
 
 
 class Traffic:
@@ -252,8 +252,10 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
     if level >= 4:
         check_copies(lab)
     check_images(lab, tmp_path)
-    check_old_manager(program, lab)
-    check_old_worker(program, lab)
+    if level < features.SUPPORTED:
+        check_old_manager(program, lab)
+    if level < features.ENCRYPTION:
+        check_old_worker(program, lab)
 
 
 def test_standalone_containers_are_adopted_in_both_directions(tmp_path: Path) -> None:

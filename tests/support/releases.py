@@ -7,11 +7,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import grpc_tools
 import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
+from grpc_tools import protoc
 
 ROOT = Path(__file__).parents[2]
-# The commit of each release, by its feature level. When you raise `features.SUPPORTED`, add the release before it.
-RELEASES = {1: "0cde787", 3: "310f940", 4: "1df8cc12"}
+# The commit of each release, by its feature level. Adding one freezes the stored formats of its level.
+RELEASES = {1: "0cde787", 3: "310f940", 4: "1df8cc12", 5: "6b4fd465"}
 
 
 def unpack(commit: str, target: Path, *paths: str) -> Path:
@@ -31,12 +34,22 @@ def unpack(commit: str, target: Path, *paths: str) -> Path:
     return target
 
 
+def descriptors(level: int, directory: Path) -> FileDescriptorSet:
+    """The compiled .proto files of the release with this feature level. Each comes after those that it imports."""
+    root = unpack(RELEASES[level], directory / str(level), "proto/swarm/v1")
+    sources = [str(path) for path in sorted(root.glob("proto/swarm/v1/*.proto"))]
+    include, result = Path(grpc_tools.__file__).parent / "_proto", root / "descriptors"
+    assert protoc.main(["protoc", f"-I{root}/proto", f"-I{include}", "--include_imports", f"-o{result}", *sources]) == 0
+    return FileDescriptorSet.FromString(result.read_bytes())
+
+
 def source(level: int, directory: Path, *paths: str) -> Path:
     """Unpacks the release with this feature level, and patches it so that it runs on today's kernels."""
     root = unpack(RELEASES[level], directory, *paths)
-    # New kernels refuse what nftables 1.0.6 makes of this rule, so the release could not start. The meaning is the same.
-    rules = root / "agent/network/host_rules.py"
-    rules.write_text(rules.read_text().replace("meta l4proto . th dport . ip", "ip protocol . th dport . ip"))
+    if level < 5:
+        # New kernels refuse what nftables 1.0.6 makes of this rule, so the release could not start. The meaning is the same.
+        rules = root / "agent/network/host_rules.py"
+        rules.write_text(rules.read_text().replace("meta l4proto . th dport . ip", "ip protocol . th dport . ip"))
     return root
 
 

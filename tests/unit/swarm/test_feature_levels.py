@@ -6,29 +6,22 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import grpc_tools
 import pytest
 from google.protobuf import descriptor_pb2
-from grpc_tools import protoc
 from swarm.errors import FailedPrecondition
 from swarm.feature_levels import Need, check_managers, known_to_nodes, level_of_node, needed_level
 from swarm.v1 import control_pb2, inside_pb2, overview_pb2, system_pb2, types_pb2
 from swarm.v1.options_pb2 import known_since
 
 from orchestrator.store import features
-from tests.support.releases import RELEASES, unpack
+from tests.support.releases import RELEASES, descriptors
 
 
-def fields_of(release: Path) -> dict[str, set[str]]:
+def fields_of(release: descriptor_pb2.FileDescriptorSet) -> dict[str, set[str]]:
     """The names of all fields, by message."""
-    sources = [str(path) for path in sorted(release.glob("proto/swarm/v1/*.proto"))]
-    include = Path(grpc_tools.__file__).parent / "_proto"
-    result = release / "descriptors"
-    assert protoc.main(["protoc", f"-I{release}/proto", f"-I{include}", f"-o{result}", *sources]) == 0
-    files = descriptor_pb2.FileDescriptorSet.FromString(result.read_bytes()).file
     return {
         f"{file.package}.{message.name}": {field.name for field in message.field}
-        for file in files
+        for file in release.file
         for message in file.message_type
     }
 
@@ -52,12 +45,12 @@ def requests() -> Iterator[Any]:
 
 def test_every_new_field_of_a_request_says_since_when_it_is_known(tmp_path: Path) -> None:
     """If this fails: see proto/swarm/v1/options.proto."""
-    released = {level: fields_of(unpack(commit, tmp_path / commit, "proto")) for level, commit in RELEASES.items()}
+    released = {level: fields_of(descriptors(level, tmp_path)) for level in RELEASES}
     wrong = []
     for message in requests():
         for field in message.fields:
             known = [level for level, fields in released.items() if field.name in fields.get(message.full_name, ())]
-            first = min(known, default=features.SUPPORTED)
+            first = min(known, default=max(RELEASES) + 1)
             # A message that is new as well is only sent in a new field or by a new call.
             older = any(message.full_name in fields for level, fields in released.items() if level < first)
             options = field.GetOptions()
@@ -69,7 +62,7 @@ def test_every_new_field_of_a_request_says_since_when_it_is_known(tmp_path: Path
 
 
 def test_each_release_is_in_the_table() -> None:
-    assert max(RELEASES) == features.SUPPORTED - 1, "add the last release to tests/support/releases.py"
+    assert features.SUPPORTED - max(RELEASES) in (0, 1), "add the last release to tests/support/releases.py"
 
 
 def test_a_message_needs_the_level_of_its_newest_field() -> None:
