@@ -35,10 +35,10 @@ DOCUMENT = Path(__file__).parents[1] / "docs/reference/commands.md"
 ABOUT = """\
 <!-- tests/command_reference.py writes this file -->
 
-# Reference
+# Commands, limits and metrics
 
 [Limits](#limits), [metrics](#metrics), and all [commands](#swarmctl) with their arguments and flags, as `--help` shows them.
-See also the [exit codes](../guides/operating.md#exit-codes), and [what differs from Docker](docker.md).
+See also the [exit codes](exit-codes.md), and [what differs from Docker](docker.md).
 """
 
 
@@ -64,7 +64,7 @@ LIMITS = {
         ("revisions that are kept", reaper.KEPT_REVISIONS),
         ("runs of a scheduled job at the same time", runs.MAX_CONCURRENT_RUNS),
     ),
-    "Containers that people run by hand": (
+    "Standalone containers": (
         ("exposed ports; each port of a range counts", ports.MAX_CONTAINER_PORTS),
         (
             "published ports: through Docker's API; with `swarmctl`",
@@ -80,9 +80,9 @@ LIMITS = {
         ("subnet of a network", f"/{networks.SMALLEST_PREFIX} to /{networks.LONGEST_PREFIX}"),
         ("one option of a volume", f"{volumes.MAX_OPTION:,} characters"),
         ("logins for registries", credentials.MAX_LOGINS),
-        ("certificates of people and servers", certificates.MAX_CERTIFICATES),
+        ("certificates of users and servers", certificates.MAX_CERTIFICATES),
         ("address pools of the swarm", clusters.MAX_POOLS),
-        ("ended tasks that are kept for each slot (`--task-history-limit`)", clusters.MAX_HISTORY),
+        ("exited tasks that are kept for each slot (`--task-history-limit`)", clusters.MAX_HISTORY),
         ("events that are kept, of each action of each type", history.MAX_EVENTS),
     ),
     "Compose files": (
@@ -120,7 +120,7 @@ def document() -> str:
 
 def _limits() -> Iterator[str]:
     yield "## Limits\n"
-    yield "The most that the swarm accepts. [Identity](../internals/identity.md#limits) has the limits of connections.\n"
+    yield "The most that the swarm accepts. [Certificates and rights](identity.md#limits) has the limits of connections.\n"
     for title, rows in LIMITS.items():
         yield f"| {title} | at most |\n| --- | --- |"
         yield from (f"| {what} | {f'{value:,}' if isinstance(value, int) else value} |" for what, value in rows)

@@ -1,24 +1,37 @@
-"""Runs the commands of docs/guides/operating.md that need no other host than those of a lab, in the order of the guide."""
+"""Runs the commands of the guides from a first service to the recovery of a volume."""
 
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 from pathlib import Path
 
+from tests import ROOT
 from tests.support.lab import MONITOR, SWARMCTL, TestLab
 from tests.support.waiting import eventually
 
-GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/operating.md").read_text()
+STACK = "docs/guides/stacks.md#deploy-a-stack"
+PARTS = (
+    "docs/guides/services.md#run-a-service",
+    STACK,
+    "docs/guides/observing.md#everyday-commands",
+    "docs/guides/backups.md#back-up-to-a-file",
+    "docs/guides/recovery.md#a-volume-was-lost",
+)
 IMAGES = ("nginx", "nginx:1.27", "redis")  # names that the guide uses for what is the lab's own image here
 ENDLESS = ("swarmctl watch", "swarmctl dashboard", "--follow")
 
 
+def text_of(part: str) -> str:
+    """The section that a link leads to."""
+    page, _, anchor = part.partition("#")
+    sections = (ROOT / page).read_text().split("\n## ")
+    return next(text for text in sections if text.lower().replace(" ", "-").startswith(f"{anchor}\n"))
+
+
 def commands_of(part: str) -> list[str]:
-    """The `swarmctl` commands after a heading or after a sentence in bold type, up to the next one."""
-    parts = re.split(r"^(?:## |\*\*)", GUIDE, flags=re.MULTILINE)
-    blocks = next(text for text in parts if text.startswith(part)).split("```")[1::2]
+    """The `swarmctl` commands of a section that exit by themselves."""
+    blocks = text_of(part).split("```")[1::2]
     lines = [line.partition("  #")[0].strip() for block in blocks for line in block.splitlines()]
     return [line for line in lines if line.startswith("swarmctl ") and not any(word in line for word in ENDLESS)]
 
@@ -27,7 +40,7 @@ def test_the_guide_can_be_followed(lab: TestLab, tmp_path: Path) -> None:
     for image in IMAGES:
         lab.swarmctl("image", "tag", "web", image)
         lab.swarmctl("image", "push", "--quiet", image)
-    (tmp_path / "compose.yaml").write_text(GUIDE.partition("```yaml\n")[2].partition("```")[0])
+    (tmp_path / "compose.yaml").write_text(text_of(STACK).partition("```yaml\n")[2].partition("```")[0])
     path = f"{SWARMCTL.parent}:{os.environ['PATH']}"
     environment = {**os.environ, "SWARM_LAB": lab.name, "SWARM_NODE": lab.leader(), "PATH": path}
 
@@ -41,7 +54,7 @@ def test_the_guide_can_be_followed(lab: TestLab, tmp_path: Path) -> None:
         return True
 
     try:
-        for part in ("Deploy", "Observe", "The state of the swarm", "Volumes", "A volume was lost"):
+        for part in PARTS:
             commands = commands_of(part)
             assert commands, part
             for command in commands:

@@ -1,4 +1,4 @@
-"""Runs the commands of the README's tour and compares their output with the README."""
+"""Runs the commands of the tour that the README leads to, and compares their output with the page."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from pathlib import Path
 from tests.support.lab import SWARMCTL, TestLab
 from tests.support.waiting import eventually
 
-README = Path(__file__).resolve().parents[2] / "README.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/guides/lab.md"
 
 
 def tour() -> list[tuple[str, list[str]]]:
-    """The steps of the tour: (command, the output lines that the README shows)."""
-    block = next(part for part in README.read_text().split("```") if "$ swarmctl node ls" in part)
+    """The steps of the tour: (command, the output lines that the page shows)."""
+    block = next(part for part in PAGE.read_text().split("```") if "$ swarmctl node ls" in part)
     steps: list[tuple[str, list[str]]] = []
     for line in block.strip().splitlines():
         if line.startswith("$ "):

@@ -1,4 +1,4 @@
-"""The mesh: WireGuard tunnels between all nodes, which carry the encrypted networks (docs/guides/encryption.md).
+"""The mesh: WireGuard tunnels between all nodes, which carry the encrypted networks (docs/internals/mesh.md).
 
 * `plane` applies views and reports the node's status. `plan` decides which peers each device has, and `steps`
   when a step of a rotation is finished.

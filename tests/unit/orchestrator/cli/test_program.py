@@ -163,7 +163,7 @@ def test_words_that_make_no_sense_are_no_defect(
 
 
 def test_the_exit_codes_are_documented() -> None:
-    text = (ROOT / "docs/guides/operating.md").read_text()
+    text = (ROOT / "docs/reference/exit-codes.md").read_text()
     documented = {int(code) for code in re.findall(r"^\| (\d+) \|", text, re.MULTILINE)}
     kinds = [kind for kind in vars(swarm.errors).values() if isinstance(kind, type) and issubclass(kind, SwarmError)]
     assert {kind.exit_code for kind in kinds} | {0, 2, 130} <= documented

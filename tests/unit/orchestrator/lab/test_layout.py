@@ -21,8 +21,8 @@ def test_a_plan_names_managers_first_and_counts_addresses_from_one() -> None:
     assert layout.registry == "198.18.0.253:5000"
 
 
-def test_the_readme_shows_the_addresses_of_a_first_lab() -> None:
-    shown = re.findall(r"198\.18\.\d+\.\d+", (ROOT / "README.md").read_text())
+def test_the_tour_shows_the_addresses_of_a_first_lab() -> None:
+    shown = re.findall(r"198\.18\.\d+\.\d+", (ROOT / "docs/guides/lab.md").read_text())
     subnet = plan("t", 3, 2, []).subnet
     assert shown
     assert [address for address in shown if ipaddress.IPv4Address(address) not in subnet] == []
