@@ -1,4 +1,7 @@
-"""The files and directories of this host that a container gets: /etc files, and the sources of its mounts."""
+"""The files and directories of this host that a container gets: /etc files, and the sources of its mounts.
+
+The /etc files are on disk, because containers may write to them, and /run is small and shared by all daemons.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,9 @@ deletes the oldest output. It may also compress the closed files. The limits cou
 conmon's own limit is at least MONITOR_LIMIT, so that it cannot go through the links faster than we make them. A file that
 grew beyond its size in a burst is shortened later. Without the agent the disk use stays bounded: two files of conmon's limit
 are kept, and a third one is replaced again and again.
+
+A process for each container could rotate exactly, but would cost memory and start time, and its failure would lose all
+output.
 """
 
 from __future__ import annotations

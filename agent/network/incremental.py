@@ -2,6 +2,8 @@
 
 Every agent hears of every node that joins. If each then went through all nodes, a join would cost the swarm the square
 of its size.
+
+With a list of changes instead, each reader would have to handle skipped views and failed steps.
 """
 
 from __future__ import annotations

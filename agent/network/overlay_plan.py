@@ -8,6 +8,9 @@ neighbour entry (IP address to MAC).
 A network with large services is different, because the host must answer endpoints that it does not know. Every address
 that is not on this host has a neighbour entry, since MACs follow from addresses. The tunnel device learns the tunnel
 ends from arriving packets. If an endpoint leaves the view, its entry stays as a learned one, so open connections continue.
+
+One gateway address per network. The bridge on every host has the same address. So a container needs only one interface per
+network, and no extra one for the outside.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """How a node joins a swarm (`join`) or creates one (`init`).
 
 A failed attempt is undone, so that the next one starts on a clean host.
+
+Users say that a host is behind NAT; we only warn. A translated source does not prove that the host is unreachable: it may
+have a VPN or forwarded ports.
 """
 
 from __future__ import annotations

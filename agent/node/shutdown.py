@@ -7,6 +7,9 @@
 3. It stops its manager, which hands over its leadership, its proxy and the other helpers.
 
 The first step needs a quorum, and is skipped without one. Every wait is bounded.
+
+A real drain would move volumes, and overwrite the operator's availability. Replacements start first unless the service
+names an order, so that an unattended reboot does not take a single replica down.
 """
 
 from __future__ import annotations

@@ -6,4 +6,9 @@
 * `traffic` counts and logs requests.
 
 Of the agent, it imports only `agent.network.kernel`, `agent.logs` and `agent.host`.
+
+The proxy reaches tasks on the ingress network, which every host has, and on which tasks cannot open connections. A virtual
+IP would hide the tasks, which weights, cookies and draining need.
+
+There is no floating address: VRRP works in few clouds, and each provider has its own API.
 """

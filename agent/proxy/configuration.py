@@ -8,6 +8,12 @@ over the ports, and the old one finishes its open requests and WebSockets. The o
 of clients. It passes their next request to the new process, so it never uses its outdated routes and tasks.
 
 All paths are relative to the proxy's directory.
+
+Ambiguous paths are refused, not normalized. Frameworks disagree on `..`, `//`, `;` and encoded slashes, and some need them
+unchanged.
+
+The `Host` need not match the TLS name. Browsers reuse an HTTP/2 connection for all names of its certificate, and outer load
+balancers for all sites. No guard depends on the TLS name.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ The command is a child of the OCI runtime, and killing the runtime would leave t
 module first kills those of the runtime's children that are in the container. If another process kills the runtime, the
 command gets another parent. Then the runtime's pid file says which process it is. It is killed at once, or at the timeout
 if it holds our pipe open, as it does with crun.
+
+Health checks use this instead of a holder process, which would cost a Python interpreter for each check.
 """
 
 from __future__ import annotations

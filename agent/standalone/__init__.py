@@ -6,4 +6,6 @@
 * `names`, `links`, `validation`, `attach`: what only standalone containers have.
 
 It starts and stops containers only through `agent.containers`, and does not import `agent.tasks`.
+
+They are described by a `TaskSpec`, as tasks are. A message of their own would repeat fifty fields and their translation.
 """

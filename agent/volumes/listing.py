@@ -8,6 +8,8 @@ A file that is not settled (`capture.settle`) can change even without a new ctim
 
 The work on each file runs in separate processes (`main`), so that several cores can share it. This module therefore imports
 little.
+
+inotify and fanotify would be quicker, but they miss writes to mapped files, which would silently damage a database's copy.
 """
 
 from __future__ import annotations

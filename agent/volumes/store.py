@@ -5,6 +5,9 @@ has options. A volume is the directory STATE/volumes/NAME, and `.NAME.spec` besi
 directory lists the volumes that the container uses. So a restarted agent still knows which volumes are in use.
 
 Each volume has a lock. Creating, removing, copying or replacing a volume takes it, and containers that need it wait.
+
+The node reports the volumes that it used last. So a service that is created again finds its data, even if this node is
+down.
 """
 
 from __future__ import annotations

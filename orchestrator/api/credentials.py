@@ -2,6 +2,8 @@
 
 The name of a login is the name of its registry, so there is one login for each. All nodes get all logins with the settings of
 their sessions. Every node may have to pull from any registry, and only the nodes know which mirrors they use.
+
+A service's own login is not part of its spec, because specs are on the nodes' disks, in revisions and in many responses.
 """
 
 from __future__ import annotations

@@ -11,6 +11,8 @@ carry the same request id, so the managers apply it only once.
     any other error                                  final       final
 
 Waiting is pointless if no endpoint has a server that could handle the call. The call then fails after one round.
+
+The CLI blocks, because asyncio would slow its start, and Docker's API is asynchronous. Both execute this policy.
 """
 
 from __future__ import annotations

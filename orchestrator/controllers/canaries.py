@@ -2,6 +2,8 @@
 
 The controllers treat a canary like a second service whose update never ends (`canary_state`). So its tasks are restarted and
 moved like all others, and fail like the new tasks of an update. After `service promote` they serve until the update ends.
+
+The service keeps its spec, so scaling, Docker's clients and Compose files need not know of canaries.
 """
 
 from __future__ import annotations

@@ -6,6 +6,11 @@ it. So two live nodes are at most one step apart, and each holds the key with wh
 the store, so a new leader continues a rotation.
 
 Reports never choose the step. After the restore of a snapshot, nodes go back to the stored step and create new keys for it.
+
+The wait for a live node has no timeout, because the next step would cut it off while it runs tasks.
+
+A missing key keeps new tasks away from a node, but stops no running task. Otherwise turning encryption on would replace all
+tasks. Requests avoid a node's tasks only once it reports that it cannot encrypt, because all nodes lack a key at first.
 """
 
 from __future__ import annotations

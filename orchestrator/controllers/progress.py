@@ -3,6 +3,8 @@
 A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task
 completed and is not restarted. A change has converged when all slots have, no update is in progress, and the tasks have run
 for the monitor period. The monitor period catches processes that fail soon after their start.
+
+The managers decide this, so that clients need no copy of the rules for restarts.
 """
 
 from __future__ import annotations

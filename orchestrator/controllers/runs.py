@@ -9,6 +9,8 @@ happens if an earlier run has not ended:
 * forbid: the new run waits until the earlier one has ended.
 * allow: the runs run concurrently.
 * replace: the new run stops the earlier ones. If several runs are late, only the latest starts.
+
+The desired state of a job's tasks is RUNNING, not COMPLETE as in Docker. So agents need no special case for jobs.
 """
 
 from __future__ import annotations

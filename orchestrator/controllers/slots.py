@@ -13,6 +13,8 @@ can continue it.
 
 In a full network, a successor can neither be prepared nor started first. The old task stops when the limiter allows it, and the
 successor gets its address.
+
+Start-first waits for the monitor period, unlike in Docker, so that a version that crashes after a second causes no outage.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Nodes that cannot encrypt or do it slowly, key rotations that hang, and nodes that need the mesh or its relay."""
+"""Nodes that cannot encrypt or do it slowly, key rotations that hang, and nodes that need the mesh or its relay.
+
+`wireguard-go` is a note, not a problem. Everything works with it, and some hosts cannot change their kernel.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Creates the swarm's keys for sites, and signs certificates with the internal CA.
 
 The internal CA is not the cluster's. So a browser that trusts it trusts no node, and a site's key opens no cluster port.
+
+It also survives a rotation of the cluster's CA, so users import it only once.
 """
 
 from __future__ import annotations

@@ -12,6 +12,8 @@ a new session, which shows the managers which CA signed it.
 
 A node that is down delays the last step until it returns, is removed, or its certificate has expired. Pure except for
 `RotationKeeper`.
+
+Distributing the new CA first would take two rounds, and lock out nodes that miss the first.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Signs certificates on a thread, so that many joining hosts do not block the manager's event loop."""
+"""Signs certificates on a thread, so that many joining hosts do not block the manager's event loop.
+
+A process for each signature would save some memory, but would make joining slow.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Looks up the swarm's own images. Pure.
 
 The id of an `Image` is the digest that services pin: the image id if it has one platform, else the digest of its index.
+
+There is one `Image` for each digest, not for each name, so an image that a revision pins outlives its tag.
 """
 
 from __future__ import annotations

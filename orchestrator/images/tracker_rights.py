@@ -1,4 +1,9 @@
-"""Decides which images a node may fetch from other nodes, and which nodes probably have an image. Pure."""
+"""Decides which images a node may fetch from other nodes, and which nodes probably have an image. Pure.
+
+A relayed pull or build opens all of the swarm's own images to its node. Only the node parses the Dockerfile, so the manager
+does not know which ones it needs. An administrator who builds on a worker already trusts it with the sources and the
+build's secrets.
+"""
 
 from __future__ import annotations
 

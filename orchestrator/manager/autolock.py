@@ -3,6 +3,9 @@
 `AutoLock` runs in each manager. It stores the manager's keys on disk as the replicated cluster object demands:
 encrypted with the current unlock key, or in plain form. A starting manager calls `wait_until_unlocked`. If its keys are locked,
 it only listens on the local socket, and refuses every call except `Unlock`.
+
+The agent continues with a worker's certificate, so a locked manager's node keeps its tasks. That gives a thief no more than
+any worker's disk.
 """
 
 from __future__ import annotations

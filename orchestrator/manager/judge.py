@@ -2,6 +2,9 @@
 
 `controllers.judging` decides. The verdicts go to the tasks in the store, where the controllers find them. The agents keep the
 figures, so a new leader judges the same. A proxy that does not answer adds no requests, and too few requests pass a task.
+
+A verdict on the service would change its version, and clients' updates would conflict. Without a verdict an update
+continues after 10 seconds: a broken proxy must not block a repair.
 """
 
 from __future__ import annotations

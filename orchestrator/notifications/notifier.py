@@ -1,4 +1,9 @@
-"""Runs the notifications. The leader reports problems; any manager can report that there is no leader."""
+"""Runs the notifications. The leader reports problems; any manager can report that there is no leader.
+
+Notifications are reconciled, not queued. The store holds the problems that the receiver was notified of. A lasting
+difference from the current findings becomes the next message. So a new leader repeats nothing, a receiver that was down
+gets one message with the current state, and no backlog builds up.
+"""
 
 from __future__ import annotations
 

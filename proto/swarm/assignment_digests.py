@@ -4,6 +4,8 @@ A section is a part of the assignments that many nodes share: some peers, a netw
 
 An agent's hello has a digest of each section that it holds. The manager sends only the sections that differ. Both
 sides compute digests from the serialized objects. If their versions serialize differently, the section is sent again.
+
+A stored version number would not do: it could be wrong after an older release wrote the agent's file.
 """
 
 from __future__ import annotations

@@ -1,6 +1,11 @@
 """The rules of the mesh that managers and agents share: its addresses, its MTU and the steps of a key rotation.
 
 The mesh is the WireGuard tunnels between all nodes. The VXLAN packets of encrypted networks travel inside it.
+
+Two WireGuard devices take turns. A device has one private key, and replacing it loses packets until each peer knows the new
+one. The price is a second UDP port.
+
+The mesh has IPv4 addresses: IPv6 would cost 20 bytes of each packet, and some hosts turn it off.
 """
 
 from __future__ import annotations

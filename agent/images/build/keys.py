@@ -3,6 +3,9 @@
 A key covers the identity of the parent's result, the operation, and the digests of the files that the step copies or
 mounts. It does not cover where these files come from, so a stage that runs again with the same output leaves its
 readers cached.
+
+A result's identity is random, because a command may give another result each time. A digest would have to read every
+result.
 """
 
 from __future__ import annotations

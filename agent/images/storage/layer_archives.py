@@ -4,6 +4,8 @@ The store keeps no archives. But for each layer it has a file in the format of t
 the archive (headers and padding), or the name and size of a file whose content comes next.
 
 Hold the prune lock while you read.
+
+Keeping the registry's blobs instead would take 45 % more disk, and images that earlier releases stored have none.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ STATE/rootfs/ID or STATE/engine/rootfs/ID contains:
 * `merged`: the mount point. If the host does not support overlays here, it holds a copy of the image instead.
 * `upper` and `work`: the files that the container writes
 * `image`: the id of the image, so that a restarted agent knows which images are in use
+
+The agent mounts it itself, because buildah would need two slow calls for each container.
 """
 
 from __future__ import annotations

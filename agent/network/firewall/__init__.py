@@ -8,4 +8,6 @@ that accepts this mark (`openings`). If our table is gone, nothing is marked and
 * `table`, `openings`, `problems`: our table, the rules for foreign chains, and what is still blocked (pure)
 * `host`, `firewalld`: run nft, iptables and firewall-cmd
 * `keeper`: follows the swarm's setting, its members and other programs' changes
+
+The rule is not written into the firewalls' configuration files, because those are the operator's.
 """

@@ -2,6 +2,8 @@
 
 The answer may be a false alarm, so the caller compares the kernel with what it wants. The common changes of this process
 raise none: nftables names the process behind each transaction, and we move an interface to `REMOVAL_GROUP` before we delete it.
+
+Polling would copy each table every second, and the generation number of nftables also counts our own changes.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ A request on its socket is one line of JSON: the listeners of some publishers. T
 the open listeners. A port that another process has is left out, and the next request tries it again.
 
 After SIGTERM, or a request that leaves no listener, it closes its ports. It exits when its TCP connections have ended.
+
+The kernel has no NAT64, HAProxy has no UDP, and `socat` needs a process for each port and connection. The relay calls the
+host's own IPv4 port, so balancing and draining exist once. It uses about 21 MB, so it runs only if needed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A node's private keys for the mesh, and its last status. They are in the run directory, so a reboot ends them."""
+"""A node's private keys for the mesh, and its last status. They are in the run directory, so a reboot ends them.
+
+No disk or backup has them, and a rebooted node needs the managers for its tasks anyway.
+"""
 
 from __future__ import annotations
 

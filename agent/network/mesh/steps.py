@@ -1,6 +1,9 @@
 """Decides when this node has finished a step of the mesh. Pure: `now` is a monotonic clock.
 
 Only `Phase.LEARN` takes time. It ends when the next keys reach all nodes that the old ones reach.
+
+In a rotation, the node with the lower number begins the handshake, and after 8 seconds the other does too. Two handshakes
+at the same time both fail. But the first node may have finished the step before the two had any traffic.
 """
 
 from __future__ import annotations

@@ -13,6 +13,8 @@ Copies are reflinks if the file system has them (XFS, btrfs). Those share their 
 
 The files of a database never settle. Step 1 copies large ones anyway, and step 2 compares and writes only what differs. That is
 several times quicker than a new copy.
+
+The changed files are sent only after the thaw, because rsync takes many times longer for each file than `stat`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Freezes the containers of a volume while a copy takes the last changes, so that the copy is consistent."""
+"""Freezes the containers of a volume while a copy takes the last changes, so that the copy is consistent.
+
+Freezing the file system instead of the containers would also freeze the node's log.
+"""
 
 from __future__ import annotations
 

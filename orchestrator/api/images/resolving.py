@@ -2,6 +2,10 @@
 
 A name means the image that got it last: by being published, or on the host of a manager, as with `docker build`. The latter is
 published when a service uses it.
+
+Publishing at each `docker build` would miss the images that were built before `swarm init` or without a quorum, and would
+let every local experiment hide a name of Docker Hub. Workers are never asked, because root on a worker must not decide what
+other nodes run. Hosts report the age of a name, so their clocks need not agree.
 """
 
 from __future__ import annotations

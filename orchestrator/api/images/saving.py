@@ -2,6 +2,9 @@
 
 The manager fetches each layer once from a node that holds it, checks its digest and passes it on. If the node fails, another
 holder sends the rest.
+
+Saved images are a second file beside the snapshot. So the snapshot's format stays the same, the secrets stay in a small
+file, and other tools can read the images.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Most calls open a connection, which costs this manager 3 ms. If thousands began at once, they would all miss their deadlines,
 and the manager would serve no other calls meanwhile. So each command has a concurrency limit.
+
+Keeping all connections open would take too much memory.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Builds an image for several platforms at once, each part on a node of that platform, and joins the parts under one name."""
+"""Builds an image for several platforms at once, each part on a node of that platform, and joins the parts under one name.
+
+Emulation would need QEMU on the hosts, and is several times slower.
+"""
 
 from __future__ import annotations
 

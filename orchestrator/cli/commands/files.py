@@ -1,4 +1,10 @@
-"""`swarmctl secret | config`: the commands for secrets and configs, which services pass to their containers as files."""
+"""`swarmctl secret | config`: the commands for secrets and configs, which services pass to their containers as files.
+
+New content of a secret is a new version. A service's revision names one version, so a rollback also restores the old
+password or certificate. If content changed in place, a task that restarts during an update would get it too early.
+
+`secret update` updates the services one by one, because one log entry cannot hold a large config and all their specs.
+"""
 
 from __future__ import annotations
 

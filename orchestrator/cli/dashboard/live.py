@@ -1,4 +1,8 @@
-"""Sends what changes on a page to the browser, as server-sent events. `static/page.js` applies them."""
+"""Sends what changes on a page to the browser, as server-sent events. `static/page.js` applies them.
+
+The server renders each page from the state, compares it with the last one and sends the elements that differ. So a page
+looks the same when it is loaded and when it changes. There is no second copy of the rules in JavaScript.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Stopped services have no tasks until a user starts them again. This mode replaces the one in their spec."""
+"""Stopped services have no tasks until a user starts them again. This mode replaces the one in their spec.
+
+"Stopped" is a field of the service, not of its spec. Otherwise an update that sends a whole spec would start the service by
+accident. It is not "0 replicas" either: the number of replicas is kept, and global services can be stopped too.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 Each task has a small record of what it added to the mirrors, so that a change can undo this. Most status reports
 change neither the task's signature nor its phase, and cost nothing more. Pure.
+
+The last task serves until it exits. Without another task, taking it out of the load balancing early would only refuse
+connections that it could still serve. If that task ignores its stop signal, the outage would include the whole grace
+period.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ The worst delay until its round starts is therefore:
 
 After that, a session waits at most for one write to each other session. The dispatcher writes to `BATCH` sessions at a
 time, and lets short API calls finish between two batches (`CallPriority`).
+
+`RATE` is no hard limit, because the last of 3,000 agents would then learn of a stopping task after 15 s.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ The client opens two connections. On the first (`POST /grpc`) it calls us: `serv
    `LLBBridge.Return`.
 
 `swarmd` reads the Dockerfile and builds. It asks for what it needs in `Images.Solve` (`conversation`), as for `POST /build`.
+
+Without this protocol, the clients would start BuildKit in a privileged container, and the image would not reach the host's
+store.
 """
 
 ID_HEADER = "x-docker-expose-session-uuid"  # names a session

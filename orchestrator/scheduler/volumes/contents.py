@@ -2,6 +2,9 @@
 
 The one rule: nothing uses, copies or backs up contents while newer or diverged ones are known (`versions`). The knowledge
 comes from the nodes' reports, also those of nodes that are down, and from the latest backup.
+
+A conflict stops running tasks, because each further write would have to be merged by hand. The managers never switch to the
+newer contents: a node only reports them, and the operator may have restored the old state on purpose.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Keeps the memory of long-running processes small: limits their heaps, and returns freed memory to the system."""
+"""Keeps the memory of long-running processes small: limits their heaps, and returns freed memory to the system.
+
+Daemons also import the code for rare work inside the function that needs it. `test_footprint.py` lists these modules.
+"""
 
 from __future__ import annotations
 

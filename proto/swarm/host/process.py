@@ -2,6 +2,8 @@
 
 Every run has a deadline, takes its arguments as a list (no shell) and collects the output. If the deadline passes or
 the caller is cancelled, the whole process group is killed.
+
+Never fork after gRPC is loaded: it stops its threads first, and can wait forever for a busy one. `subprocess` uses vfork.
 """
 
 from __future__ import annotations

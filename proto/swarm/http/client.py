@@ -4,6 +4,8 @@ It sends exactly one request. It follows no redirect, reads no environment varia
 decides where credentials go. Its errors never quote the URL's path, a header or the response, which may hold secrets.
 
 Import it late: httpcore takes about 5 MiB.
+
+urllib3 blocks and has no Unix sockets. httpx adds only what we would turn off, and needs more memory.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ applies wherever its type occurs, so a new method needs no code here.
 
 The settings of services and containers, such as their commands and environment variables, are not hidden: passwords of
 programs belong in secrets. Fields that no caller sees, such as the data of secrets, are `Kind.hidden` in the store.
+
+Docker's API applies the rules itself, because an older `swarmd` or manager behind the sockets would not know them.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A call takes about ten iterations of the event loop. If each also has a slice of 30 ms, the caller waits for ten slices. So the
 work yields between two slices, and the call waits for one or two.
+
+An event loop with priorities would do this too, but would have to know gRPC's inner tasks.
 """
 
 from __future__ import annotations

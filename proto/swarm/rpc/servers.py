@@ -10,6 +10,8 @@ certificate expires or is revoked.
 The interceptor checks callers before it reads their request, which must arrive within REQUEST_TIMEOUT. Each worker, each
 user and each anonymous address has a limited number of concurrent calls. So a caller that leaves thousands of calls
 unfinished does not block the others. nftables limits the connections of each address (`agent.network.host.rules`).
+
+Enrolment has a port of its own, because a gRPC server in Python requires client certificates always or never.
 """
 
 from __future__ import annotations

@@ -6,4 +6,7 @@ needed `stages` and applies their instructions to a `state`: `settings` change t
 Every refusal is an InvalidArgument with file and line.
 
 May import `graph`, `files.attributes` and `swarm`.
+
+The parsers on PyPI lack arm64 wheels (`dockerfile`), maintenance (`dockerfile-parse`) or the expansion of variables
+(`e2b-dockerfile-utils`), and none plans a build. `tests/cluster/differential` compares ours with Docker.
 """

@@ -9,4 +9,6 @@ Images and contexts may contain any links. Each path is therefore resolved insid
 and no system call follows a link. That is safe because no other process writes to these trees meanwhile.
 
 Of `agent.images.build`, this package imports only `graph` and `client`.
+
+COPY runs in a thread, because a new process takes longer than most copies. ADD unpacks in a process, which can be limited.
 """
