@@ -1,0 +1,80 @@
+# `./dev docs` builds the manual with this file.
+site_name: swarmctl
+docs_dir: ..
+site_dir: ../../build/docs
+exclude_docs: /site/
+use_directory_urls: false
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+hooks: [hooks.py]
+theme:
+  name: material
+  font: false  # the site loads nothing from other hosts
+  features: [navigation.tabs, navigation.sections, navigation.footer, content.code.copy, search.highlight]
+markdown_extensions:
+  - pymdownx.superfences
+  - toc: {permalink: true}
+nav:
+  - Home: index.md
+  - Guides:
+      - Start:
+          - guides/lab.md
+          - guides/tutorial.md
+          - guides/servers.md
+      - Deploy:
+          - guides/stacks.md
+          - guides/services.md
+          - guides/jobs.md
+          - guides/secrets.md
+          - guides/https.md
+          - guides/networks.md
+          - guides/volumes.md
+          - guides/images.md
+          - guides/containers.md
+      - Operate:
+          - guides/production.md
+          - guides/security.md
+          - guides/access.md
+          - guides/encryption.md
+          - guides/observing.md
+          - guides/backups.md
+          - guides/upgrading.md
+          - guides/troubleshooting.md
+          - guides/recovery.md
+  - Reference:
+      - Commands, limits and metrics: reference/commands.md
+      - reference/exit-codes.md
+      - reference/docker.md
+      - reference/compose.md
+      - reference/services.md
+      - reference/logs.md
+      - reference/https.md
+      - reference/networking.md
+      - reference/encryption.md
+      - reference/volumes.md
+      - reference/backups.md
+      - reference/images.md
+      - reference/builds.md
+      - reference/containers.md
+      - reference/hosts.md
+      - reference/firewalls.md
+      - reference/upgrades.md
+      - reference/identity.md
+      - reference/observing.md
+      - reference/performance.md
+      - reference/glossary.md
+  - Internals:
+      - internals/architecture.md
+      - internals/decisions.md
+      - internals/extending.md
+      - internals/debugging.md
+      - internals/raft.md
+      - internals/networking.md
+      - internals/mesh.md
+      - internals/identity.md
+      - internals/costs.md
+      - internals/docker-py.md
