@@ -34,6 +34,7 @@ from tests.integration.agent.volumes.replication.test_copies import AUTHORITY, C
 from tests.unit.orchestrator.identity.certificates import WORKER
 
 MB, PAGE = 10**6, 8192
+RNG = random.Random(0)
 
 
 def fill(path: Path, megabytes: int) -> Path:
@@ -43,9 +44,9 @@ def fill(path: Path, megabytes: int) -> Path:
 
 
 def change_pages(files: Sequence[Path], count: int) -> None:
-    for path in random.choices(files, k=count):
+    for path in RNG.choices(files, k=count):
         with path.open("r+b") as stream:
-            stream.seek(random.randrange(path.stat().st_size // PAGE) * PAGE)
+            stream.seek(RNG.randrange(path.stat().st_size // PAGE) * PAGE)
             stream.write(os.urandom(PAGE))
 
 
@@ -73,7 +74,7 @@ async def large_files(copying: Copying, gigabytes: int) -> None:
     large = [fill(copying.source / f"large{number}", 1000) for number in range(gigabytes // 2)]
     small = [fill(copying.source / f"small{number}", 1) for number in range((gigabytes - len(large)) * 1000)]
     await measure(copying, "the first copy")
-    for path in random.sample(small, gigabytes * 10):
+    for path in RNG.sample(small, gigabytes * 10):
         fill(path, 1)
     await measure(copying, "1 %: small files, and writes go on", small)
     change_pages(large, gigabytes * 10 * MB // PAGE)
@@ -86,7 +87,7 @@ async def many_files(copying: Copying, count: int) -> None:
     log = copying.write("log", bytes(PAGE))
     await measure(copying, f"{count} files: the first copy")
     for _ in range(3):
-        for path in random.sample(files, count // 100):
+        for path in RNG.sample(files, count // 100):
             path.write_bytes(os.urandom(1000))
         await measure(copying, "1 % of them, and writes go on", [log])
 

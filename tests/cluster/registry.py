@@ -11,7 +11,6 @@ import shutil
 import socket
 import ssl
 import subprocess
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,7 +21,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from swarm.identity.peers import TlsFiles
 
-START_TIMEOUT = 20.0
+from tests.support.waiting import eventually
+
 _INDEX = "application/vnd.oci.image.index.v1+json"
 _IMAGES = (
     "application/vnd.oci.image.manifest.v1+json",
@@ -116,11 +116,8 @@ def start(directory: Path, tls: TlsFiles | None, *, password_file: Path | None =
             start_new_session=True,
             env={**os.environ, "OTEL_TRACES_EXPORTER": "none"},
         )
-    deadline = time.monotonic() + START_TIMEOUT
-    while not _answers(address, tls):
-        assert process.poll() is None, requests.read_text()
-        assert time.monotonic() < deadline, requests.read_text()
-        time.sleep(0.05)
+    eventually(lambda: process.poll() is not None or _answers(address, tls))
+    assert process.poll() is None, requests.read_text()
     return Registry(address, process, requests)
 
 

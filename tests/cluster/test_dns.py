@@ -17,11 +17,11 @@ from tests.cluster.network_lab import (
     INGRESS,
     OTHER,
     Lab,
-    eventually,
     laboratory,
     port,
     running_resolver,
 )
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
@@ -205,7 +205,7 @@ async def test_the_resolver_outlives_the_agent_and_the_agent_the_resolver() -> N
             except OSError:
                 return False
 
-        await eventually(another)
+        await until(another, period=0.02)
         assert running_resolver(host.run_dir) not in (None, pid)
 
 

@@ -16,7 +16,7 @@ from agent.network.dns.protocol import RESOLVER_ADDRESS
 from orchestrator.dispatcher.assignments.large_services import VARIABLE
 from tests.cluster.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, run
 from tests.support.lab import MONITOR, TestLab, temporary_lab
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, until
 
 VIP = "10.0.16.2"
 WEB = f"{BACKEND.id}/web"
@@ -55,9 +55,10 @@ async def resolve(lab: Lab, task: str, name: str) -> DNSRecord:
 
 
 async def until_used(host: Host) -> None:
-    async with asyncio.timeout(20):
-        while WEB not in await host.call("used_services"):
-            pass
+    async def used() -> bool:
+        return WEB in await host.call("used_services")
+
+    await until(used)
 
 
 async def test_samples_carry_traffic_without_agents_and_connections_outlive_them() -> None:

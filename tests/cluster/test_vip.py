@@ -8,7 +8,8 @@ import socket
 
 import pytest
 
-from tests.cluster.network_lab import BACKEND, OTHER, Lab, eventually, laboratory, refused, run
+from tests.cluster.network_lab import BACKEND, OTHER, Lab, laboratory, refused, run
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
@@ -118,7 +119,7 @@ async def test_a_withdrawn_task_keeps_its_connections_and_gets_no_new_ones() -> 
         async def drained() -> bool:
             return await host.call("connections", tasks[1]) == 0
 
-        await eventually(drained)
+        await until(drained, period=0.02)
 
 
 async def test_outgoing_connections_do_not_hold_a_drain() -> None:

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -21,6 +19,7 @@ from agent.runtime.interface import ContainerPhase
 from agent.session.mirror import Mirror
 from agent.tasks.machine import is_final, is_stop
 from agent.tasks.supervisor import TaskSupervisor
+from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, assignments, make_revision, make_task
 
 STEPS = 120
@@ -113,13 +112,6 @@ class Day:
         for _ in range(rng.randrange(40)):
             await asyncio.sleep(0)
 
-    async def until(self, holds: Callable[[], bool], what: str) -> None:
-        """The agent's own waits take no time, but its threads write files to a real disk."""
-        deadline = time.monotonic() + 60
-        while not holds():
-            assert time.monotonic() < deadline, f"it never happened that {what}"
-            await asyncio.sleep(0.001)
-
     def settled(self) -> bool:
         assert self.agent is not None
         for task_id, task in self.mirror.tasks.items():
@@ -153,20 +145,20 @@ async def test_a_node_comes_to_rest_as_assigned(seed: int, tmp_path: Path) -> No
         check_reports(day.host)
     day.host.images.error = None
     day.host.runtime.delete_errors = []
-    await day.until(day.settled, "the node came to rest after the faults")
+    await until(day.settled)
     assert day.agent is not None
     alive = {
         task_id
         for task_id in day.mirror.tasks
         if (worker := day.agent.workers.get(task_id)) and not worker.machine.finished
     }
-    await day.until(lambda: set(day.host.runtime.held) == alive, "the leftovers are removed")
+    await until(lambda: set(day.host.runtime.held) == alive)
     # Everything is taken away.
     day.index += 1
     day.mirror.receive(assignments(day.index, complete=True))
     day.agent.apply(day.mirror)
-    await day.until(day.settled, "everything was taken away")
-    await day.until(lambda: not day.host.runtime.held and not day.host.data_plane.namespaces, "the host was empty")
+    await until(day.settled)
+    await until(lambda: not day.host.runtime.held and not day.host.data_plane.namespaces)
     await day.kill_agent()
     assert list((tmp_path / "tasks").iterdir()) == []
     check_reports(day.host)

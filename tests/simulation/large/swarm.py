@@ -28,6 +28,7 @@ from orchestrator.dispatcher.relay.client import RelayClient
 from orchestrator.dispatcher.relay.server import RelayServicer
 from orchestrator.store import Create, Store, Transactions
 from tests.support.virtual_time import PROCESS
+from tests.support.waiting import until
 from tests.unit.orchestrator.dispatcher.managers import Log, View
 
 CALLER = contextvars.ContextVar("caller")  # of a relay
@@ -205,11 +206,8 @@ class Swarm:
     async def until(self, condition):
         """Returns the virtual seconds that it took."""
         began = self.loop.time()
-        for _ in range(600):
-            if condition():
-                return self.loop.time() - began
-            await asyncio.sleep(0.1)
-        raise AssertionError("not within a minute")
+        await until(condition, period=0.1)
+        return self.loop.time() - began
 
     def nodes(self, state):
         return set(self.store.snapshot().nodes.ids_in(state))

@@ -59,6 +59,7 @@ from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes.store import VolumeStore
 from tests.support.clock import ManualClock
+from tests.support.waiting import TIMEOUT
 
 ONE_PERCENT_FREE = os.statvfs_result((4096, 4096, 1_000_000, 10_000, 10_000, 0, 0, 0, 0, 255))
 IMAGE = Image("sha256:id", "sha256:digest", "docker.io/library/web:latest", ImageConfig(command=("serve",)))
@@ -423,14 +424,14 @@ class Sink:
         return next(status for each, status in reversed(self.reported) if each == task_id)
 
     async def until(self, task_id: str, state: types.TaskState.ValueType) -> types.TaskStatus:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(TIMEOUT):
             while not any(each == task_id and status.state == state for each, status in self.reported):
                 self.changed.clear()
                 await self.changed.wait()
         return self.last(task_id)
 
     async def until_gone(self, task_id: str) -> None:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(TIMEOUT):
             while task_id not in self.gone:
                 self.changed.clear()
                 await self.changed.wait()

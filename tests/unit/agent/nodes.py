@@ -23,6 +23,7 @@ from agent.node.record import NodeRecord
 from agent.proxy.proxy import PROXY_DIRECTORY, Proxy
 from agent.session.client import SessionClient
 from agent.volumes.replication.freezing import Freezer
+from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.agent.manager_program import LOCKED_MANAGER
 from tests.unit.orchestrator.identity.certificates import WORKER, TestAuthority
@@ -114,8 +115,7 @@ class Node:
         async with asyncio.timeout(10):
             await session.begun.wait()
             member.tasks.apply(mirror_of(make_revision(), *(make_task(task_id) for task_id in task_ids)))
-            while member.tasks.by_state()["running"] < len(task_ids):  # noqa: ASYNC110 – bounded; no event to wait for
-                await asyncio.sleep(0.01)
+            await until(lambda: member.tasks.by_state()["running"] >= len(task_ids))
         return member, session
 
     async def close(self) -> None:

@@ -18,6 +18,7 @@ from agent.host import mounting
 from agent.node import children
 from agent.node.options import Options
 from agent.standalone.containers import StandaloneContainers
+from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost
 
 
@@ -37,9 +38,7 @@ def daemon_of(tmp_path: Path) -> Daemon:
 async def until_removed(daemon: Daemon, *paths: Path) -> None:
     running = asyncio.create_task(daemon.run())
     try:
-        async with asyncio.timeout(10):
-            while any(path.exists() for path in paths):  # noqa: ASYNC110 – bounded; no event to wait for
-                await asyncio.sleep(0.01)
+        await until(lambda: not any(path.exists() for path in paths))
     finally:
         daemon.stop()
         await running

@@ -23,6 +23,7 @@ from orchestrator.https.client import authority, checks, dns_provider
 from orchestrator.https.client.problems import Problem
 from orchestrator.https.keeper import run_client
 from tests.support.https.pebble import Pebble, running_pebble
+from tests.support.waiting import until
 from tests.unit.orchestrator.api.support import Api
 from tests.unit.orchestrator.https.support import Sites, shake_hands
 
@@ -134,9 +135,9 @@ async def test_orders_by_http_and_dns(sites: Sites, stub: Stub, tmp_path: Path) 
     await sites.configure(dns_secret="dns", email="admin@example.com")
     await sites.route("web", "shop.example.com", "*.apps.example.com", "one.apps.example.com")
     async with sites.leading(client):
-        await sites.until(lambda: sites.state("shop.example.com").kind == "dns-record")
+        await until(lambda: sites.state("shop.example.com").kind == "dns-record")
         pebble.dns("add-a", "shop.example.com", addresses=["127.0.0.1"])
-        await sites.until(
+        await until(
             lambda: sites.state("shop.example.com").state == sites.state("one.apps.example.com").state == "valid"
         )
 

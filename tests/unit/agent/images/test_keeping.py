@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import pytest
 import pytest_asyncio
 from swarm.errors import Unavailable
-from swarm.pulse import Pulse
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import types_pb2 as types
 
 from agent.images.keeping import ImageKeeper
 from agent.images.storage.marks import GivenNames, Holds
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.virtual_time
 
 
 class Node:
@@ -28,18 +31,16 @@ class Node:
         self.used: set[str] | None = None
         self.fetched: list[str] = []
         self.session = asyncio.Event()
-        self._pulse = Pulse()
+        self._reported: list[tuple[str, bool]] = []
         store: Any = self
-        self.keeper = ImageKeeper(store, "me", lambda: self.mirror, self._pulse.beat, random.Random(1))
+        self.keeper = ImageKeeper(store, "me", lambda: self.mirror, self._report, random.Random(1))
 
     async def keep(self, *, used: set[str], published: set[str]) -> set[str]:
         self.used = used
-        self._pulse.beat()
         return self.stored & published
 
     async def ensure(self, reference: str, digest: str, **_: object) -> None:
         self.fetched.append(digest)
-        self._pulse.beat()
         if digest not in self.offered:
             raise Unavailable("no peer has it")
         self.stored.add(digest)
@@ -49,10 +50,10 @@ class Node:
         self.keeper.changed()
 
     def reports(self) -> list[tuple[str, bool]]:
-        return [(each.image_id, each.present) for each in self.keeper.reports]
+        return self._reported
 
-    async def until(self, condition: Callable[[], object]) -> None:
-        assert await self._pulse.wait_until(condition, 30)
+    def _report(self) -> None:
+        self._reported = [(each.image_id, each.present) for each in self.keeper.reports]
 
 
 def image(id_: str, *, used: bool = True, **confirmed: bool) -> types.Image:
@@ -73,31 +74,30 @@ async def test_a_new_holder_fetches_reports_and_is_silent_once_confirmed(node: N
     node.session.set()
     node.offered = {"web"}
     node.assign(image("lost", me=False), image("web", me=False, other=True), image("foreign", other=True))
-    await node.until(lambda: node.reports() == [("web", True)])
+    await until(lambda: node.reports() == [("web", True)])
     assert node.used == {"lost", "web"} and "foreign" not in node.fetched
     node.assign(image("web", me=True, other=True))
-    await node.until(lambda: not node.reports())
+    await until(lambda: not node.reports())
 
 
 async def test_a_failed_fetch_is_repeated(node: Node) -> None:
     node.session.set()
     node.assign(image("web", me=False))
-    await node.until(lambda: node.fetched)
+    await until(lambda: node.fetched)
     node.offered = {"web"}
-    await node.until(lambda: node.reports() == [("web", True)])
+    await until(lambda: node.reports() == [("web", True)])
 
 
 async def test_a_lost_image_is_reported_and_only_fetched_if_the_managers_say_so(node: Node) -> None:
     node.session.set()
     node.assign(image("web", used=False, me=True))
-    await node.until(lambda: node.reports() == [("web", False)])
+    await until(lambda: node.reports() == [("web", False)])
     assert node.used == set() and not node.fetched
 
 
 async def test_without_managers_the_protection_stays_as_it_is(node: Node) -> None:
     node.assign()
-    for _ in range(10):
-        await asyncio.sleep(0)
+    await asyncio.sleep(60)
     assert node.used is None
 
 

@@ -22,6 +22,7 @@ from agent.logs.origin import Origin
 from agent.logs.reading import LogLine
 from agent.logs.shipping import Destination, ship
 from agent.logs.syslog import Syslog, message
+from tests.support.waiting import until
 
 ORIGIN = Origin("0123456789abcdef", "web.1.0123456789abcdef", "nginx:1", "web", {"zone": "a"})
 TIME = "2026-01-31T12:00:00.123456789+00:00"
@@ -170,7 +171,9 @@ async def test_the_journal_gets_fields_and_large_entries_as_files(tmp_path: Path
         os.close(descriptor)
 
 
-async def test_lines_wait_for_a_server_that_is_away_and_come_in_order(log: Path) -> None:
+async def test_lines_wait_for_a_server_that_is_away_and_come_in_order(
+    log: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     server, exited = Server(), asyncio.Event()
     async with server.listening() as port:
         address = {"syslog-address": f"tcp://127.0.0.1:{port}"}
@@ -179,7 +182,7 @@ async def test_lines_wait_for_a_server_that_is_away_and_come_in_order(log: Path)
     with log.open("a") as file:
         file.write("".join(record(f"later {number}") for number in range(500)))
     again = Server()
-    await asyncio.sleep(0.5)  # long enough to fail; the outcome does not depend on it
+    await until(lambda: "cannot be sent to its log server" in caplog.text)
     async with again.listening(port):
         await again.has(b"later 499\n")
         exited.set()

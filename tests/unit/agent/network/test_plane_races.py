@@ -130,6 +130,7 @@ async def test_flows_are_forgotten_while_a_task_is_being_detached(
     assert await plane.attached() == {"t0"}
 
 
+@pytest.mark.virtual_time
 async def test_a_resolver_that_does_not_stay_is_not_started_without_pause(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

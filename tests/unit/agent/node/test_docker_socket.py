@@ -18,6 +18,7 @@ import pytest
 from agent.node.docker_socket import KEEPER, SERVER, DockerSocket
 from agent.node.options import Options
 from agent.node.stand_in import stand_in
+from tests.support.waiting import until
 
 # Serves one client, and says which process it is.
 PROGRAM = """
@@ -55,8 +56,7 @@ async def serving(options: Options, program: str = PROGRAM) -> AsyncIterator[asy
     """As `swarmd` does it, until the end of the block."""
     serving = asyncio.create_task(DockerSocket(options, (sys.executable, "-c", program)).run())
     async with asyncio.timeout(20):
-        while not serving.done() and not (options.run / KEEPER).exists():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: serving.done() or (options.run / KEEPER).exists())
         yield serving
     serving.cancel()
     await asyncio.wait([serving])
@@ -99,8 +99,7 @@ async def test_a_stand_in_tells_clients_that_swarmd_is_not_running_until_it_is_b
 async def test_the_socket_is_served_after_the_daemon_and_the_keeper_were_killed_together(options: Options) -> None:
     async with serving(options, LASTING):
         first = await answer(options)
-        while not (options.run / SERVER).exists():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until((options.run / SERVER).exists)
     os.kill(int((options.run / KEEPER).read_text().split()[0]), signal.SIGKILL)
     (options.run / KEEPER).unlink()
     async with serving(options, LASTING) as task:
@@ -151,8 +150,7 @@ async def test_the_next_daemon_serves_the_address_that_it_is_given(options: Opti
                 reader, writer = await asyncio.open_connection("127.0.0.1", port)
                 found.add(await reader.read())
                 writer.close()
-            while not (options.run / SERVER).exists():  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+            await until((options.run / SERVER).exists)
             return found
 
     with_address = replace(options, docker_address=f"127.0.0.1:{port}")

@@ -25,6 +25,7 @@ from agent.node.manager_process import ManagerProcess
 from agent.node.parts import LeaveTimeouts
 from agent.node.record import NodeFile, NodeRecord
 from agent.runtime.interface import ContainerState
+from tests.support.waiting import until
 from tests.unit.agent.fakes import assignments
 from tests.unit.agent.manager_program import LOCKED_MANAGER, process_of
 from tests.unit.agent.nodes import Node
@@ -45,7 +46,7 @@ async def test_a_node_that_is_removed_while_it_leaves_has_left(node: Node) -> No
     _, session = await node.running("t1")
     leaving = asyncio.create_task(node.membership.leave(False))
     try:
-        await asyncio.sleep(0.1)
+        await until(lambda: node.host.runtime.held["t1"].signals)
         assert not leaving.done()
         session.removed.set()
         async with asyncio.timeout(20):
@@ -75,9 +76,7 @@ async def test_a_container_that_cannot_be_removed_does_not_keep_the_others(node:
     _, session = await node.running("t1", "t2", "t3")
     node.host.runtime.delete_errors = [DeadlineExceeded("a process hangs in the kernel")]
     session.removed.set()
-    async with asyncio.timeout(20):
-        while node.membership.member is not None:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: node.membership.member is None)
     assert len(node.host.runtime.held) == 1
 
 
@@ -97,9 +96,7 @@ async def test_a_node_that_is_removed_while_nothing_can_be_opened_is_tidied_up_a
     _, session = await node.running("t1")
     monkeypatch.setattr(node.host.runtime, "containers", refused)
     session.removed.set()
-    async with asyncio.timeout(20):
-        while node.membership.member is not None:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: node.membership.member is None)
     assert not failures and not node.host.runtime.held
     assert node.membership.local_state().message == "node n1 was removed from the swarm"
 
@@ -158,8 +155,7 @@ async def test_a_manager_that_its_daemon_has_not_taken_up_yet_is_not_left_behind
     monkeypatch.setattr(NodeFile, "write", full)
     member, _ = node.begin()
     async with asyncio.timeout(10):
-        while not member.problem:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+        await until(lambda: member.problem)
         with pytest.raises(FailedPrecondition, match="has not adopted its manager yet"):
             await node.membership.leave(False)
         assert not processes.is_zombie(manager.pid) and node.membership.member is member
@@ -182,9 +178,7 @@ async def test_no_secret_stays_on_a_node_that_was_removed(node: Node) -> None:
     left.mkdir(parents=True)
     (left / "0").write_text("sesame")
     session.removed.set()
-    async with asyncio.timeout(20):
-        while left.exists():  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: not left.exists())
 
 
 async def test_a_node_with_a_damaged_certificate_keeps_running_until_it_leaves_by_force(node: Node) -> None:
@@ -228,8 +222,7 @@ async def test_a_node_that_waits_for_room_says_so(node: Node, monkeypatch: pytes
     monkeypatch.setattr(NodeFile, "write", refused)
     _, session = node.begin()
     async with asyncio.timeout(10):
-        while node.membership.local_state().message != "the disk is full":  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+        await until(lambda: node.membership.local_state().message == "the disk is full")
         assert not session.begun.is_set()
         assert node.registries, "short names of images must not lead to Docker Hub meanwhile"
         has_room.set()

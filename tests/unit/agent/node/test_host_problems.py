@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Collection
 from pathlib import Path
@@ -16,6 +15,7 @@ from agent.node import host_problems
 from agent.node.host_problems import HostProblems, certificate_problems, clock_problems, disk_problems, memory_problems
 from agent.session.clocks import ClockComparison
 from tests.support.clock import ManualClock
+from tests.support.waiting import until
 from tests.unit.agent.nodes import Node
 
 GIB = 1 << 30
@@ -115,9 +115,7 @@ async def test_a_new_session_reports_a_full_disk(tmp_path: Path, monkeypatch: py
         await session.begun.wait()
         assert not member.hello().description.problems
         disk(monkeypatch, 100, 0)
-        async with asyncio.timeout(10):
-            while not session.reopened:  # noqa: ASYNC110 – bounded; no event to wait for
-                await asyncio.sleep(0.01)
+        await until(lambda: session.reopened)
         assert [problem.kind for problem in member.hello().description.problems] == ["disk-full"]
     finally:
         await node.close()

@@ -22,6 +22,7 @@ from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import Entry, MirrorFile
 from orchestrator.cli.commands.swarm import membership as commands
+from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeDataPlane, assignments, make_revision, make_task, mirror_of
 from tests.unit.agent.nodes import Node
 
@@ -100,8 +101,7 @@ async def test_a_leaving_node_takes_no_tasks_once_it_began_to_stop_them(node: No
     member, session = await node.running("t1")
     leaving = asyncio.create_task(node.membership.leave(False))
     async with asyncio.timeout(10):
-        while not node.host.runtime.held["t1"].signals:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+        await until(lambda: node.host.runtime.held["t1"].signals)
         await member.assignments(assignments(1, make_revision(), make_task("t2"), complete=True))
         node.host.runtime.end("t1", 0)
         assert (await leaving).state == "inactive"
@@ -192,9 +192,7 @@ async def test_a_node_that_stays_after_all_takes_tasks_again(node: Node) -> None
     await asyncio.gather(leaving, return_exceptions=True)
     assert session.said == [True, False]
     await member.assignments(assignments(1, make_revision(), make_task("t2"), complete=True))
-    async with asyncio.timeout(10):
-        while not member.tasks.by_state()["running"]:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: member.tasks.by_state()["running"])
 
 
 def test_a_request_to_leave_waits_until_the_node_has_left_or_says_why_not() -> None:

@@ -28,6 +28,7 @@ from agent.node.options import Options, parse
 from agent.node.record import NodeFile, NodeRecord
 from agent.tasks.events import Report
 from agent.tasks.records import TaskRecord, TaskRecords, next_status
+from tests.support.waiting import until
 from tests.unit.agent.manager_program import LOCKED_MANAGER
 
 RECORD = NodeRecord("n1", "c1", "10.0.0.1", managers=("10.0.0.1:2378",))
@@ -292,8 +293,7 @@ async def test_the_manager_is_watched_restarted_adopted_and_stopped(
         await first.ready.wait()
         before = first.pid
         os.kill(before, 9)
-        while first.pid in (0, before) or not first.ready.is_set():  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.02)
+        await until(lambda: first.pid not in (0, before) and first.ready.is_set())
     assert "killed by SIGKILL" in caplog.text
     survivor = first.pid
     running.cancel()  # the daemon ends
@@ -313,9 +313,7 @@ async def test_a_manager_that_cannot_start_says_why(tmp_path: Path) -> None:
     managed = Managed(tmp_path, "import sys; sys.exit('error: the port 2378 is taken')")
     manager = managed.make()
     running = asyncio.create_task(manager.run())
-    async with asyncio.timeout(30):
-        while not manager.restarts:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: manager.restarts)
     assert "the port 2378 is taken" in manager.problem
     await manager.stop()
     await running

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
@@ -10,6 +9,7 @@ from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import node_pb2
 
 from agent.node import recovery
+from tests.support.waiting import until
 from tests.unit.agent.nodes import Node
 from tests.unit.orchestrator.identity.certificates import MANAGER
 
@@ -23,9 +23,7 @@ async def test_a_node_does_not_leave_while_its_manager_is_looked_at(
     node = Node(tmp_path)
     node.certify(MANAGER)
     member, _ = node.begin()
-    async with asyncio.timeout(30):
-        while member.role.manager is None:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: member.role.manager is not None)
 
     async def look(_: object) -> None:
         await node.membership.leave(False)
@@ -48,9 +46,7 @@ async def test_a_restore_is_checked_without_a_change(tmp_path: Path, monkeypatch
         )
     node.certify(MANAGER)
     member, _ = node.begin()
-    async with asyncio.timeout(30):
-        while member.role.manager is None:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: member.role.manager is not None)
     (tmp_path / "saved").write_bytes(b"half")
     with pytest.raises((InvalidArgument, FailedPrecondition), match=r"saved.* snapshot"):
         await recovery.check_restore(node.membership, request)

@@ -15,6 +15,7 @@ from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 
 from agent.node.manager_process import ManagerProcess
 from agent.node.member import Member
+from tests.support.waiting import until
 from tests.unit.agent.nodes import WORKER, Node, Renewals, wanted
 from tests.unit.orchestrator.identity.certificates import MANAGER
 
@@ -34,8 +35,7 @@ def renewals(monkeypatch: pytest.MonkeyPatch, node: Node, role: int) -> Renewals
 
 async def manager_of(member: Member) -> ManagerProcess:
     async with asyncio.timeout(30):
-        while member.role.manager is None:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+        await until(lambda: member.role.manager is not None)
         await member.role.manager.ready.wait()
     return member.role.manager
 
@@ -45,9 +45,7 @@ async def test_a_new_session_reports_published_ports_that_host_processes_use(nod
     await session.begun.wait()
     assert not member.hello().description.port_conflicts
     node.host.data_plane.programs = {("udp", 53): "dnsmasq (pid 9)"}
-    async with asyncio.timeout(10):
-        while not session.reopened:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: session.reopened)
     (conflict,) = member.hello().description.port_conflicts
     assert (conflict.port, conflict.program) == (53, "dnsmasq (pid 9)")
 
@@ -69,9 +67,7 @@ async def test_a_demoted_manager_is_stopped_once_there_are_descriptors(
     member, _ = node.begin()
     await manager_of(member)
     member.settings(wanted(WORKER))
-    async with asyncio.timeout(30):
-        while member.role.manager is not None:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: member.role.manager is None)
     assert not failures and "the manager cannot be stopped" in caplog.text
     assert member.role.current is Role.WORKER and node.membership.state != "error"
 
@@ -86,9 +82,7 @@ async def test_a_new_session_reports_that_the_host_knows_its_new_role(
     assert member.hello().description.role == MANAGER
     reopened = session.reopened
     member.settings(wanted(WORKER))
-    async with asyncio.timeout(30):
-        while session.reopened == reopened:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: session.reopened != reopened)
     assert member.hello().description.role == WORKER
 
 
@@ -106,9 +100,7 @@ async def test_a_demoted_manager_asks_for_no_certificate_before_it_has_left_the_
     await asyncio.sleep(0.05)
     assert not made.asked and member.role.manager is not None
     member.settings(wanted(WORKER))
-    async with asyncio.timeout(30):
-        while member.role.manager is not None:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: member.role.manager is None)
     assert made.asked == 1
 
 
@@ -127,9 +119,7 @@ async def test_a_manager_keeps_running_while_its_certificate_cannot_be_read(
 
     monkeypatch.setattr(TlsFiles, "read", refused)
     member.role.hold_manager(False)  # it looks at the certificate again
-    async with asyncio.timeout(10):
-        while failures:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: not failures)
     await asyncio.sleep(0.01)
     assert member.role.manager is manager and manager.pid == pid
     assert "Too many open files" in caplog.text
@@ -159,9 +149,7 @@ async def test_a_node_that_leaves_becomes_no_manager_meanwhile(node: Node, monke
     leaving = asyncio.create_task(node.membership.leave(False))
     await asyncio.wait({leaving}, timeout=0.1)
     made.allowed.set()
-    async with asyncio.timeout(10):
-        while member.role.current is not Role.MANAGER:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: member.role.current is Role.MANAGER)
     await asyncio.wait({leaving}, timeout=0.3)
     assert member.role.manager is None
     leaving.cancel()  # it stays after all
@@ -174,9 +162,7 @@ async def test_a_node_that_leaves_asks_for_no_managers_certificate(node: Node, m
     made = renewals(monkeypatch, node, MANAGER)
     member, session = await node.running("t1")
     leaving = asyncio.create_task(node.membership.leave(False))
-    async with asyncio.timeout(20):
-        while not session.said:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+    await until(lambda: session.said)
     member.settings(wanted(MANAGER))
     await asyncio.wait({leaving}, timeout=0.1)
     assert not made.asked

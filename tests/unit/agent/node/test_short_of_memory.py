@@ -23,6 +23,7 @@ from agent.node import manager_process
 from agent.node.manager_process import ManagerProcess
 from agent.node.options import Options
 from agent.session.mirror_file import MirrorFile
+from tests.support.waiting import until
 from tests.unit.agent.manager_program import LOCKED_MANAGER
 from tests.unit.agent.nodes import Node
 
@@ -64,9 +65,8 @@ async def test_a_manager_that_was_killed_is_started_once_there_is_memory(
             popen = Short(1, subprocess.Popen)
             short.setattr(subprocess, "Popen", popen)
             os.kill(before, 9)
-            while manager.pid in (0, before) or not manager.ready.is_set():
-                assert not running.done()
-                await asyncio.sleep(0.02)
+            await until(lambda: running.done() or (manager.pid not in (0, before) and manager.ready.is_set()))
+            assert not running.done()
         assert "Cannot allocate memory" in caplog.text
         await manager.stop()
         await running

@@ -14,6 +14,7 @@ from agent.host import processes
 from agent.node import manager_process
 from agent.node.manager_process import ManagerProcess
 from agent.node.options import Options
+from tests.support.waiting import until
 from tests.unit.agent.manager_program import process_of
 
 SLOW_MANAGER = """
@@ -50,8 +51,7 @@ async def test_a_manager_that_is_stopped_while_it_starts_does_not_stay(manager: 
     anybody to stop it, held the cluster port, and the next membership took it for its own."""
     running = asyncio.create_task(manager.run())
     async with asyncio.timeout(30):
-        while not (born.exists() and born.read_text()):  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.01)
+        await until(lambda: born.exists() and born.read_text())
         process = process_of(int(born.read_text()))
         try:
             await manager.stop()

@@ -303,6 +303,7 @@ async def test_following_ends_with_the_tasks(tmp_path: Path) -> None:
             await anext(reader)
 
 
+@pytest.mark.virtual_time
 async def test_a_reader_that_goes_while_much_is_written_leaves_nothing_behind(tmp_path: Path) -> None:
     """`service logs --follow` of a container that writes faster than it is read was ended with Ctrl-C: swarmd kept the call,
     with the lines that waited, until its own end."""

@@ -23,6 +23,7 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherServicer, add_DispatcherServi
 
 from agent.session.client import SessionClient
 from agent.session.mirror import StaleAssignments
+from tests.support.waiting import until
 from tests.unit.agent.fakes import assignments, make_task
 
 Script = Callable[["Conversation"], Awaitable[None]]
@@ -166,8 +167,7 @@ async def test_a_session_is_opened_once_the_host_has_descriptors(
 
     monkeypatch.setattr(Handler, "hello", refused)
     async with session(tmp_path, [script, script]) as (connected, handler, _):
-        while connected.started == 0 and not handler.task.done():  # type: ignore[attr-defined]  # noqa: ASYNC110 – one of both
-            await asyncio.sleep(0.01)
+        await until(lambda: connected.started != 0 or handler.task.done())
         assert connected.started == 1 and not failures
 
 
@@ -250,9 +250,7 @@ async def test_a_manager_that_lags_behind_is_left(tmp_path: Path) -> None:
 
     async with session(tmp_path, [behind] * 50) as (connected, handler, _):
         handler.stale = True
-        async with asyncio.timeout(10):
-            while connected.started < 2:  # noqa: ASYNC110 – bounded; no event to wait for
-                await asyncio.sleep(0.01)
+        await until(lambda: connected.started >= 2)
         assert connected.problem == "" or "older" in connected.problem
 
 
@@ -275,9 +273,7 @@ async def test_a_node_id_that_another_host_uses_is_reported_and_not_fought_over(
         await talk.send(end=end)
 
     async with session(tmp_path, [cloned], conflict_delay=3600) as (connected, _, _):
-        async with asyncio.timeout(10):
-            while not connected.problem:  # noqa: ASYNC110 – bounded; no event to wait for
-                await asyncio.sleep(0.01)
+        await until(lambda: connected.problem)
         assert connected.problem == "two hosts have this identity"
         assert connected.connected_to == ""
 
@@ -295,9 +291,7 @@ async def test_one_manager_that_does_not_know_the_node_may_just_lag_behind(tmp_p
         await talk.read("heartbeat")
 
     async with session(tmp_path, [stranger] * 50, [accept], [accept]) as (connected, handler, managers):
-        async with asyncio.timeout(10):
-            while managers[1].done.empty() and managers[2].done.empty():  # noqa: ASYNC110 – bounded; no event to wait for
-                await asyncio.sleep(0.01)
+        await until(lambda: not managers[1].done.empty() or not managers[2].done.empty())
         assert connected.started
         assert not handler.task.done()  # type: ignore[attr-defined]
 
@@ -321,7 +315,7 @@ async def test_a_cancellation_that_meets_a_failure_is_not_lost(tmp_path: Path, m
         async def fails(address: str) -> None:
             task.cancel()
             try:
-                await asyncio.sleep(10)
+                await asyncio.Event().wait()
             except asyncio.CancelledError:
                 raise Unavailable("the stream broke at the same moment") from None
 

@@ -13,6 +13,7 @@ import pytest
 
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.controller import StandaloneController
+from tests.support.waiting import until
 from tests.unit.agent.standalone.support import Host, request
 from tests.unit.agent.standalone.test_containers import host
 
@@ -57,8 +58,7 @@ async def test_each_line_is_sent_once(host: Host, server: socket.socket) -> None
     write(controller, "second-run")
     await controller.stop()
     assert await received(server) == "second-run"
-    while controller.container.needs_log:  # noqa: ASYNC110 – there is no event for it
-        await asyncio.sleep(0.001)
+    await until(lambda: not controller.container.needs_log)
     await controller.start()
     await before.close()
     write(controller, "without-agent")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from swarm.v1 import types_pb2 as types
 from agent.runtime.interface import BindMount
 from agent.session.mirror import Mirror
 from agent.tasks.supervisor import TaskSupervisor
+from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 
@@ -115,7 +115,5 @@ async def test_files_of_tasks_that_are_gone_are_removed_at_the_next_start(host: 
     await tasks.prepare_recovery()
     tasks.apply(mirror_of(make_revision(), make_task()))
     await host.sink.until("t1", types.TASK_STATE_RUNNING)
-    async with asyncio.timeout(10):
-        while left.exists():  # noqa: ASYNC110 – a thread removes it
-            await asyncio.sleep(0.01)
+    await until(lambda: not left.exists())
     await tasks.close()

@@ -19,6 +19,7 @@ from agent.session.mirror import Mirror
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes import guard
 from tests.support.nesting import nest
+from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 RUNNING, SHUTDOWN = types.TASK_STATE_RUNNING, types.TASK_STATE_SHUTDOWN
@@ -363,6 +364,7 @@ async def test_a_defect_of_the_health_check_stops_the_container_as_a_failed_one_
     assert status.container.exit_code == 128 + 15
 
 
+@pytest.mark.virtual_time
 async def test_a_health_check_that_cannot_be_forked_once_ends_no_container(
     agents: Agents, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -382,9 +384,7 @@ async def test_a_health_check_that_cannot_be_forked_once_ends_no_container(
     monkeypatch.setattr(host.runtime, "exec", execute)
     container = types.ContainerSpec(image="web", health=types.HealthConfig(test=["CMD", "check"], retries=3))
     tasks.apply(world(make_task(), container=container))
-    async with asyncio.timeout(10):
-        while probes < 4 and "FAILED" not in host.sink.states("t1"):  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.001)
+    await until(lambda: probes >= 4 or "FAILED" in host.sink.states("t1"))
     assert host.sink.states("t1")[-1] == "RUNNING"
     assert "t1" in host.runtime.held
 
@@ -470,8 +470,7 @@ async def test_a_container_whose_network_was_not_there_yet_is_recreated_by_the_n
     host, tasks = agents.host, await agents.start()
     host.data_plane.attaching = asyncio.Event()
     tasks.apply(world(make_task()))
-    while "t1" not in host.runtime.held:  # made beside the attachment, which does not end  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
+    await until(lambda: "t1" in host.runtime.held)
     await settle()
     assert host.sink.last("t1").state == types.TASK_STATE_PREPARING
     tasks = await agents.start()
@@ -495,8 +494,7 @@ async def test_a_container_that_a_reboot_kept_from_starting_is_recreated(
     if desired == RUNNING:
         host.data_plane.attaching = asyncio.Event()
     tasks.apply(world(make_task(desired=desired)))
-    while "t1" not in host.runtime.held:  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
+    await until(lambda: "t1" in host.runtime.held)
     if desired != RUNNING:
         await host.sink.until("t1", desired)
     await agents.kill()
@@ -506,9 +504,7 @@ async def test_a_container_that_a_reboot_kept_from_starting_is_recreated(
     tasks = await agents.start()
     tasks.apply(world(make_task(desired=desired)))
     await host.sink.until("t1", desired)
-    async with asyncio.timeout(10):
-        while host.runtime.log.count("create t1") < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+    await until(lambda: host.runtime.log.count("create t1") >= 2)
     await settle()
     assert host.sink.states("t1")[-1] == types.TaskState.Name(desired).removeprefix("TASK_STATE_")
     assert "FAILED" not in host.sink.states("t1")
@@ -532,9 +528,7 @@ async def test_a_task_whose_files_cannot_be_removed_is_forgotten_all_the_same(
     monkeypatch.setattr(host.images, "discard", unmount)
     monkeypatch.setattr(host.volumes, "release", refused)
     tasks.apply(world())
-    async with asyncio.timeout(10):
-        while tasks.workers.get("t1") is not None:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.001)
+    await until(lambda: tasks.workers.get("t1") is None)
 
 
 @pytest.mark.slow
@@ -547,9 +541,7 @@ async def test_an_anonymous_volume_of_directories_however_deep_goes_with_its_tas
     volume.mkdir(parents=True)
     nest(volume, 1500)
     tasks.apply(world())
-    async with asyncio.timeout(10):
-        while tasks.workers.get("t1") is not None:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.001)
+    await until(lambda: tasks.workers.get("t1") is None)
     assert not volume.exists()
 
 
@@ -591,9 +583,7 @@ async def test_leftovers_are_removed_once_there_are_descriptors(
     tasks = await agents.start()
     tasks.apply(world())
     await settle()
-    async with asyncio.timeout(10):
-        while "old" in host.images.rootfs or "old" in host.data_plane.namespaces:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0.001)
+    await until(lambda: "old" not in host.images.rootfs and "old" not in host.data_plane.namespaces)
     assert sorted(short) == ["attached", "detach", "discard"]
 
 

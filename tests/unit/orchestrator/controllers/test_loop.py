@@ -31,6 +31,9 @@ from orchestrator.consensus import Committed
 from orchestrator.controllers import ControlLoop
 from orchestrator.store import Create, SetTaskStatus, Snapshot, Store, Transactions, Update, copy_of
 from tests.support.consensus import LocalConsensus
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.virtual_time
 
 
 class Bench:
@@ -74,12 +77,8 @@ class Bench:
         await self.transactions.commit([Create(revision), Create(Service(id=name, spec=spec, revision_id=revision.id))])
 
     async def until(self, condition: Callable[[Snapshot], bool]) -> Snapshot:
-        snapshot, watch = self.store.watch()
-        with watch:
-            async with asyncio.timeout(20):
-                while not condition(snapshot):
-                    snapshot = (await watch.next()).snapshot
-        return snapshot
+        await until(lambda: condition(self.store.snapshot()))
+        return self.store.snapshot()
 
 
 def assigned(count: int) -> Callable[[Snapshot], bool]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -137,7 +137,6 @@ class Agent:
         self.acknowledging = True
         self.lease_request = 0
         self.leases: dispatcher.Leases | None = None
-        self._changed = asyncio.Event()
         self._unsaid: asyncio.Queue[dispatcher.AgentMessage] = asyncio.Queue()
 
     def say(self, message: dispatcher.AgentMessage) -> None:
@@ -167,10 +166,8 @@ class Agent:
         try:
             while (message := await self.call.read()) is not grpc.aio.EOF:
                 self._take(message)
-                self._changed.set()
         except grpc.aio.AioRpcError as error:
             self.error = error
-            self._changed.set()
 
     def _take(self, message: dispatcher.ManagerMessage) -> None:
         match message.WhichOneof("message"):
@@ -205,13 +202,6 @@ class Agent:
         batch = dispatcher.StatusBatch(sequence=sequence, updates=updates)
         self.say(dispatcher.AgentMessage(statuses=batch))
 
-    async def until(self, condition: Callable[[], bool]) -> None:
-        """Until what the agent has heard makes `condition` true."""
-        async with asyncio.timeout(DEADLINE):
-            while not condition():
-                self._changed.clear()
-                await self._changed.wait()
-
 
 class Swarm:
     def __init__(self, store: Store) -> None:
@@ -227,14 +217,6 @@ class Swarm:
         keys = new_key_and_request(node_id)
         chain = self.authority.issue_node(keys.csr_pem, node_id, role, now=self.clock.wall())
         return TlsMaterial(keys.key_pem, chain, self.authority.certificate_pem)
-
-    async def until(self, condition: Callable[[], bool]) -> None:
-        """Until the store makes `condition` true."""
-        _, watch = self.store.watch()
-        with watch:
-            async with asyncio.timeout(DEADLINE):
-                while not condition():
-                    await watch.next()
 
 
 @asynccontextmanager

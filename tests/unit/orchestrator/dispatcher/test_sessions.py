@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import sys
 import weakref
@@ -19,7 +18,8 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 from orchestrator.dispatcher.session_service import NodeRates
 from orchestrator.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.store.tables import NodeTable
-from tests.unit.orchestrator.dispatcher.managers import DEADLINE, Agent, Swarm, swarm_of
+from tests.support.waiting import until
+from tests.unit.orchestrator.dispatcher.managers import Agent, Swarm, swarm_of
 from tests.unit.orchestrator.dispatcher.worlds import BACK, World, node, task
 
 TASK = dispatcher.ASSIGNED_KIND_TASK
@@ -49,8 +49,8 @@ async def test_a_session_makes_its_node_ready_with_what_the_agent_says_of_its_ho
         agent = Agent(swarm, "n1")
         agent.hello.description.address = "192.0.2.77"  # the host has moved
         await stack.enter_async_context(agent.connected(swarm.managers["m1"]))
-        await agent.until(lambda: agent.mirror.position > (0, 0))
-        await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+        await until(lambda: agent.mirror.position > (0, 0))
+        await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
         stored = swarm.store.snapshot().nodes["n1"]
         assert stored.description.address == "192.0.2.77"
         assert stored.status.boot_id == "boot-1"
@@ -66,13 +66,13 @@ async def test_a_description_may_change_during_a_session(manager: str) -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers[manager]) as agent:
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
             for container_id in ("a" * 64, "t1"):
                 description = types.NodeDescription(hostname="n1")
                 description.attachments.add(container_id=container_id, network="back")
                 agent.say(dispatcher.AgentMessage(description=description))
-                await swarm.until(lambda: bool(swarm.store.snapshot().nodes["n1"].description.attachments))
-            await agent.until(lambda: agent.ended is not None)
+                await until(lambda: bool(swarm.store.snapshot().nodes["n1"].description.attachments))
+            await until(lambda: agent.ended is not None)
             assert agent.ended is not None and "'t1' is not the id of a standalone container" in agent.ended.message
         (kept,) = swarm.store.snapshot().nodes["n1"].description.attachments
         assert kept.container_id == "a" * 64
@@ -92,21 +92,21 @@ async def test_tasks_go_out_and_statuses_come_in_through_a_follower() -> None:
 
 async def _one_task(swarm: Swarm, manager: str) -> None:
     async with Agent(swarm, "n1").connected(swarm.managers[manager]) as agent:
-        await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+        await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
         await swarm.transactions.commit([Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED))])
-        await agent.until(lambda: agent.mirror.names(TASK) == {"t1"})
+        await until(lambda: agent.mirror.names(TASK) == {"t1"})
         agent.report(1, t1=types.TASK_STATE_ACCEPTED)
         agent.report(2, t1=types.TASK_STATE_RUNNING)
-        await agent.until(lambda: agent.acknowledged == 2)
+        await until(lambda: agent.acknowledged == 2)
         assert task_state(swarm, "t1") == types.TASK_STATE_RUNNING
 
         # It is stopped: the watermark reaches the index of its withdrawal once every node has programmed it.
         result = await swarm.transactions.commit([SetDesiredState("t1", types.TASK_STATE_SHUTDOWN)])
-        await agent.until(lambda: agent.watermark >= result.index)
+        await until(lambda: agent.watermark >= result.index)
         agent.report(3, t1=types.TASK_STATE_SHUTDOWN)
-        await agent.until(lambda: agent.acknowledged == 3)
+        await until(lambda: agent.acknowledged == 3)
         await swarm.transactions.commit([Remove(kinds.TASK, "t1")])
-        await agent.until(lambda: agent.mirror.names(TASK) == set())
+        await until(lambda: agent.mirror.names(TASK) == set())
 
 
 async def test_the_watermark_waits_for_every_node_on_the_network() -> None:
@@ -118,19 +118,19 @@ async def test_the_watermark_waits_for_every_node_on_the_network() -> None:
             slow.connected(swarm.managers["m2"]),
         ):
             for node_id in ("n1", "n2"):
-                await swarm.until(lambda node_id=node_id: state_of(swarm, node_id) == types.NODE_STATE_READY)
+                await until(lambda node_id=node_id: state_of(swarm, node_id) == types.NODE_STATE_READY)
             await swarm.transactions.commit([Create(task("t1", "n1", BACK)), Create(task("t2", "n2", BACK, address=6))])
-            await slow.until(lambda: slow.mirror.names(TASK) == {"t2"})
+            await until(lambda: slow.mirror.names(TASK) == {"t2"})
             slow.acknowledging = False
             result = await swarm.transactions.commit([SetDesiredState("t1", types.TASK_STATE_SHUTDOWN)])
-            await slow.until(lambda: slow.mirror.position[1] >= result.index)
-            await agent.until(lambda: agent.mirror.position[1] >= result.index)
+            await until(lambda: slow.mirror.position[1] >= result.index)
+            await until(lambda: agent.mirror.position[1] >= result.index)
             # A status of another task goes the whole way; had the watermark moved, the agent would have heard.
             agent.report(1, t1=types.TASK_STATE_RUNNING)
-            await agent.until(lambda: agent.acknowledged == 1)
+            await until(lambda: agent.acknowledged == 1)
             assert agent.watermark < result.index
             slow.say(dispatcher.AgentMessage(network_ack=dispatcher.NetworkAck(index=result.index)))
-            await agent.until(lambda: agent.watermark >= result.index)
+            await until(lambda: agent.watermark >= result.index)
 
 
 async def test_a_change_of_leadership_disturbs_no_session_and_loses_no_status() -> None:
@@ -143,14 +143,14 @@ async def test_a_change_of_leadership_disturbs_no_session_and_loses_no_status() 
             agents["n2"].connected(swarm.managers["m1"]) as second,
         ):
             for node_id in agents:
-                await swarm.until(lambda node_id=node_id: state_of(swarm, node_id) == types.NODE_STATE_READY)
+                await until(lambda node_id=node_id: state_of(swarm, node_id) == types.NODE_STATE_READY)
             swarm.log.elect("")
             first.report(1, t1=types.TASK_STATE_RUNNING)
             swarm.log.elect("m3")
-            await first.until(lambda: first.acknowledged == 1)
+            await until(lambda: first.acknowledged == 1)
             swarm.log.elect("m2")  # where the session is
             first.report(2, t1=types.TASK_STATE_FAILED)
-            await first.until(lambda: first.acknowledged == 2)
+            await until(lambda: first.acknowledged == 2)
             assert task_state(swarm, "t1") == types.TASK_STATE_FAILED
             assert (first.ended, second.ended) == (None, None)
             assert state_of(swarm, "n2") == types.NODE_STATE_READY
@@ -160,10 +160,10 @@ async def test_a_leader_that_leads_again_at_once_keeps_the_sessions_of_its_follo
     world = await initialized()
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED)))
     async with swarm_of(world.store, "m1", "m2") as swarm, Agent(swarm, "n1").connected(swarm.managers["m2"]) as agent:
-        await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+        await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
         swarm.log.elect("m1")  # a new term, of the same leader: its followers see no change
         agent.report(1, t1=types.TASK_STATE_RUNNING)
-        await agent.until(lambda: agent.acknowledged == 1 or agent.ended is not None)
+        await until(lambda: agent.acknowledged == 1 or agent.ended is not None)
         assert agent.ended is None
         assert task_state(swarm, "t1") == types.TASK_STATE_RUNNING
 
@@ -173,11 +173,11 @@ async def test_a_silent_node_is_down_and_one_that_comes_back_is_ready() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]):
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
-        await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_DOWN)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+        await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_DOWN)
         assert "no heartbeat" in swarm.store.snapshot().nodes["n1"].status.message
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]):
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
         assert swarm.store.snapshot().nodes["n1"].status.message == ""
 
 
@@ -189,7 +189,7 @@ async def test_a_change_of_one_node_does_not_read_all_nodes(monkeypatch: pytest.
         Agent(swarm, "n2").connected(swarm.managers["m1"]),
     ):
         for node_id in ("n1", "n2"):
-            await swarm.until(lambda node_id=node_id: state_of(swarm, node_id) == types.NODE_STATE_READY)
+            await until(lambda node_id=node_id: state_of(swarm, node_id) == types.NODE_STATE_READY)
         readings = []
         monkeypatch.setattr(
             NodeTable, "__iter__", lambda table: readings.append(table) or iter(table._objects.values())
@@ -197,19 +197,19 @@ async def test_a_change_of_one_node_does_not_read_all_nodes(monkeypatch: pytest.
         changed = copy_of(swarm.store.snapshot().nodes["n1"])
         changed.spec.labels["disk"] = "ssd"
         await swarm.transactions.commit([Update(changed)])
-        await agent.until(lambda: agent.settings is not None and agent.settings.node.spec.labels["disk"] == "ssd")
+        await until(lambda: agent.settings is not None and agent.settings.node.spec.labels["disk"] == "ssd")
         assert readings == []
 
 
 async def test_a_newer_boot_ends_the_session_at_another_manager() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm, Agent(swarm, "n1").connected(swarm.managers["m2"]) as old:
-        await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+        await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
         async with Agent(swarm, "n1", "boot-2", 2).connected(swarm.managers["m1"]):
-            await old.until(lambda: old.ended is not None)
+            await until(lambda: old.ended is not None)
             assert old.ended is not None
             assert old.ended.reason == dispatcher.SESSION_END_REASON_SUPERSEDED
-            await swarm.until(lambda: swarm.store.snapshot().nodes["n1"].status.boot_id == "boot-2")
+            await until(lambda: swarm.store.snapshot().nodes["n1"].status.boot_id == "boot-2")
 
 
 async def test_a_cloned_state_directory_is_reported() -> None:
@@ -217,14 +217,14 @@ async def test_a_cloned_state_directory_is_reported() -> None:
     async with swarm_of(world.store, "m1") as swarm:
         manager = swarm.managers["m1"]
         async with Agent(swarm, "n1", "boot-a", 4).connected(manager) as original:
-            await original.until(lambda: original.settings is not None)
+            await until(lambda: original.settings is not None)
             async with Agent(swarm, "n1", "boot-b", 4).connected(manager) as clone:
-                await original.until(lambda: original.ended is not None)
+                await until(lambda: original.ended is not None)
                 async with Agent(swarm, "n1", "boot-a", 4).connected(manager) as again:
-                    await again.until(lambda: again.ended is not None)
+                    await until(lambda: again.ended is not None)
                     assert again.ended is not None
                     assert again.ended.reason == dispatcher.SESSION_END_REASON_CLONED
-                    await swarm.until(lambda: "two hosts" in swarm.store.snapshot().nodes["n1"].status.message)
+                    await until(lambda: "two hosts" in swarm.store.snapshot().nodes["n1"].status.message)
                     assert clone.ended is None
 
 
@@ -233,13 +233,13 @@ async def test_sessions_end_where_no_leader_is_known_for_too_long() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m2"]) as agent:
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
             swarm.log.elect("")
-            await agent.until(lambda: agent.ended is not None)
+            await until(lambda: agent.ended is not None)
             assert agent.ended is not None
             assert agent.ended.reason == dispatcher.SESSION_END_REASON_NO_LEADER
         async with Agent(swarm, "n1").connected(swarm.managers["m2"]) as again:
-            await again.until(lambda: again.ended is not None)
+            await until(lambda: again.ended is not None)
             assert again.ended is not None
             assert again.ended.reason == dispatcher.SESSION_END_REASON_NO_LEADER
 
@@ -252,11 +252,11 @@ async def test_a_manager_that_is_catching_up_sends_agents_nothing() -> None:
         behind = swarm.managers["m2"]
         behind.view.current = False
         async with Agent(swarm, "n1").connected(behind) as agent:
-            await agent.until(lambda: agent.ended is not None or agent.settings is not None)
+            await until(lambda: agent.ended is not None or agent.settings is not None)
             assert agent.settings is None
         behind.view.current = True
         async with Agent(swarm, "n1").connected(behind) as agent:
-            await agent.until(lambda: agent.settings is not None)
+            await until(lambda: agent.settings is not None)
 
 
 async def test_a_demoted_manager_sends_its_agents_away_at_once() -> None:
@@ -266,15 +266,15 @@ async def test_a_demoted_manager_sends_its_agents_away_at_once() -> None:
     await world.commit(Update(cluster))
     async with swarm_of(world.store, "m1", "m2") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m2"]) as agent:
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
             swarm.demoted.add("m2")
             swarm.log.elect("m1")  # a new term: the relay is opened again, and refused
-            await agent.until(lambda: agent.ended is not None)
+            await until(lambda: agent.ended is not None)
             assert agent.ended is not None
             assert agent.ended.reason == dispatcher.SESSION_END_REASON_NO_LEADER
             assert "no manager any more" in agent.ended.message
         async with Agent(swarm, "n1").connected(swarm.managers["m2"]) as agent:
-            await agent.until(lambda: agent.ended is not None)
+            await until(lambda: agent.ended is not None)
             assert agent.settings is None
 
 
@@ -285,7 +285,7 @@ async def test_an_agent_that_has_seen_more_is_sent_elsewhere() -> None:
         agent = Agent(swarm, "n1")
         agent.hello.seen_epoch, agent.hello.seen_index = 1, 10_000
         async with agent.connected(swarm.managers["m1"]):
-            await agent.until(lambda: agent.ended is not None)
+            await until(lambda: agent.ended is not None)
             assert agent.ended is not None
             assert agent.ended.reason == dispatcher.SESSION_END_REASON_STALE
 
@@ -295,21 +295,21 @@ async def test_a_removed_node_is_notified() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
             await swarm.transactions.commit([Remove(kinds.NODE, "n1")])
-            await agent.until(lambda: agent.ended is not None)
+            await until(lambda: agent.ended is not None)
             assert agent.ended is not None
             assert agent.ended.reason == dispatcher.SESSION_END_REASON_REMOVED
         # Gone, but not on the list of those removed: this replica might only be behind.
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]) as stranger:
-            await stranger.until(lambda: stranger.ended is not None)
+            await until(lambda: stranger.ended is not None)
             assert stranger.ended is not None
             assert stranger.ended.reason == dispatcher.SESSION_END_REASON_STALE
         revoked = copy_of(swarm.store.snapshot().cluster or types.Cluster())
         revoked.revoked_nodes.add(node_id="n1")
         await swarm.transactions.commit([Update(revoked)])
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]) as returned:
-            await returned.until(lambda: returned.ended is not None)
+            await until(lambda: returned.ended is not None)
             assert returned.ended is not None
             assert returned.ended.reason == dispatcher.SESSION_END_REASON_REMOVED
 
@@ -320,15 +320,13 @@ async def test_a_node_that_was_down_before_it_was_removed_is_forgotten() -> None
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         async with Agent(swarm, "n2").connected(swarm.managers["m1"]):
-            await swarm.until(lambda: state_of(swarm, "n2") == types.NODE_STATE_READY)
+            await until(lambda: state_of(swarm, "n2") == types.NODE_STATE_READY)
         leader = swarm.managers["m1"].service._leader
         assert leader is not None
         leader._liveness.forget("n2")  # as when it is judged to be down
         leader._down.add("n2")
         await swarm.transactions.commit([Remove(kinds.NODE, "n2")])
-        async with asyncio.timeout(DEADLINE):
-            while "n2" in leader._down or leader._registry._nodes:  # noqa: ASYNC110 – nothing announces it
-                await asyncio.sleep(0.01)
+        await until(lambda: "n2" not in leader._down and (not leader._registry._nodes))
 
 
 async def test_a_node_of_another_cluster_is_refused() -> None:
@@ -337,7 +335,7 @@ async def test_a_node_of_another_cluster_is_refused() -> None:
         agent = Agent(swarm, "n1")
         agent.hello.cluster_id = "another"
         async with agent.connected(swarm.managers["m1"]):
-            await agent.until(lambda: agent.error is not None)
+            await until(lambda: agent.error is not None)
             assert agent.error is not None
             assert agent.error.code() is grpc.StatusCode.UNAUTHENTICATED
 
@@ -345,13 +343,13 @@ async def test_a_node_of_another_cluster_is_refused() -> None:
 async def test_settings_follow_the_store() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
-        await agent.until(lambda: agent.settings is not None)
+        await until(lambda: agent.settings is not None)
         await swarm.transactions.commit([Create(node(9, manager=True))])
-        await agent.until(lambda: [m.node_id for m in agent.settings.managers] == ["n9"])  # type: ignore[union-attr]
+        await until(lambda: [m.node_id for m in agent.settings.managers] == ["n9"])  # type: ignore[union-attr]
         promoted = copy_of(swarm.store.snapshot().nodes["n1"])
         promoted.spec.desired_role = types.NODE_ROLE_MANAGER
         await swarm.transactions.commit([Update(promoted)])
-        await agent.until(
+        await until(
             lambda: agent.settings.node.spec.desired_role == types.NODE_ROLE_MANAGER  # type: ignore[union-attr]
         )
 
@@ -359,10 +357,10 @@ async def test_settings_follow_the_store() -> None:
 async def test_a_manager_that_cannot_take_more_in_says_so() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
-        await agent.until(lambda: agent.settings is not None)
+        await until(lambda: agent.settings is not None)
         swarm.managers["m1"].service.hub.statuses.capacity = 0
         agent.report(1, t1=types.TASK_STATE_RUNNING)
-        await agent.until(lambda: agent.ended is not None)
+        await until(lambda: agent.ended is not None)
         assert agent.ended is not None
         assert agent.ended.reason == dispatcher.SESSION_END_REASON_OVERLOADED
 
@@ -371,7 +369,7 @@ async def test_a_second_hello_ends_the_session() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
         agent.say(dispatcher.AgentMessage(hello=agent.hello))
-        await agent.until(lambda: agent.ended is not None)
+        await until(lambda: agent.ended is not None)
 
 
 async def test_a_relay_speaks_only_for_itself_and_only_to_the_leader() -> None:
@@ -410,7 +408,7 @@ async def test_an_agent_writes_only_statuses_of_its_own_tasks() -> None:
     await world.commit(Create(task("theirs", "n2", state=types.TASK_STATE_PREPARING)))
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
         agent.report(1, theirs=types.TASK_STATE_FAILED)
-        await agent.until(lambda: agent.acknowledged == 1)
+        await until(lambda: agent.acknowledged == 1)
         assert task_state(swarm, "theirs") == types.TASK_STATE_PREPARING
         await swarm.transactions.commit([SetTaskStatus("theirs", types.TaskStatus(state=types.TASK_STATE_RUNNING))])
 
@@ -424,15 +422,13 @@ async def test_an_agent_cannot_displace_what_another_one_says_of_its_task() -> N
         manager = swarm.managers["m1"]
         async with Agent(swarm, "n1").connected(manager) as own, Agent(swarm, "n2").connected(manager) as stranger:
             for node_id in ("n1", "n2"):
-                await swarm.until(lambda node_id=node_id: state_of(swarm, node_id) == types.NODE_STATE_READY)
+                await until(lambda node_id=node_id: state_of(swarm, node_id) == types.NODE_STATE_READY)
             swarm.log.elect("")  # what is reported waits
             for number, agent in ((1, own), (2, stranger)):
                 agent.report(1, t1=types.TASK_STATE_FAILED if agent is own else types.TASK_STATE_REJECTED)
-                async with asyncio.timeout(DEADLINE):
-                    while len(manager.service.hub.statuses._sequences) < number:  # noqa: ASYNC110 – nothing announces it
-                        await asyncio.sleep(0.005)
+                await until(lambda number=number: len(manager.service.hub.statuses._sequences) >= number)
             swarm.log.elect("m1")
-            await own.until(lambda: own.acknowledged == 1)
+            await until(lambda: own.acknowledged == 1)
             assert task_state(swarm, "t1") == types.TASK_STATE_FAILED
 
 
@@ -442,24 +438,24 @@ async def test_a_node_that_leaves_is_down_at_once_although_its_session_continues
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_RUNNING)))
     async with swarm_of(world.store, "m1", "m2") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers[manager]) as agent:
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
             agent.say(dispatcher.AgentMessage(leaving=dispatcher.Leaving()))
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_DOWN)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_DOWN)
             assert swarm.store.snapshot().nodes["n1"].status.message == NODE_LEFT
             # What it still has to say is heard, and its heartbeats make it no member again.
             agent.say(dispatcher.AgentMessage(heartbeat=dispatcher.Heartbeat()))
             agent.report(1, t1=types.TASK_STATE_SHUTDOWN)
-            await agent.until(lambda: agent.acknowledged == 1)
+            await until(lambda: agent.acknowledged == 1)
             assert task_state(swarm, "t1") == types.TASK_STATE_SHUTDOWN
             assert state_of(swarm, "n1") == types.NODE_STATE_DOWN
             # Nor does the next leader, which hears of the session from the manager that holds it.
             swarm.log.elect("m2" if manager == "m1" else "m1")
             agent.report(2, t1=types.TASK_STATE_SHUTDOWN)
-            await agent.until(lambda: agent.acknowledged == 2)
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_DOWN)
+            await until(lambda: agent.acknowledged == 2)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_DOWN)
         # It stayed after all: a new session says so.
         async with Agent(swarm, "n1").connected(swarm.managers[manager]):
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
             assert swarm.store.snapshot().nodes["n1"].status.message == ""
 
 
@@ -469,10 +465,10 @@ async def test_a_shutdown_is_confirmed_and_lasts_until_the_next_session(manager:
     async with swarm_of(world.store, "m1", "m2") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers[manager]) as agent:
             agent.say(dispatcher.AgentMessage(description=types.NodeDescription(hostname="n1", shutting_down=True)))
-            await agent.until(lambda: agent.settings is not None and agent.settings.node.description.shutting_down)
-        await swarm.until(lambda: swarm.store.snapshot().nodes["n1"].status.message == HOST_SHUT_DOWN)
+            await until(lambda: agent.settings is not None and agent.settings.node.description.shutting_down)
+        await until(lambda: swarm.store.snapshot().nodes["n1"].status.message == HOST_SHUT_DOWN)
         async with Agent(swarm, "n1").connected(swarm.managers[manager]):
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
             assert not swarm.store.snapshot().nodes["n1"].description.shutting_down
 
 
@@ -480,10 +476,10 @@ async def test_a_session_that_just_ends_leaves_its_node_the_time_to_come_back() 
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]):
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+            await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
         seen = swarm.store.snapshot().index
         async with Agent(swarm, "n1", boot_id="boot-2", counter=2).connected(swarm.managers["m1"]):
-            await swarm.until(lambda: swarm.store.snapshot().nodes["n1"].status.boot_id == "boot-2")
+            await until(lambda: swarm.store.snapshot().nodes["n1"].status.boot_id == "boot-2")
             node_now = swarm.store.snapshot().nodes["n1"]
             assert node_now.status.state == types.NODE_STATE_READY
             assert (
@@ -498,7 +494,7 @@ async def test_a_node_cannot_claim_another_nodes_address() -> None:
         thief = Agent(swarm, "n1")
         thief.hello.description.address = swarm.store.snapshot().nodes["n2"].description.address
         async with thief.connected(swarm.managers["m1"]):
-            await thief.until(lambda: thief.error is not None)
+            await until(lambda: thief.error is not None)
             assert "has that address" in str(thief.error)
         assert swarm.store.snapshot().nodes["n1"].description.address != thief.hello.description.address
 
@@ -510,10 +506,10 @@ async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down() -> None
         for number in range(3):
             flood = Agent(swarm, "n1", boot_id=f"boot-{number}", counter=number)
             async with flood.connected(swarm.managers["m1"]):
-                await flood.until(lambda flood=flood: flood.settings is not None or flood.error is not None)
+                await until(lambda flood=flood: flood.settings is not None or flood.error is not None)
         assert flood.error is not None and flood.error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
         async with Agent(swarm, "n2").connected(swarm.managers["m1"]) as other:
-            await other.until(lambda: other.settings is not None)
+            await until(lambda: other.settings is not None)
 
 
 async def test_a_node_that_sends_all_the_time_is_read_slowly() -> None:
@@ -526,11 +522,11 @@ async def test_a_node_that_sends_all_the_time_is_read_slowly() -> None:
     ):
         for sequence in range(1, 200):
             flood.report(sequence, t1=types.TASK_STATE_RUNNING)
-        await flood.until(lambda: flood.acknowledged > 50)
+        await until(lambda: flood.acknowledged > 50)
         async with Agent(swarm, "n2").connected(swarm.managers["m1"]) as other:
             for sequence in range(1, 4):  # each goes the whole way: time enough for the flood, were it read
                 other.report(sequence, t2=types.TASK_STATE_RUNNING)
-                await other.until(lambda sequence=sequence: other.acknowledged == sequence)
+                await until(lambda sequence=sequence: other.acknowledged == sequence)
         assert flood.acknowledged <= 100
 
 
@@ -538,7 +534,7 @@ async def test_a_manager_that_shuts_down_takes_no_new_session() -> None:
     async with swarm_of((await initialized()).store, "m1") as swarm:
         swarm.managers["m1"].service.shut_down()
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
-            await agent.until(lambda: agent.ended is not None)
+            await until(lambda: agent.ended is not None)
             assert agent.ended.reason == dispatcher.SESSION_END_REASON_SHUTTING_DOWN
 
 

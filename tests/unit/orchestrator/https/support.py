@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -66,16 +66,6 @@ class Sites:
 
     def state(self, domain: str) -> CertificateState:
         return certificate_state(self.api.snapshot, parse_route(domain, "route"), self.clock.wall())
-
-    async def until(self, condition: Callable[[], object], timeout: float = 120.0) -> None:
-        try:
-            with self.api.store.changes() as watch:
-                async with asyncio.timeout(timeout):
-                    while not condition():
-                        await watch.next()
-        except TimeoutError:
-            stored = self.api.snapshot.table(kinds.SITE_CERTIFICATE)
-            raise AssertionError([self.state(each.spec.name) for each in stored][:5]) from None
 
 
 def shake_hands(certificate: SiteCertificate, ca_pem: bytes, domain: str, directory: Path) -> None:

@@ -18,6 +18,7 @@ from orchestrator.identity.authority import DAY
 from orchestrator.store import Create, Update, copy_of, kinds
 from orchestrator.web.counters import TaskCounters
 from orchestrator.web.metrics import manager_page
+from tests.support.waiting import until
 from tests.unit.orchestrator.api.support import CONTEXT, Api
 from tests.unit.orchestrator.https.support import Sites, shake_hands
 
@@ -34,7 +35,7 @@ async def test_a_lab_signs_every_domain_with_a_ca_of_its_own(tmp_path: Path) -> 
     async with sites.leading():
         await sites.route("web", "shop.example.com", "web.localhost", "*.app.test", LONG)
         await sites.route("many", *(f"site{number}.test" for number in range(500)))
-        await sites.until(lambda: len(api.snapshot.table(kinds.SITE_CERTIFICATE)) == 504)
+        await until(lambda: len(api.snapshot.table(kinds.SITE_CERTIFICATE)) == 504)
 
     assert await authority(api) == ca_pem
     for domain in ("shop.example.com", "web.localhost", "*.app.test", LONG):
@@ -48,12 +49,12 @@ async def test_renewal_on_request_shows_no_key() -> None:
     sites = Sites(api := await Api().start())
     async with sites.leading():
         await sites.route("web", "web.test")
-        await sites.until(lambda: sites.stored("web.test").in_use)
+        await until(lambda: sites.stored("web.test").in_use)
         first = sites.stored("web.test")
         response = await api.service.RenewSiteCertificate(
             control.RenewSiteCertificateRequest(domain="web.test"), CONTEXT
         )
-        await sites.until(lambda: sites.stored("web.test").private_key_pem != first.private_key_pem)
+        await until(lambda: sites.stored("web.test").private_key_pem != first.private_key_pem)
     cluster = await api.service.GetCluster(control.GetClusterRequest(), CONTEXT)
 
     seen = [response.SerializeToString(), cluster.SerializeToString(), *api.store.history.after(0)]
@@ -68,11 +69,11 @@ async def test_a_restored_swarm_keeps_its_keys_and_certificates() -> None:
     sites, restored = Sites(await Api().start()), Sites(Api())
     async with sites.leading():
         await sites.route("web", "web.test")
-        await sites.until(lambda: sites.stored("web.test").in_use)
+        await until(lambda: sites.stored("web.test").in_use)
     restored.api.store.restore(0, sites.api.store.capture()())
     async with restored.leading():
         await restored.route("next", "next.test")
-        await restored.until(lambda: restored.stored("next.test").in_use)
+        await until(lambda: restored.stored("next.test").in_use)
 
     assert restored.stored("web.test") == sites.stored("web.test")
     assert restored.api.snapshot.cluster.site_keys == sites.api.snapshot.cluster.site_keys

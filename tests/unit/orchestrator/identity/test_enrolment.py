@@ -57,6 +57,7 @@ from orchestrator.manager.bootstrap import BOOTSTRAP_REQUEST
 from orchestrator.store import Create, Remove, Store, Transactions, Update, copy_of, kinds
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
+from tests.support.waiting import until
 
 TIMEOUT = 30.0
 WORKER, MANAGER = types_pb2.NODE_ROLE_WORKER, types_pb2.NODE_ROLE_MANAGER
@@ -534,9 +535,7 @@ async def test_the_loop_outlives_a_full_disk(tmp_path: Path, monkeypatch: pytest
         running_loop = group.create_task(loop.run())
         loop.request()
         if not unreadable:
-            async with asyncio.timeout(TIMEOUT):
-                while loop.failed is None:  # noqa: ASYNC110 – nothing announces it
-                    await asyncio.sleep(0.01)
+            await until(lambda: loop.failed is not None)
             assert isinstance(loop.failed, ResourceExhausted)
             clock.advance(60)
         await asyncio.wait_for(renewed.get(), TIMEOUT)

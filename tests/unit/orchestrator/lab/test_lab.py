@@ -73,6 +73,7 @@ async def test_a_lab_is_started_again_after_a_reboot(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("_unwired")
+@pytest.mark.virtual_time
 async def test_a_lab_is_started_by_one_at_a_time(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Two `lab up` at once each started a daemon on every host, and one of them ended with "swarmd of m1 ended at once"; a
     `lab down` beside removed the directories of hosts that were just being started, and left mounts behind."""

@@ -20,6 +20,8 @@ from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2
 from swarm.v1.control_pb2_grpc import ControlStub
 
+from tests.support.waiting import until
+
 DEADLINE = 60.0
 MODULE = [sys.executable, "-m", "orchestrator.manager"]
 
@@ -96,10 +98,10 @@ class Host:
             return await stub.GetInfo(control_pb2.GetInfoRequest(), timeout=DEADLINE)
 
     async def until(self, condition: Callable[[control_pb2.GetInfoResponse], bool]) -> control_pb2.GetInfoResponse:
-        async with asyncio.timeout(DEADLINE):
-            while not condition(info := await self.info()):  # noqa: ASYNC110 – another process's state
-                await asyncio.sleep(0.05)
-        return info
+        async def matching() -> control_pb2.GetInfoResponse | None:
+            return info if condition(info := await self.info()) else None
+
+        return await until(matching, period=0.05)
 
     async def join(self, other: Host) -> str:
         """Joins as a manager and starts; returns the node id."""

@@ -26,6 +26,7 @@ from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub
 from orchestrator.identity import unlock_key
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.options import ManagerPaths
+from tests.support.waiting import until
 from tests.unit.orchestrator.manager.processes import DEADLINE, MODULE, Host
 
 pytestmark = pytest.mark.slow
@@ -53,12 +54,6 @@ async def set_autolock(host: Host, on: bool) -> str:
         return (await stub.GetUnlockKey(control_pb2.GetUnlockKeyRequest(), timeout=DEADLINE)).unlock_key
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(DEADLINE):
-        while not condition():  # noqa: ASYNC110 – another process's files
-            await asyncio.sleep(0.05)
-
-
 def is_locked(host: Host) -> bool:
     return files(host).locked_manager.exists() and not (host.state / "certificates" / "raft.key").exists()
 
@@ -78,13 +73,14 @@ async def unlock(host: Host, key: str) -> None:
 
 async def serves(host: Host) -> control_pb2.GetInfoResponse:
     """Once it does: its socket is reopened after it was unlocked."""
-    async with asyncio.timeout(DEADLINE):
-        while True:
-            with contextlib.suppress(grpc.aio.AioRpcError):
-                info = await host.info()
-                if info.leader_id:
-                    return info
-            await asyncio.sleep(0.05)
+
+    async def with_leader() -> control_pb2.GetInfoResponse | None:
+        with contextlib.suppress(grpc.aio.AioRpcError):
+            if (info := await host.info()).leader_id:
+                return info
+        return None
+
+    return await until(with_leader, period=0.05)
 
 
 async def test_a_manager_that_restarts_waits_for_the_unlock_key(hosts: Callable[[str], Host]) -> None:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
 
 import pytest
 from swarm.errors import Unavailable
 
 from orchestrator.manager.bootstrap import ClusterLost
 from orchestrator.manager.leadership import LeaderWork
+from tests.support.waiting import until
 from tests.unit.orchestrator.dispatcher.worlds import World
+
+pytestmark = pytest.mark.virtual_time
 
 DEADLINE = 10.0
 
@@ -23,11 +25,9 @@ class Recorder:
         self.events: list[str] = []
         self.failure: Exception | None = None
         self.prepare_failures: list[Exception] = []
-        self._changed = asyncio.Event()
 
     def say(self, event: str) -> None:
         self.events.append(event)
-        self._changed.set()
 
     async def prepare(self) -> None:
         self.say("prepare")
@@ -43,12 +43,6 @@ class Recorder:
             await asyncio.Event().wait()
         finally:
             self.say("end")
-
-    async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(DEADLINE):
-            while not condition():
-                self._changed.clear()
-                await self._changed.wait()
 
 
 def work_of(world: World, recorder: Recorder) -> LeaderWork:
@@ -70,11 +64,11 @@ async def test_work_follows_the_leadership() -> None:
     await asyncio.sleep(0)
     assert recorder.events == []
     world.log.gain_leadership()
-    await recorder.until(lambda: recorder.events == ["prepare", "begin"])
+    await until(lambda: recorder.events == ["prepare", "begin"])
     world.log.lose_leadership()
-    await recorder.until(lambda: recorder.events == ["prepare", "begin", "end"])
+    await until(lambda: recorder.events == ["prepare", "begin", "end"])
     world.log.gain_leadership()
-    await recorder.until(lambda: recorder.events[3:] == ["prepare", "begin"])
+    await until(lambda: recorder.events[3:] == ["prepare", "begin"])
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
     assert recorder.events[-1] == "end"
@@ -83,9 +77,9 @@ async def test_work_follows_the_leadership() -> None:
 async def test_another_term_of_the_same_leader_starts_over() -> None:
     world, recorder = World(), Recorder()
     running = asyncio.create_task(work_of(world, recorder).run())
-    await recorder.until(lambda: recorder.events == ["prepare", "begin"])
+    await until(lambda: recorder.events == ["prepare", "begin"])
     world.log.gain_leadership()  # nothing between the terms was noticed
-    await recorder.until(lambda: recorder.events == ["prepare", "begin", "end", "prepare", "begin"])
+    await until(lambda: recorder.events == ["prepare", "begin", "end", "prepare", "begin"])
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
@@ -94,7 +88,7 @@ async def test_a_task_that_fails_is_begun_again() -> None:
     world, recorder = World(), Recorder()
     recorder.failure = RuntimeError("a defect")
     running = asyncio.create_task(work_of(world, recorder).run())
-    await recorder.until(lambda: recorder.events == ["prepare", "begin", "end", "prepare", "begin"])
+    await until(lambda: recorder.events == ["prepare", "begin", "end", "prepare", "begin"])
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
@@ -103,7 +97,7 @@ async def test_preparation_is_repeated_while_nothing_can_be_written() -> None:
     world, recorder = World(), Recorder()
     recorder.prepare_failures = [Unavailable("no quorum")]
     running = asyncio.create_task(work_of(world, recorder).run())
-    await recorder.until(lambda: recorder.events == ["prepare", "prepare", "begin"])
+    await until(lambda: recorder.events == ["prepare", "prepare", "begin"])
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import signal
 import socket
 from collections.abc import Callable
@@ -17,6 +16,7 @@ from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlStub
 
 from orchestrator.manager.__main__ import EXIT_DAMAGED
+from tests.support.waiting import until
 from tests.unit.orchestrator.manager.processes import DEADLINE, Host, running
 
 pytestmark = pytest.mark.slow
@@ -27,9 +27,7 @@ async def test_a_manager_serves_although_its_agent_was_killed_while_it_started(t
     host.init()
     await host.start(abandoned=True)
     try:
-        async with asyncio.timeout(DEADLINE):
-            while "started this manager has exited" not in host.stderr.read_text():  # noqa: ASYNC110 – no event to wait for
-                await asyncio.sleep(0.05)
+        await until(lambda: "started this manager has exited" in host.stderr.read_text())
         assert host.process is not None and host.process.returncode is None
     finally:
         assert await host.stop() == 0
@@ -70,9 +68,7 @@ async def test_three_managers_outlive_their_leader_and_let_one_go(hosts: Callabl
     second_id, third_id = await second.join(first), await third.join(first)
     await third.until(lambda info: len(info.raft.members) == 3)
     # A member without a vote is no majority: both have theirs, and a write after that commits it.
-    async with asyncio.timeout(DEADLINE):
-        while first.stderr.read_text().count("becomes a voter") < 2:  # noqa: ASYNC110 – another process's log
-            await asyncio.sleep(0.05)
+    await until(lambda: first.stderr.read_text().count("becomes a voter") >= 2)
     await create_network(first, "before")
     await first.stop(signal.SIGKILL)
     await second.until(lambda info: info.leader_id in (second_id, third_id))
@@ -90,17 +86,15 @@ async def test_three_managers_outlive_their_leader_and_let_one_go(hosts: Callabl
         )
         await stub.UpdateNode(update, timeout=DEADLINE)
         await second.until(lambda info: {m.node_id for m in info.raft.members} == {second_id, third_id})
-        async with asyncio.timeout(DEADLINE):
-            while True:
-                demoted = (await stub.GetNode(control_pb2.GetRequest(reference=node.id), timeout=DEADLINE)).node
-                if demoted.role == types_pb2.NODE_ROLE_WORKER:
-                    break
-                await asyncio.sleep(0.05)
+
+        async def as_worker() -> types_pb2.Node | None:
+            found = (await stub.GetNode(control_pb2.GetRequest(reference=node.id), timeout=DEADLINE)).node
+            return found if found.role == types_pb2.NODE_ROLE_WORKER else None
+
+        demoted = await until(as_worker, period=0.05)
         assert not demoted.HasField("manager")
         # Nothing stops its process here. It hears of no leader and asks to be a member again, which is refused.
-        async with asyncio.timeout(DEADLINE):
-            while "cannot join the Raft cluster" not in first.stderr.read_text():  # noqa: ASYNC110 – another process's log
-                await asyncio.sleep(0.2)
+        await until(lambda: "cannot join the Raft cluster" in first.stderr.read_text())
         assert {m.node_id for m in (await second.info()).raft.members} == {second_id, third_id}
 
 

@@ -19,7 +19,7 @@ from orchestrator.raft.disk import LocalDirectory, LocalFile
 from orchestrator.raft.service import RaftService
 from orchestrator.raft.snapshots import SnapshotStore
 from orchestrator.raft.transport import GrpcLinks
-from tests.unit.orchestrator.raft.conftest import until
+from tests.support.waiting import until
 
 
 class SlowFile(LocalFile):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -20,13 +19,7 @@ from orchestrator.raft.disk import LocalDirectory
 from orchestrator.raft.engine import MemberNode
 from orchestrator.raft.snapshots import SnapshotStore
 from orchestrator.raft.transport import GrpcLinks
-
-
-def eventually(condition: Callable[[], bool], seconds: float = 20.0) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
+from tests.support.waiting import eventually
 
 
 class Call:

@@ -29,7 +29,8 @@ from orchestrator.consensus import Leadership
 from orchestrator.raft.admission import leave_cluster
 from orchestrator.raft.config import MAX_COMMAND_BYTES, CompactionPolicy
 from orchestrator.raft.disk import DiskFull
-from tests.unit.orchestrator.raft.conftest import Lab, Manager, until
+from tests.support.waiting import until
+from tests.unit.orchestrator.raft.conftest import Lab, Manager
 
 pytestmark = pytest.mark.slow
 
@@ -285,16 +286,15 @@ async def test_large_and_too_large_commands(lab: Lab) -> None:
 
 async def write_somewhere(lab: Lab, command: bytes) -> None:
     """As a client does: asks the leader, and retries if nothing was written (a busy host may change its leader)."""
-    async with asyncio.timeout(30):
-        while True:
-            await until(lambda: lab.leader() is not None)
-            leader = lab.leader()
-            try:
-                if leader is not None:
-                    await write(leader, command)
-                    return
-            except Unavailable:
-                await asyncio.sleep(0.01)
+
+    async def written() -> bool:
+        try:
+            await write(await until(lab.leader), command)
+        except Unavailable:
+            return False
+        return True
+
+    await until(written)
 
 
 async def test_many_writers_at_once_are_all_answered(lab: Lab) -> None:

@@ -12,7 +12,8 @@ from orchestrator.consensus import Member
 from orchestrator.raft import membership, replication
 from orchestrator.raft.snapshots import SnapshotStore
 from tests.simulation.raft.virtual_disk import VirtualDirectory
-from tests.unit.orchestrator.raft.conftest import Lab, until
+from tests.support.waiting import until
+from tests.unit.orchestrator.raft.conftest import Lab
 
 INITIAL = membership.initial([Member("a", "a:1")])
 

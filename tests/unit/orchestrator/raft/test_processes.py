@@ -9,6 +9,7 @@ import json
 import random
 import time
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from swarm.identity.peers import TlsFiles
 
 from tests.support.json_lines import LineProcess, ProcessEnded
 from tests.support.linearizability import Operation, violations
+from tests.support.waiting import until
 from tests.unit.orchestrator.raft.conftest import Lab, free_port
 
 pytestmark = pytest.mark.slow
@@ -71,12 +73,6 @@ class Clients:
         while not self.over:
             await self.one()
 
-    async def until(self, done: int) -> None:
-        """Until so many requests were answered: a busy host needs longer."""
-        async with asyncio.timeout(120):
-            while self.done < done:  # noqa: ASYNC110 – the others are processes
-                await asyncio.sleep(0.02)
-
     async def one(self) -> bool:
         kind, key = self.rng.choice(("write", "write", "read")), self.rng.choice(KEYS)
         value = f"v{next(self._values)}" if kind == "write" else None
@@ -118,7 +114,7 @@ async def test_clients_see_one_register_through_kills_and_pauses(processes: list
                 await asyncio.sleep(rng.uniform(0.1, 1.2))
                 victim.resume()
         await asyncio.sleep(3)
-        await clients.until(201)
+        await until(lambda: clients.done >= 201, timeout=120)
         clients.over = True
     assert clients.done > 200
     assert violations(clients.history) == []
@@ -130,14 +126,12 @@ async def test_everything_acknowledged_survives_all_members_killed_at_once(proce
         for _ in range(5):
             group.create_task(clients.work())
         await asyncio.sleep(2)
-        await clients.until(51)
+        await until(lambda: clients.done >= 51, timeout=120)
         await asyncio.gather(*[member.kill() for member in processes])
         await asyncio.gather(*[member.start() for member in processes])
         clients.over = True
-    async with asyncio.timeout(60):
-        for key in KEYS:
-            while not await read(clients, key):  # noqa: ASYNC110 – the others are processes
-                await asyncio.sleep(0.02)
+    for key in KEYS:
+        await until(partial(read, clients, key))
     assert clients.done > 50
     assert violations(clients.history) == []
 

@@ -10,7 +10,8 @@ from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from orchestrator.consensus import Member
 from orchestrator.raft import recovery
 from orchestrator.raft.config import CompactionPolicy
-from tests.unit.orchestrator.raft.conftest import Lab, Manager, until
+from tests.support.waiting import until
+from tests.unit.orchestrator.raft.conftest import Lab, Manager
 
 
 async def filled(lab: Lab, count: int) -> list[bytes]:

@@ -13,17 +13,23 @@ import pytest
 from swarm.errors import FailedPrecondition
 
 from orchestrator.raft.admission import join_cluster
-from tests.unit.orchestrator.raft.conftest import Lab, Manager, until
+from tests.support.waiting import until
+from tests.unit.orchestrator.raft.conftest import Lab, Manager
 
 pytestmark = pytest.mark.slow
 
 
 async def remove(leader: Manager, gone: Manager) -> None:
     """Repeats it while another change is under way, as `manager.roles` does."""
-    while gone.name in {member.node_id for member in leader.node.members()}:
+
+    async def removed() -> bool:
+        if gone.name not in {member.node_id for member in leader.node.members()}:
+            return True
         with contextlib.suppress(FailedPrecondition):
             await leader.node.remove_member(gone.name, timeout=10)
-        await asyncio.sleep(0.05)
+        return False
+
+    await until(removed, period=0.05)
 
 
 async def without_files(lab: Lab, manager: Manager) -> Manager:

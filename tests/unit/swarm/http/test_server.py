@@ -47,7 +47,7 @@ async def test_a_form_arrives_whole_and_a_huge_one_is_refused() -> None:
 
 async def test_a_slow_answer_is_reported() -> None:
     async def answer(_: Request) -> Document:
-        await asyncio.sleep(60)
+        await asyncio.Event().wait()
         raise AssertionError("too late")
 
     async with serving(answer, Limits(response=0.01)) as port:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from swarm.rpc import call_priority
 from swarm.rpc.call_priority import CallPriority
+
+pytestmark = pytest.mark.virtual_time
 
 
 async def call(priority: CallPriority, ended: asyncio.Event) -> None:

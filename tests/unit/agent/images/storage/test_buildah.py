@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,6 +17,7 @@ from swarm.identity.peers import TlsFiles
 from agent.host import mounting
 from agent.images.reference import Reference
 from agent.images.storage.buildah import Buildah
+from tests.support.waiting import until
 from tests.unit.agent.fakes import ONE_PERCENT_FREE
 
 DEFAULT = Reference("registry.test", "web", "1", "")
@@ -66,7 +66,7 @@ async def test_what_buildah_left_in_the_background_ends_with_it(
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{program.parent}:{os.environ['PATH']}")
     background = int(await buildah.run("vfs", ["build"], "building w"))
-    assert _ends(background)
+    await until(lambda: _has_exited(background))
 
 
 @pytest.mark.root
@@ -93,17 +93,12 @@ async def test_the_mounts_of_a_killed_buildah_go_when_no_other_one_runs(
         mounting.unmount(trial)
 
 
-def _ends(pid: int) -> bool:
-    """Whether the process is gone, or waits to be reaped, within seconds."""
-    for _ in range(500):
-        try:
-            state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-        except OSError:
-            return True
-        if state == "Z":
-            return True
-        time.sleep(0.01)
-    return False
+def _has_exited(pid: int) -> bool:
+    """Whether the process is gone, or waits to be reaped."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
+    except OSError:
+        return True
 
 
 @pytest.mark.parametrize("error", [OSError(errno.EAGAIN, "no more processes"), RuntimeError("can't start new thread")])

@@ -18,6 +18,8 @@ from agent.images.storage.pruning import PruneLock, nameless, replaceable, unnee
 from agent.images.storage.usage import disk_usage
 from agent.images.store import BuildahImages
 
+pytestmark = pytest.mark.virtual_time
+
 
 def record(image_id: str, *names: str, layer: str = "") -> Record:
     return Record(image_id, "", frozenset(), names, layer or f"of {image_id}", 0.0)
@@ -116,11 +118,6 @@ async def test_images_go_from_the_high_threshold_down_to_the_low_one(used: float
     assert (disk.used, disk.asked) == (left, used != left)
 
 
-async def settle() -> None:
-    for _ in range(10):
-        await asyncio.sleep(0)
-
-
 async def test_the_disk_of_the_images_counts_also_if_it_is_not_that_of_the_state(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -128,7 +125,7 @@ async def test_the_disk_of_the_images_counts_also_if_it_is_not_that_of_the_state
     monkeypatch.setattr(eviction, "used_percent", lambda directory: asked.append(directory) or 0.0)
     images = BuildahImages(tmp_path, tmp_path / "run", tmp_path)
     watching = asyncio.create_task(eviction.evict_when_full(images, 85, 80))
-    await settle()
+    await asyncio.sleep(1)
     watching.cancel()
     assert asked == [tmp_path / "images"]
 
@@ -153,16 +150,16 @@ async def test_pruning_waits_for_what_moves_and_what_would_move_waits_for_prunin
     arrived.set()
     async with asyncio.TaskGroup() as group:
         group.create_task(move("first", arrive))
-        await settle()
+        await asyncio.sleep(1)
         group.create_task(prune())
-        await settle()
+        await asyncio.sleep(1)
         group.create_task(move("second", arrived))  # pruning that waits blocks nothing
-        await settle()
+        await asyncio.sleep(1)
         assert order == ["first moves", "second moves", "second arrived"]
         arrive.set()
-        await settle()
+        await asyncio.sleep(1)
         group.create_task(move("third", arrived))
-        await settle()
+        await asyncio.sleep(1)
         assert order[3:] == ["first arrived", "prunes"]
         finish.set()
     assert order[5:] == ["pruned", "third moves", "third arrived"]
@@ -188,7 +185,7 @@ async def test_an_interrupted_caller_blocks_nothing() -> None:
                 raise OSError("broken")
     async with asyncio.timeout(20), prune_lock.exclusive():
         waiting = asyncio.ensure_future(prune_lock.shared().__aenter__())
-        await settle()
+        await asyncio.sleep(1)
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
     async with asyncio.timeout(20), prune_lock.exclusive():

@@ -217,7 +217,7 @@ async def test_a_task_that_is_cancelled_during_an_update_is_removed_again(
 
     async def answer(connection: object) -> dict[str, Any]:
         if len(heard) == 1:
-            await asyncio.sleep(60)
+            await asyncio.Event().wait()
         return {"ok": True}
 
     async def connect() -> None:

@@ -15,6 +15,7 @@ from orchestrator.dispatcher.assignments.large_services import VARIABLE, Thresho
 from orchestrator.dispatcher.assignments.samples import BACKENDS, Reader
 from orchestrator.dispatcher.assignments.tracker import Mirrors
 from orchestrator.store import Change, Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
+from tests.support.waiting import until
 from tests.unit.orchestrator.dispatcher.managers import Agent, swarm_of
 from tests.unit.orchestrator.dispatcher.worlds import BACK, FRONT, INGRESS, World, revision, service, task
 
@@ -164,23 +165,21 @@ async def test_the_watermark_waits_only_for_nodes_that_hold_the_stopping_task(mo
             return agent.mirror.names(dispatcher.ASSIGNED_KIND_ENDPOINT)
 
         async with primary.connected(leader), user.connected(follower), other.connected(follower):
-            await user.until(lambda: len(held(user)) == BACKENDS)
-            await other.until(lambda: len(held(other)) == BACKENDS)
+            await until(lambda: len(held(user)) == BACKENDS)
+            await until(lambda: len(held(other)) == BACKENDS)
             user.say(dispatcher.AgentMessage(interest=dispatcher.Interest(services=[f"{INGRESS}/web"])))
-            await user.until(lambda: len(held(user)) == 8)
-            await swarm.until(
-                lambda: all(node.description.hostname == node.id for node in swarm.store.snapshot().nodes)
-            )
+            await until(lambda: len(held(user)) == 8)
+            await until(lambda: all(node.description.hostname == node.id for node in swarm.store.snapshot().nodes))
             user.acknowledging = False
             task_id = min(held(user) - held(other)).partition("/")[2]
             await swarm.transactions.commit([SetDesiredState(task_id, types.TASK_STATE_SHUTDOWN)])
             index = swarm.store.snapshot().tasks[task_id].meta.version
-            await user.until(lambda: user.mirror.position[1] >= index)
+            await until(lambda: user.mirror.position[1] >= index)
             user.report(1)  # a round trip to the leader
-            await user.until(lambda: user.acknowledged == 1)
+            await until(lambda: user.acknowledged == 1)
             assert primary.watermark < index
             user.say(dispatcher.AgentMessage(network_ack=dispatcher.NetworkAck(index=user.mirror.position[1])))
-            await primary.until(lambda: primary.watermark >= index)
+            await until(lambda: primary.watermark >= index)
 
 
 def test_a_host_wants_a_service_while_it_uses_it() -> None:

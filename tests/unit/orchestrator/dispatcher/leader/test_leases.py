@@ -12,6 +12,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.leader.leases import LeaseGranter, leased_volumes
 from orchestrator.store import Create, Snapshot
+from tests.support.waiting import until
 from tests.unit.orchestrator.dispatcher.managers import Agent, swarm_of
 from tests.unit.orchestrator.dispatcher.worlds import World
 
@@ -70,7 +71,7 @@ async def test_an_agent_gets_its_leases_from_the_leader_and_through_a_follower(m
     async with swarm_of(world.store, "m1", "m2") as swarm:
         agent = Agent(swarm, "n1")
         async with agent.connected(swarm.managers[manager]):
-            await agent.until(lambda: bool(agent.mirror.objects))
+            await until(lambda: bool(agent.mirror.objects))
             agent.lease_request = 5  # asked with each heartbeat, because an early one may be lost
-            await agent.until(lambda: agent.leases is not None)
+            await until(lambda: agent.leases is not None)
             assert agent.leases == dispatcher.Leases(request=5, volume_ids=["a"])

@@ -34,13 +34,14 @@ def hub() -> Any:
     )  # fmt: skip
 
 
+@pytest.mark.virtual_time
 async def test_it_ends_also_where_the_cancellation_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """Found in a lab: a cancellation that met the end of the call came out of grpc.aio as a failed call. The relay to a dead
     leader went on for ever, and the manager that had been elected meanwhile never began to lead."""
 
     async def lost(_: RelayClient) -> None:
         try:
-            await asyncio.sleep(60)
+            await asyncio.Event().wait()
         except asyncio.CancelledError:
             raise Unavailable("leader: Internal error from Core") from None
 
@@ -69,7 +70,7 @@ async def test_who_does_not_notice_is_cancelled_again() -> None:
     async def deaf(times: int) -> str:
         for _ in range(times):
             try:
-                await asyncio.sleep(60)
+                await asyncio.Event().wait()
             except asyncio.CancelledError:
                 cast("asyncio.Task[Any]", asyncio.current_task()).uncancel()
         return "over"
