@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from pathlib import Path
 
+from swarm.clock import Clock, SystemClock
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.names import HOST_GATEWAY
 from swarm.specs.ports import PortKey
@@ -67,7 +68,13 @@ class LinuxDataPlane:
     """A `DataPlane` that uses namespaces, VXLAN and nftables. Its methods may run concurrently."""
 
     def __init__(
-        self, state_dir: Path, run_dir: Path, *, resolv_conf_path: Path = HOST_RESOLV_CONF, ipv6_ports: bool = False
+        self,
+        state_dir: Path,
+        run_dir: Path,
+        *,
+        resolv_conf_path: Path = HOST_RESOLV_CONF,
+        ipv6_ports: bool = False,
+        clock: Clock | None = None,
     ) -> None:
         self._resolv_conf_path = resolv_conf_path
         self._threads = NamespaceThreads()
@@ -78,12 +85,13 @@ class LinuxDataPlane:
         self._forwarding = Forwarding(run_dir, self._tools.contexts)
         self.ipv6 = RelayClient(run_dir, state_dir / "logs" / "ipv6.log", on_all=ipv6_ports)
         self.bridges = BridgePlane(self._tools, self._containers, self._resolver, self._forwarding, self.ipv6)
-        self._mesh = MeshPlane(run_dir, self._tools)
+        self._mesh = MeshPlane(run_dir, self._tools, clock or SystemClock())
         self._applying = asyncio.Lock()
         self._changing_bridges = asyncio.Lock()  # held while bridges change: no container may choose one then
         self._starting = asyncio.Lock()
         self._verifying = asyncio.Lock()
         self._unrepaired: list[str] = []  # differences whose repair failed; the kernel's state is unknown after that
+        self._detaching: dict[str, Wiring] = {}  # containers that the host's ports may still lead to
         self._watch: asyncio.Task[None] | None = None
         self._forget_views()
 
@@ -126,11 +134,10 @@ class LinuxDataPlane:
             with as_swarm_error("the networks of the swarm cannot be removed"):
                 if self._watch is None:
                     await self._threads.run(self._containers.adopt)
-                try:
+                async with contextlib.AsyncExitStack() as steps:  # each runs even if an earlier one fails
+                    steps.push_async_callback(self._mesh.remove)
+                    steps.push_async_callback(self._threads.run, self._remove_swarm)
                     await self._leave_overlays()
-                finally:
-                    await self._threads.run(self._remove_swarm)
-                    await self._mesh.remove()
                 if self._watch is None:
                     await self._threads.run(self._forwarding.release)
 
@@ -146,7 +153,7 @@ class LinuxDataPlane:
         await self._resolver.set_networks({})
         for container_id, wiring in self._containers.standalone_wirings().items():
             if any(interface.vni for interface in wiring.interfaces):
-                await self._containers.rewire(container_id, lambda one: one.without(lambda each: bool(each.vni)))
+                await self._rewire(container_id, lambda one: one.without(lambda each: bool(each.vni)))
 
     def _remove_swarm(self) -> None:
         """Tries every step even if one fails, because nothing cleans up later."""
@@ -210,6 +217,7 @@ class LinuxDataPlane:
     async def _program_view(self, view: NetworkView) -> None:
         async with self._changing_bridges:
             await self._overlay_plane.program_overlays(view)
+            await self._overlay_plane.fit_mtus(list(self._containers.attached))
         self._overlay_plane.balance(view)
         await self._overlay_plane.program_host_table(view)
         errors = await self._containers.program(list(self._containers.attached), self._rules_of)
@@ -263,8 +271,9 @@ class LinuxDataPlane:
         }
 
     async def _program_task(self, task_id: str) -> None:
-        for error in await self._containers.program([task_id], self._rules_of):
-            raise error
+        with as_swarm_error(f"{self._containers.subject(task_id)}: its virtual IPs cannot be set up"):
+            for error in await self._containers.program([task_id], self._rules_of):
+                raise error
 
     def _rules_of(self, wiring: Wiring) -> Rules:
         return self._overlay_plane.rules_of(wiring)
@@ -378,8 +387,7 @@ class LinuxDataPlane:
         try:
             await self._resolver.set_container(task_id, self._containers.described(self._containers.attached[task_id]))
             await self._overlay_plane.fit_mtus([task_id])
-            with as_swarm_error(f"{subject(task_id, wiring.owner)}: its virtual IPs cannot be set up"):
-                await self._program_task(task_id)  # a newer view may have arrived during the build
+            await self._program_task(task_id)  # a newer view may have arrived during the build
             await self._refresh_host(wiring)
         except BaseException:
             await self.detach(task_id)
@@ -392,8 +400,12 @@ class LinuxDataPlane:
             with contextlib.suppress(SwarmError):  # the next update repeats the removal
                 await self._resolver.set_container(task_id, None)
 
-        if wiring := await self._containers.detach(task_id, forget):
+        if attached := self._containers.attached.get(task_id):
+            self._detaching[task_id] = attached.wiring
+        await self._containers.detach(task_id, forget)
+        if wiring := self._detaching.get(task_id):
             await self._refresh_host(wiring)
+            self._detaching.pop(task_id, None)
 
     # -------------------------------------------------------------------------------------------------standalone
 
@@ -435,15 +447,21 @@ class LinuxDataPlane:
         await self._rewire(container_id, lambda wiring: wiring.renamed(old, new))
 
     async def connect(self, container_id: str, attachment: types.NetworkAttachment, endpoint: LocalEndpoint) -> None:
-        """Connects a standalone container, which may be running, to one more network."""
+        """Connects a standalone container, which may be running, to one more network. Cleans up after a failure."""
         await self.bridges.provide({attachment.network_id})
-        networks: Networks = {**self._overlay_plane.overlays, **self.bridges.networks}
 
         def extended(wiring: Wiring) -> Wiring:
+            networks: Networks = {**self._overlay_plane.overlays, **self.bridges.networks}
             added = connect(container_id, wiring.owner, wiring.free_number, attachment, networks)
             return replace(wiring, interfaces=(*wiring.interfaces, added)).completed([endpoint])
 
-        await self._rewire(container_id, extended)
+        async with self._changing_bridges:
+            await self._containers.rewire(container_id, extended)
+        try:
+            await self._follow_wiring(container_id)
+        except BaseException:
+            await self.disconnect(container_id, attachment.network_id)  # the caller frees the address
+            raise
 
     async def disconnect(self, container_id: str, network_id: str) -> None:
         """Disconnects a standalone container, which may be running, from a network."""
@@ -452,6 +470,10 @@ class LinuxDataPlane:
     async def _rewire(self, container_id: str, change: Callable[[Wiring], Wiring]) -> None:
         async with self._changing_bridges:
             await self._containers.rewire(container_id, change)
+        await self._follow_wiring(container_id)
+
+    async def _follow_wiring(self, container_id: str) -> None:
+        """Updates the names and the tables after the interfaces of a standalone container changed."""
         attached = self._containers.attached.get(container_id)
         if attached is not None:
             await self._resolver.set_container(container_id, self._containers.described(attached))

@@ -37,6 +37,7 @@ class BridgePlane:
         self._resolver = resolver
         self._forwarding = forwarding
         self._tables = HostTables(tools)
+        self._has_tables = False  # from the first `refresh` on, even if it failed
         self._published: dict[OpenPort, str] = {}  # published ports, and the addresses that they lead to
         self._refreshing = asyncio.Lock()
 
@@ -52,13 +53,14 @@ class BridgePlane:
         if network is not None:
             with as_swarm_error(f"network {network.name} cannot be removed"):
                 await self._tools.threads.run(devices.remove, network_id)
-            if self._tables.known:
+            if self._has_tables:
                 await self.refresh()
 
     async def refresh(self) -> None:
         """Programs the host's table, then the names."""
         async with self._refreshing:
             wirings = self._containers.standalone_wirings().values()
+            self._has_tables = True
             rewritten = not self._tables.known
             tables = bridge_table(self.networks.values(), wirings), bridge_table6(self.networks.values())
             with as_swarm_error("the bridge networks of this host cannot be programmed"):
@@ -83,9 +85,8 @@ class BridgePlane:
         """Programs everything again, if anything was programmed."""
         await self.provide({network.network_id for network in self._in_use()})
         async with self._refreshing:
-            was_programmed = self._tables.known
             self._tables.forget()
-        if was_programmed or self._containers.standalone_wirings():
+        if self._has_tables or self._containers.standalone_wirings():
             await self.refresh()
 
     async def differences(self) -> list[str]:

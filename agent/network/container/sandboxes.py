@@ -225,8 +225,8 @@ class Sandboxes:
                 self._write(new)
             attached.wiring = new
 
-    async def detach(self, container_id: str, forget: Callable[[], Awaitable[None]]) -> Wiring | None:
-        """Removes the container's namespace and interfaces. Returns its wiring if it was attached. `forget` makes the resolver
+    async def detach(self, container_id: str, forget: Callable[[], Awaitable[None]]) -> None:
+        """Removes the container's namespace and interfaces. `forget` makes the resolver
         close its sockets in the namespace, which would keep it alive."""
         path = self.namespace(container_id)
         attached = self.attached.pop(container_id, None)
@@ -235,7 +235,7 @@ class Sandboxes:
                 for paths in (self.tasks, self.standalone):
                     await self._threads.run(namespaces.delete, paths.namespaces / container_id)
             self._standalone_ids.discard(container_id)
-            return None
+            return
         async with attached.lock:
             with as_swarm_error(f"{self.subject(container_id)}: the record of its network cannot be removed"):
                 self._record(container_id).unlink(missing_ok=True)
@@ -249,7 +249,6 @@ class Sandboxes:
             with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be removed"):
                 await self._threads.run(namespaces.delete, path)
         self._standalone_ids.discard(container_id)
-        return attached.wiring
 
     async def flush_flows(self, withdrawn: Mapping[str, set[str]]) -> None:
         """Removes the conntrack entries of the containers' flows to backends. `withdrawn`: the backends by network."""

@@ -13,6 +13,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.clock import Clock
 from swarm.mesh import port_of, slot_of
 from swarm.names import WIREGUARD_PORTS
 
@@ -43,7 +44,8 @@ class Programmed:
 class Devices:
     """`ready` has the working devices by generation."""
 
-    def __init__(self, tools: Tools, path: Path) -> None:
+    def __init__(self, tools: Tools, path: Path, clock: Clock) -> None:
+        self._clock = clock
         self._tools = tools
         self._path = path
         self.ready: dict[int, Programmed] = {}
@@ -73,7 +75,7 @@ class Devices:
             iproute.start_link(name, mtu)
         if not _port_becomes(port, used=True, timeout=OPEN_TIMEOUT):
             raise OSError(errno.EIO, f"WireGuard does not open UDP port {port}")
-        self.ready[generation] = known or Programmed(key.public, wireguard, time.monotonic())
+        self.ready[generation] = known or Programmed(key.public, wireguard, self._clock.monotonic())
 
     def _create(self, name: str, port: int) -> WireGuard:
         interfaces.remove_ports([name])  # an agent was killed before it had moved the device

@@ -13,6 +13,8 @@ import math
 import socket
 from collections.abc import Callable, Collection, Iterator
 
+from swarm.clock import Clock
+
 INTERVAL = 5.0  # seconds between two pings; WireGuard repeats a handshake as often
 LOST_AFTER = 16.0  # seconds without a reply
 MAX_READS = 1000  # in one turn of the event loop
@@ -67,7 +69,7 @@ def ping(pings: socket.socket, address: str) -> None:
 
 
 @contextlib.contextmanager
-def answering(pings: socket.socket, paths: DirectPaths, changed: Callable[[], None]) -> Iterator[None]:
+def answering(pings: socket.socket, paths: DirectPaths, changed: Callable[[], None], clock: Clock) -> Iterator[None]:
     """Passes the arriving pings to `paths` during the block, and closes the socket after it."""
     loop = asyncio.get_running_loop()
 
@@ -77,7 +79,7 @@ def answering(pings: socket.socket, paths: DirectPaths, changed: Callable[[], No
             for _ in range(MAX_READS):
                 packet, (address, _) = pings.recvfrom(128)
                 kind = packet[(packet[0] & 15) * 4]
-                if kind in (_REPLY, _REQUEST) and paths.received(address, loop.time(), is_reply=kind == _REPLY):
+                if kind in (_REPLY, _REQUEST) and paths.received(address, clock.monotonic(), is_reply=kind == _REPLY):
                     ping(pings, address)
         if len(paths.direct) != before:
             changed()

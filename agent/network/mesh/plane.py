@@ -10,11 +10,11 @@ import asyncio
 import contextlib
 import logging
 import socket
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.mesh import held_generations, sending_generation, slot_of
 from swarm.pulse import Pulse
@@ -53,7 +53,8 @@ class Layout:
 class MeshPlane:
     """Lives as long as the agent. Its methods may run concurrently, and raise OSError."""
 
-    def __init__(self, run_dir: Path, tools: Tools) -> None:
+    def __init__(self, run_dir: Path, tools: Tools, clock: Clock) -> None:
+        self._clock = clock
         self.path = mesh_namespace(run_dir)
         self._tools = tools
         self._threads = tools.threads
@@ -66,7 +67,7 @@ class MeshPlane:
 
     def _forget(self) -> None:
         self.status = MeshStatus()
-        self._devices = Devices(self._tools, self.path)
+        self._devices = Devices(self._tools, self.path, self._clock)
         self._planner = plan.Planner()
         self._wanted: tuple[Layout, plan.Members, str] | None = None  # the last is this node's own address
         self._laid_out: Layout | None = None
@@ -86,7 +87,7 @@ class MeshPlane:
         async with self._lock:
             before, self._wanted = self._wanted, (layout, members, view.address)
             if before is None or before[0].step != layout.step:
-                self._progress = Progress(layout.step or 0, time.monotonic())
+                self._progress = Progress(layout.step or 0, self._clock.monotonic())
                 self._changed.beat()
             await self._program(layout, members, view.address)
 
@@ -122,14 +123,15 @@ class MeshPlane:
             error = await self._threads.run(self._lay_out, layout)
             if error and error != self._error:
                 log.error("this host cannot encrypt: %s", error)
-            self._laid_out, self._error, self._retry_at = layout, error, time.monotonic() + RETRY_INTERVAL
+            self._laid_out, self._error, self._retry_at = layout, error, self._clock.monotonic() + RETRY_INTERVAL
         reached = self._reached_directly(members, layout)
         # A node behind NAT begins its handshakes at once. One that comes before its key is repeated only after 5 s.
-        known_before = time.monotonic() - (KEY_DELAY if members.behind_nat else 0)
+        known_before = self._clock.monotonic() - (KEY_DELAY if members.behind_nat else 0)
         generations = [each for each, device in self._devices.ready.items() if device.since <= known_before]
-        overdue = self._progress.is_overdue(time.monotonic())
+        overdue = self._progress.is_overdue(self._clock.monotonic())
         source = (members, generations, reached, self._progress.awaited, overdue)
         if source != self._planned:
+            self._planned = None  # unknown if a device fails
             for generation in generations:
                 awaited = self._progress.awaited if generation > layout.generations[0] else None
                 peers = self._planner.peers_of(
@@ -161,7 +163,7 @@ class MeshPlane:
         probed = _probed(members, layout)
         if self._paths is None:
             earlier = [address for address, (_, node_id) in probed.items() if node_id in self.status.direct]
-            self._paths = direct.DirectPaths(earlier, time.monotonic())
+            self._paths = direct.DirectPaths(earlier, self._clock.monotonic())
         working = [probed[address] for address in self._paths.direct if address in probed]
         return {each: frozenset(id_ for of, id_ in working if of == each) for each in layout.generations}
 
@@ -174,7 +176,7 @@ class MeshPlane:
             return MeshStatus()
         ready, before = self._devices.ready, self.status
         # The rotation must not pass a step that this node cannot follow, while its old key still works.
-        waits = bool(self._error) or not self._progress.is_finished(reached, time.monotonic())
+        waits = bool(self._error) or not self._progress.is_finished(reached, self._clock.monotonic())
         return MeshStatus(
             peer=MeshPeer(
                 keys=[MeshPeer.Key(generation=each, public_key=ready[each].public_key) for each in sorted(ready)],
@@ -223,13 +225,13 @@ class MeshPlane:
                     if members.behind_nat and paths is not None:
                         if pings is None:
                             pings = await self._threads.run(self._open_pings)
-                            opened.enter_context(direct.answering(pings, paths, self._changed.beat))
-                        for due in paths.due(_probed(members, layout), time.monotonic()):
+                            opened.enter_context(direct.answering(pings, paths, self._changed.beat, self._clock))
+                        for due in paths.due(_probed(members, layout), self._clock.monotonic()):
                             direct.ping(pings, due)
                     await self._look(layout, members, sizes.smallest())
                     await self._program(layout, members, address)
-                if time.monotonic() >= aim_at:
-                    aim, aim_at = (path_mtu.targets(members), layout.generations[:1]), _next_walk(members)
+                if self._clock.monotonic() >= aim_at:
+                    aim, aim_at = (path_mtu.targets(members), layout.generations[:1]), self._next_walk(members)
                     if aim != measured:
                         measured = aim
                         sizes.begin(aim[0])
@@ -241,7 +243,7 @@ class MeshPlane:
         found = await self._threads.run(self._find_differences)
         if found:
             log.warning("%s; setting it up again", "; ".join(found))
-        elif self._laid_out is not None and not (self._error and time.monotonic() >= self._retry_at):
+        elif self._laid_out is not None and not (self._error and self._clock.monotonic() >= self._retry_at):
             return False
         self._laid_out = None
         await self._program(layout, members, address)
@@ -260,21 +262,20 @@ class MeshPlane:
         status.path_mtu = smallest or status.path_mtu
         is_relay = members.relay_id == members.node_id
         waits = self._progress.needs_handshakes and not self._error
-        if (is_relay or waits) and time.monotonic() >= self._read_at:
-            self._read_at = _next_walk(members)
+        if (is_relay or waits) and self._clock.monotonic() >= self._read_at:
+            self._read_at = self._next_walk(members)
             read = {each: await self._threads.run(self._devices.read, each) for each in self._devices.ready}
             if is_relay:
                 del status.peer.sightings[:]
                 status.peer.sightings.extend(plan.sightings(members, read))
             if waits:
                 old, new = layout.generations
-                awaited = plan.awaited_nodes(members, new, read[old], read[new], time.time())
+                awaited = plan.awaited_nodes(members, new, read[old], read[new], self._clock.wall())
                 self._progress = replace(self._progress, awaited=awaited)
         await self._publish(status)
 
-
-def _next_walk(members: plan.Members) -> float:
-    return time.monotonic() + len(members.peers) / PEERS_PER_SECOND
+    def _next_walk(self, members: plan.Members) -> float:
+        return self._clock.monotonic() + len(members.peers) / PEERS_PER_SECOND
 
 
 def _probed(members: plan.Members, layout: Layout) -> dict[str, tuple[int, str]]:

@@ -80,7 +80,6 @@ class OverlayPlane:
         self._host, self.overlays = wanted, overlays
         if not in_mesh:
             await self._mesh.remove()
-        await self.fit_mtus(list(self._containers.attached))
         table = traffic.usage_table(wanted.overlays[vni] for vni in wanted.learning)
         if table != self._usage_table:
             self._usage_table = None
