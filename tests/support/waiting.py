@@ -28,7 +28,7 @@ def eventually(check: Callable[[], T], *, timeout: float = TIMEOUT, period: floa
         waited = time.monotonic() - began
         if waited > timeout:
             raise _timed_out(check, timeout, last) from (last if isinstance(last, Exception) else None)
-        time.sleep(_pause(waited, period))
+        time.sleep(max(period, min(waited / 10, 5 * period)))
 
 
 async def until(check: Callable[[], T | Awaitable[T]], *, timeout: float = TIMEOUT, period: float = 0.005) -> T:
@@ -43,15 +43,11 @@ async def until(check: Callable[[], T | Awaitable[T]], *, timeout: float = TIMEO
                 found = check()
                 if last := await found if inspect.iscoroutine(found) else found:
                     return last
-                await asyncio.sleep(_pause(clock() - began, period))
+                await asyncio.sleep(max(period, min((clock() - began) / 10, 0.05)))
     except TimeoutError:
         if not deadline.expired():
             raise
     raise _timed_out(check, timeout, last)
-
-
-def _pause(waited: float, period: float) -> float:
-    return max(period, min(waited / 10, 5 * period))
 
 
 def _timed_out(check: Callable[[], object], timeout: float, last: object) -> AssertionError:
