@@ -108,10 +108,10 @@ class LinuxDataPlane:
 
         Does nothing if that is done already."""
         async with self._starting:
-            if self._watch is not None:
-                return
             with as_swarm_error("the network of this host cannot be prepared"):
-                self._containers.tasks.namespaces.mkdir(parents=True, exist_ok=True)
+                self._containers.tasks.namespaces.mkdir(parents=True, exist_ok=True)  # `clear` needs and removes it
+                if self._watch is not None:
+                    return
                 await self._threads.run(self._prepare)
                 await self._threads.run(self._containers.adopt)
             await self._resolver.start(
