@@ -48,7 +48,19 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     """A log without entries of earlier tests: asyncio logs a failed future only when the garbage collector finds it."""
     gc.collect()
+    gc.freeze()  # the next collection skips what survived this one
     return caplog
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Modules and tests live until the end, so the garbage collector would search them in vain."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:

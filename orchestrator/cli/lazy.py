@@ -8,6 +8,7 @@ A command is a function with typer annotations. It may also be a whole `typer.Ty
 
 from __future__ import annotations
 
+from functools import cache
 import importlib
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -31,7 +32,7 @@ OPTIONAL_FILE = "[FILE]"
 REST_IS_COMMAND: dict[str, Any] = {"allow_interspersed_args": False}
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Entry:
     """The location of a command. `settings` are click's context settings."""
 
@@ -67,6 +68,11 @@ def load(name: str, entry: Entry) -> Any:
     module, _, attribute = entry.target.partition(":")
     with postponed(*RARELY_USED):
         found = getattr(importlib.import_module(module, "orchestrator.cli.commands"), attribute)
+    return _build(name, entry, found)
+
+
+@cache
+def _build(name: str, entry: Entry, found: Any) -> Any:
     if isinstance(found, typer.Typer):
         group = typer.main.get_group(found)  # get_command would add flags to install completion
         group.name = name

@@ -24,6 +24,7 @@ def test_a_few_hosts_download_and_the_holders_multiply(seed):
     assert max(swarm.took.values()) < PULL + 6 * TRANSFER
 
 
+@pytest.mark.exhaustive
 def test_each_platform_has_its_own_downloads():
     swarm = Swarm(200, architectures=("amd64", "arm64"))
     swarm.run(swarm.names)
@@ -31,6 +32,7 @@ def test_each_platform_has_its_own_downloads():
 
 
 @pytest.mark.parametrize("seed", range(5))
+@pytest.mark.exhaustive
 def test_failing_downloaders_are_replaced_while_the_leader_changes(seed):
     swarm = Swarm(200, seed)
     swarm.faults = [swarm.random.choice(["fails", "hangs", "dies"]) for _ in range(4)]
@@ -42,6 +44,7 @@ def test_failing_downloaders_are_replaced_while_the_leader_changes(seed):
 
 
 @pytest.mark.parametrize("at", [3, 15, 24, 30])
+@pytest.mark.exhaustive
 def test_a_new_leader_learns_the_downloads_and_holders(at):
     swarm = Swarm(200)
     swarm.run(swarm.names, swarm.change_leader(at))

@@ -17,7 +17,6 @@ from tests.simulation.raft import world
 pytestmark = pytest.mark.slow
 
 SEEDS = int(os.environ.get("SWARM_RAFT_SEEDS", "150" if os.environ.get("CI") else "45"))
-GROUP = 5
 STEPS = 3000
 
 # What a run of all seeds must have met, or the faults are not what this test believes.
@@ -42,22 +41,22 @@ def run_kind(seed: int, steps: int = STEPS) -> Counter[str]:
     return world.run(seed, members=5 if kind == 1 else 3, steps=steps, change_members=kind == 2).counts
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, GROUP))
-def test_every_promise_holds_under_faults(first: int, record_property: Callable[[str, object], None]) -> None:
-    met: Counter[str] = Counter()
-    for seed in range(first, first + GROUP):
-        met.update(run_kind(seed))
-    record_property("raft", {"seeds": GROUP, **met})
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_every_promise_holds_under_faults(seed: int, record_property: Callable[[str, object], None]) -> None:
+    met = run_kind(seed)
+    record_property("raft", {"seeds": 1, **met})
     assert met["write: Committed"] > 0
 
 
 @pytest.mark.parametrize("seed", [6071, 11569])
+@pytest.mark.exhaustive
 def test_seeds_that_failed_in_the_soak(seed: int) -> None:
     """6071: the entry that removed the last other voter was committed before it was synced, sent to a learner, and lost.
     11569: the log was shortened again and again while a member installed a snapshot, which then needed the next one."""
     run_kind(seed)
 
 
+@pytest.mark.exhaustive
 def test_the_faults_happen() -> None:
     met: Counter[str] = Counter()
     for seed in range(1000, 1040):

@@ -61,6 +61,7 @@ async def create_network(host: Host, name: str) -> None:
         await stub.CreateNetwork(control_pb2.CreateNetworkRequest(spec=spec, request_id=name), timeout=DEADLINE)
 
 
+@pytest.mark.exhaustive
 async def test_three_managers_outlive_their_leader_and_let_one_go(hosts: Callable[[str], Host]) -> None:
     first, second, third = hosts("h1"), hosts("h2"), hosts("h3")
     made = first.init()

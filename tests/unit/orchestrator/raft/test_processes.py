@@ -95,6 +95,7 @@ class Clients:
         return False
 
 
+@pytest.mark.exhaustive
 async def test_clients_see_one_register_through_kills_and_pauses(processes: list[Process]) -> None:
     rng = random.Random(5)
     clients = Clients(processes, rng)
