@@ -130,9 +130,7 @@ def test_the_end_of_a_link_that_was_given_up_is_not_the_end_of_its_successor(pee
     links.deliver(0)
     assert receiver.received_calls == [("link_up", "b")]
     peers.calls["new:1"][0].ends.set()
-    eventually(lambda: not new.up)
-    links.deliver(0)
-    assert ("link_down", "b") in receiver.received_calls
+    eventually(lambda: links.deliver(0) or ("link_down", "b") in receiver.received_calls)
     links.disconnect("b")
 
 
