@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 
+from swarm.errors import NotLeader
 from swarm.packing import packed
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import add_ControlServicer_to_server
 
 from orchestrator.api import generic, lists, networks
-from orchestrator.api.calls import Context, require_written
+from orchestrator.api.calls import WRITE_TIMEOUT, Context, require_written
 from orchestrator.api.cluster_calls import ClusterCalls
 from orchestrator.api.credentials import ask_registry
 from orchestrator.api.forwarding.forwarder import Route
@@ -81,6 +82,17 @@ class ControlService(ClusterCalls, ImageCalls, ServiceCalls, SiteCalls):
 
         await self._write(types_pb2.Node, request.request_id, decide)
         return response
+
+    async def TransferLeadership(
+        self, request: control_pb2.TransferLeadershipRequest, context: Context
+    ) -> control_pb2.TransferLeadershipResponse:
+        node = find_node(await self._read(), request.reference)
+        if node.id == self.node_id:
+            return control_pb2.TransferLeadershipResponse()
+        nodes.check_can_lead(node, self.consensus.status())
+        await self.consensus.transfer_leadership(node.id, timeout=WRITE_TIMEOUT)
+        # The forwarder now asks the new leader. So the call succeeds only if the chosen node has won the election.
+        raise NotLeader("this manager has handed over its leadership")
 
     # -------------------------------------------------------------------------------------------------------------- tasks
 

@@ -117,6 +117,7 @@ GROUPS: dict[str, Group] = {
             "drain": Entry(".service.move:drain", "Move all tasks away from a node, with their volumes"),
             "promote": Entry(".nodes:promote", "Promote nodes to managers"),
             "demote": Entry(".nodes:demote", "Demote managers to workers"),
+            "lead": Entry(".nodes:lead", "Make a manager the leader"),
             "rm": Entry(".nodes:rm", "Remove nodes from the swarm"),
         },
     ),

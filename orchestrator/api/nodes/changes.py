@@ -72,6 +72,22 @@ def remove_node(
     return [Remove(kinds.NODE, node.id), Update(cluster), *volumes.values()]
 
 
+def check_can_lead(node: types_pb2.Node, status: ConsensusStatus) -> None:
+    """Raises FailedPrecondition unless the node is a manager that votes and that the leader reaches."""
+    name = node_name(node)
+    if not _is_manager(node):
+        raise FailedPrecondition(f'node "{name}" is a worker; promote it first with `swarmctl node promote {name}`')
+    member = next((member for member in status.members if member.member.node_id == node.id), None)
+    if member is None or member.learner:
+        raise FailedPrecondition(
+            f'node "{name}" is still becoming a manager; wait until `swarmctl node ls` shows it as reachable'
+        )
+    if not member.reachable:
+        raise FailedPrecondition(
+            f'manager "{name}" is unreachable; choose one that `swarmctl node ls` shows as reachable'
+        )
+
+
 def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
     """What is lost with a node: a warning for each service or volume that continues with other contents, or waits, and for
     each image that only the node keeps."""

@@ -1,4 +1,4 @@
-"""`swarmctl node ls | inspect | ps | update | promote | demote | rm`."""
+"""`swarmctl node ls | inspect | ps | update | promote | demote | lead | rm`."""
 
 from __future__ import annotations
 
@@ -186,6 +186,14 @@ def promote(context: typer.Context, nodes: Nodes) -> None:
 def demote(context: typer.Context, nodes: Nodes) -> None:
     """Demote managers to workers."""
     _set_role(context, nodes, types.NODE_ROLE_WORKER, "demoted to a worker")
+
+
+def lead(context: typer.Context, node: Node) -> None:
+    """Make a manager the leader, for example before maintenance of the current one."""
+    managers = session(context).control()
+    request = control.TransferLeadershipRequest(reference=resolve_self(managers, node))
+    managers.call(lambda stub: stub.TransferLeadership, request)
+    output.line(f"Node {node} is the leader.")
 
 
 def _set_role(context: typer.Context, nodes: list[str], role: int, done: str) -> None:

@@ -115,7 +115,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "UpdateCluster", "GetJoinTokens", "RotateJoinToken", "GetUnlockKey", "RotateUnlockKey", "IssueCertificate",
             "RevokeCertificate", "RenewSiteCertificate", "SaveSnapshot",
             "UpdateNode", "RemoveNode", "CreateService", "UpdateService", "RemoveService", "CreateNetwork", "RemoveNetwork",
-            "CheckImages", "CheckStack", "CheckLogin",
+            "CheckImages", "CheckStack", "CheckLogin", "TransferLeadership",
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",
             "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService", "ListBackups", "RequestBackup",
             "RemoveVolumeCopy", "PublishImage", "UnpublishImage",
