@@ -1,16 +1,15 @@
 """Labs for the cluster tests. Most tests share one lab with 3 managers and 2 workers, which is built on first use.
 
-`./dev test` runs two pytest workers, and each has its own shared lab. So whatever a test creates on the machine needs a
-name that is unique to its process. A test that needs all CPUs has the marker `exclusive`, and runs alone.
+`./dev test` runs several pytest workers, and each has its own shared lab. So whatever a test creates on the machine needs a
+name that is unique to its process. A test with the marker `exclusive` runs alone, and with the default heartbeat period.
 
-Before and after each test, a fixture lists what the lab has created on the machine. It removes the test's services,
-networks and volumes, and fails if anything else is left.
+Any test fails if a daemon logs a traceback or an error of asyncio, unless the marker `logs_error` expects that.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
+import re
 import shutil
 import subprocess
 import uuid
@@ -20,12 +19,12 @@ from pathlib import Path
 import pytest
 
 from agent.host import mounting
-from orchestrator.lab import lab as labs
-from tests.support import inventory
-from tests.support.lab import TestLab, temporary_lab
-from tests.support.waiting import eventually
+from tests.support import daemon_logs
+from tests.support.lab import TestLab, kept, temporary_lab
+from tests.support.shared_lab import SharedLab
 
 LOG_LINES = 40  # for each daemon of each host
+FAILED = pytest.StashKey[bool]()
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` and xdist read the markers
@@ -34,7 +33,7 @@ def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
 
     A worker gets whole files, and all tests that need one of the slow fixtures `examples` and `shared_site`. Files that
     do not use the shared lab come first: the longest tests are among them, and one that started last would keep the
-    other worker idle. The tests on servers are the last of these, because `./dev test` builds their images meanwhile.
+    other workers idle.
     """
     here = Path(__file__).parent
     ours = [item for item in items if item.path.is_relative_to(here)]
@@ -42,8 +41,8 @@ def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
         item.add_marker(pytest.mark.cluster)
         slow = [name for name in ("examples", "shared_site") if name in item.fixturenames]
         item.add_marker(pytest.mark.xdist_group(slow[0] if slow else item.path.stem))
-    sharing = {item.path for item in ours if "session_lab" in item.fixturenames}
-    items.sort(key=lambda item: (item.path in sharing, item.path.parent == here / "servers"))
+    sharing = {item.path for item in ours if "shared_lab" in item.fixturenames}
+    items.sort(key=lambda item: (item.path in sharing, item.path.parent != here / "servers"))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -52,11 +51,26 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     afterwards."""
     report = yield
     if report.failed:
+        item.stash[FAILED] = True
         used: dict[str, object] = getattr(item, "funcargs", {})
         for lab in {id(value): value for value in used.values() if isinstance(value, TestLab)}.values():
             for name, lines in lab.log_tails(LOG_LINES).items():
                 report.sections.append((f"{lab.name} {name}", lines))
+            if item.config.getoption("--keep-lab") and report.when == "call":
+                kept.add(lab.name)
+                report.sections.append(("kept lab", f"remove it with `swarmctl lab down --name {lab.name}`"))
     return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
+    try:
+        yield
+    finally:
+        expected = [pattern for marker in item.iter_markers("logs_error") for pattern in marker.args]
+        errors = [error for error in daemon_logs.new_errors() if not any(re.search(one, error) for one in expected)]
+        if errors:
+            pytest.fail("daemons logged errors:\n" + "\n".join(errors), pytrace=False)
 
 
 @pytest.fixture(scope="session")
@@ -76,63 +90,56 @@ def provide_web_image(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Tes
 
 
 @pytest.fixture(scope="session")
-def session_lab(request: pytest.FixtureRequest, provide_web_image: Callable[[TestLab], None]) -> Iterator[TestLab]:
-    name = f"t{os.getpid()}"
-    try:
-        layout = asyncio.run(labs.up(name, 3, 2, print))
-        running = TestLab(layout)
-        provide_web_image(running)
-        running.swarmctl("image", "pull", "--quiet", "web")  # if another lab built it, only the registry has it
-        yield running
-    finally:
-        kept = request.config.getoption("--keep-lab") and request.session.testsfailed > 0
-        if not kept:
-            asyncio.run(labs.down(name, print))
-    if kept:
-        print(f"lab {name} is kept; remove it with `swarmctl lab down --name {name}`")
-        return
-    inventory.assert_gone(name)
+def shared_lab(provide_web_image: Callable[[TestLab], None]) -> Iterator[SharedLab]:
+    def prepare(lab: TestLab) -> None:
+        provide_web_image(lab)
+        lab.swarmctl("image", "pull", "--quiet", "web")  # if another lab built it, only the registry has it
+
+    shared = SharedLab(prepare)
+    yield shared
+    shared.discard()
 
 
 @pytest.fixture
-def lab(session_lab: TestLab) -> Iterator[TestLab]:
-    """The shared lab. All hosts are ready before the test, and the lab is cleaned up after it."""
-    session_lab.wait_ready()
-    before = inventory.take(session_lab.name)
-    yield session_lab
-    for host in session_lab.layout.hosts:
-        session_lab.start(host.name)
-        session_lab.heal(host.name)
-    session_lab.wait_ready()
-    eventually(session_lab.managers_reachable, timeout=60)
-    session_lab.reset()
-
-    def clean() -> bool:
-        left = inventory.take(session_lab.name).added_since(before)
-        assert not left, f"left behind: {left}"
-        return True
-
-    eventually(clean, timeout=30, period=0.5)
+def lab(request: pytest.FixtureRequest, shared_lab: SharedLab) -> Iterator[TestLab]:
+    """The shared lab. All hosts are ready before the test, and the lab is reset after it."""
+    yield _for_test(request.node, shared_lab.get())
+    if FAILED in request.node.stash:
+        shared_lab.discard()
+    else:
+        shared_lab.reset()
 
 
 @pytest.fixture
-def own_lab(provide_web_image: Callable[[TestLab], None]) -> Iterator[TestLab]:
+def own_lab(request: pytest.FixtureRequest, provide_web_image: Callable[[TestLab], None]) -> Iterator[TestLab]:
     """A lab with three managers and a worker for a single test, which may destroy them."""
     with temporary_lab(3, 1) as lab:
         provide_web_image(lab)
-        yield lab
+        yield _for_test(request.node, lab)
+
+
+def _for_test(item: pytest.Item, lab: TestLab) -> TestLab:
+    if item.get_closest_marker("exclusive"):
+        lab.use_default_heartbeat()
+    return lab
 
 
 @pytest.fixture(scope="session")
-def examples(session_lab: TestLab, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A copy of compose-examples. The lab has the image that they start from."""
+def example_files(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("examples")
     subprocess.run(["cp", "-r", f"{Path(__file__).parents[2]}/compose-examples/.", directory], check=True)
-    archive = directory / "base.tar"
-    with archive.open("wb") as stream:
+    with (directory / "base.tar").open("wb") as stream:
         subprocess.run([directory / "base/make"], stdout=stream, check=True, timeout=300)
-    session_lab.swarmctl("image", "import", "--quiet", str(archive), "examples", timeout=180)
     return directory
+
+
+@pytest.fixture
+def examples(lab: TestLab, shared_lab: SharedLab, example_files: Path) -> Path:
+    """A copy of compose-examples. The lab has the image that they start from."""
+    if lab.run("image", "inspect", "examples").returncode:
+        lab.swarmctl("image", "import", "--quiet", str(example_files / "base.tar"), "examples", timeout=180)
+        shared_lab.keep_images()
+    return example_files
 
 
 @pytest.fixture

@@ -34,6 +34,7 @@ from agent.network.interface import ContainerNetwork
 from agent.network.kernel import namespaces
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.view import HostPort, NetworkView, OverlayView
+from tests.support import daemon_logs
 
 T = TypeVar("T")
 REPOSITORY = Path(__file__).parents[2]
@@ -423,8 +424,9 @@ def _nth(subnet: str, offset: int) -> ipaddress.IPv4Address:
 async def laboratory(hosts: int = 2, mtu: int = 1500, *, swarm: bool = True) -> AsyncIterator[Lab]:
     lab = Lab(hosts, mtu)
     try:
-        await lab.up(swarm=swarm)
-        yield lab
+        with daemon_logs.watching(lambda: daemon_logs.files(lab.directory, "*/log", "*/state/logs/*.log")):
+            await lab.up(swarm=swarm)
+            yield lab
     finally:
         await lab.down()
 

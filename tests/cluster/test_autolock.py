@@ -15,7 +15,7 @@ def unlock(lab: TestLab, name: str, key: str) -> subprocess.CompletedProcess[str
 
 def test_a_locked_manager_waits_while_its_tasks_and_the_swarm_keep_running(own_lab: TestLab) -> None:
     lab = own_lab
-    lab.swarmctl("swarm", "update", "--dispatcher-heartbeat", "5s")  # on a busy machine, a restart may take over 3 s
+
     lab.swarmctl("service", "create", "--name", "web", "--mode", "global", "web")
     tasks = {task.id for task in lab.running("web")}
     asked, name = lab.leader(), next(host.name for host in lab.layout.managers if host.name != lab.leader())

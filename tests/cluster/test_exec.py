@@ -29,7 +29,6 @@ def test_a_remote_administrator_is_inside_a_task_while_its_agent_restarts(lab: T
 
     command = [SWARMCTL, "exec", "-i", "web", "sh", "-c", "while read line; do echo got $line; done; exit 5"]
     with (
-        lab.long_heartbeat(),
         subprocess.Popen(command, env=away, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell,
     ):
         assert shell.stdin is not None and shell.stdout is not None
@@ -48,14 +47,13 @@ def test_a_remote_administrator_is_inside_a_task_while_its_agent_restarts(lab: T
 def test_the_first_command_after_a_short_outage_reaches_its_task(lab: TestLab) -> None:
     lab.swarmctl("service", "create", "--name", "web", "--constraint", "node.hostname==w1", "web")
     assert lab.swarmctl("exec", "web", "echo", "before", node="m2") == "before\n"
-    with lab.long_heartbeat():
-        lab.cut("w1")
-        time.sleep(
-            DEAD_PEER_TIMEOUT + 3 * PROBE_INTERVAL
-        )  # the agent's kernel drops idle connections, and the managers do not notice
-        lab.heal("w1")
-        eventually(lambda: lab.swarmctl("exec", "web", "true", node="m3") == "")  # the network is back
-        assert lab.swarmctl("exec", "web", "echo", "after", node="m2") == "after\n"
+    lab.cut("w1")
+    time.sleep(
+        DEAD_PEER_TIMEOUT + 3 * PROBE_INTERVAL
+    )  # the agent's kernel drops idle connections, and the managers do not notice
+    lab.heal("w1")
+    eventually(lambda: lab.swarmctl("exec", "web", "true", node="m3") == "")  # the network is back
+    assert lab.swarmctl("exec", "web", "echo", "after", node="m2") == "after\n"
 
 
 def test_attach_shows_the_output_of_a_task_and_forwards_signals(lab: TestLab) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import subprocess
 
+import pytest
+
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
@@ -17,6 +19,7 @@ def create_web(lab: TestLab, replicas: int, *options: str) -> None:
     )
 
 
+@pytest.mark.exclusive
 def test_a_cut_host_is_seen_down_and_its_tasks_are_replaced(lab: TestLab) -> None:
     create_web(lab, 5)
     lab.cut("w2")
@@ -34,6 +37,7 @@ def test_a_cut_host_is_seen_down_and_its_tasks_are_replaced(lab: TestLab) -> Non
     eventually(lambda: len(lab.running("web")) == 5)
 
 
+@pytest.mark.exclusive
 def test_killing_the_leader_loses_nothing_and_the_cluster_continues(lab: TestLab) -> None:
     create_web(lab, 3)
     before = {task.id for task in lab.running("web")}
@@ -83,11 +87,10 @@ def create_client(lab: TestLab, host: str) -> str:
 def test_a_restarted_agent_takes_its_tasks_up_again(lab: TestLab) -> None:
     create_web(lab, 5)
     before = {task.id for task in lab.running("web")}
-    with lab.long_heartbeat():
-        lab.kill_daemon("w1")
-        lab.start_daemon("w1")
-        lab.wait_ready("w1")
-        assert before == {task.id for task in lab.running("web")}
+    lab.kill_daemon("w1")
+    lab.start_daemon("w1")
+    lab.wait_ready("w1")
+    assert before == {task.id for task in lab.running("web")}
     lab.swarmctl("service", "scale", "web=6")
     assert before < {task.id for task in lab.wait_running("web", 6)}
 

@@ -7,6 +7,8 @@ import random
 import threading
 import time
 
+import pytest
+
 from orchestrator.lab import hosts
 from tests.support.lab import TestLab, fill
 from tests.support.waiting import eventually
@@ -57,6 +59,7 @@ def test_all_manager_processes_killed_at_once(lab: TestLab) -> None:
     lab.wait_consistent({"web": 6})
 
 
+@pytest.mark.exclusive
 def test_a_paused_leader_is_replaced_and_follows_when_it_resumes(lab: TestLab) -> None:
     create_web(lab, 3)
     leader = lab.leader()
@@ -67,6 +70,7 @@ def test_a_paused_leader_is_replaced_and_follows_when_it_resumes(lab: TestLab) -
     lab.wait_consistent({"web": 5})
 
 
+@pytest.mark.exclusive
 def test_a_paused_agent_is_down_and_stops_what_was_replaced_when_it_resumes(lab: TestLab) -> None:
     create_web(lab, 5)
     with lab.paused("w1", manager=False):

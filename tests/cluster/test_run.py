@@ -82,11 +82,10 @@ def test_a_shell_in_a_terminal(node: TestLab) -> None:
     eventually(again.is_raw, timeout=60)  # entering raw mode discards earlier input
     again.type(b"one\n")
     again.until(b"got one\r\n")  # only an open session can be resumed
-    with node.long_heartbeat():
-        node.kill_daemon("w1")
-        again.type(b"two\n")
-        node.start_daemon("w1")
-        again.until(b"got two\r\n")
+    node.kill_daemon("w1")
+    again.type(b"two\n")
+    node.start_daemon("w1")
+    again.until(b"got two\r\n")
     again.type(b"\x04")
     assert again.exit_code() == 5
     node.wait_ready("w1")

@@ -90,12 +90,11 @@ def test_secrets_survive_a_restart_of_the_daemon_and_of_the_host(lab_with_files:
     lab = lab_with_files
     lab.swarmctl("service", "create", "--name", "web", "--constraint", "node.hostname==w1", "--secret", "key", "web")
     (task,) = lab.running("web")
-    with lab.long_heartbeat():
-        lab.kill_daemon("w1")
-        lab.start_daemon("w1")
-        lab.wait_ready("w1")
-        assert lab.inside(task.id, "cat", "/run/secrets/key") == CONTENT
-        assert [found.id for found in lab.running("web")] == [task.id]
+    lab.kill_daemon("w1")
+    lab.start_daemon("w1")
+    lab.wait_ready("w1")
+    assert lab.inside(task.id, "cat", "/run/secrets/key") == CONTENT
+    assert [found.id for found in lab.running("web")] == [task.id]
 
     lab.kill("w1")  # clears its memory, but keeps its disk
     lab.start("w1")

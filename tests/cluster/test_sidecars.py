@@ -21,10 +21,9 @@ def test_each_replica_has_a_sidecar_that_follows_it(lab: TestLab) -> None:
     assert networks(lab, "side") == networks(lab, "web")
     assert lab.resolve(lab.running("side")[0].id, "web")
     assert "container:web" in lab.swarmctl("service", "inspect", "--pretty", "side")
-    with lab.long_heartbeat():
-        lab.kill_daemon("w1")
-        lab.start_daemon("w1")
-        lab.swarmctl("service", "update", "--force", "web")
+    lab.kill_daemon("w1")
+    lab.start_daemon("w1")
+    lab.swarmctl("service", "update", "--force", "web")
     eventually(lambda: networks(lab, "side") == networks(lab, "web"), timeout=90, period=0.5)
     assert any("network of web, which has exited" in task.error for task in lab.tasks("side"))
     assert "publish them with web" in lab.refused("service", "update", "--publish-add", "80", "side")[1]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 from orchestrator.lab import hosts
 from tests.support.lab import TestLab
 from tests.support.slowness import slowed
@@ -12,6 +14,7 @@ CPUS = 0.05  # for three managers and a worker; they usually need more than that
 SECONDS = 30
 
 
+@pytest.mark.exclusive
 def test_slow_managers_keep_their_leader_and_deploy_a_service(own_lab: TestLab) -> None:
     term = own_lab.json("info")["swarm"]["raft"]["term"]
     pids = [pid for host in own_lab.layout.hosts for pid in hosts.processes(host).all]

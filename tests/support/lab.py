@@ -16,24 +16,28 @@ import sys
 import tarfile
 import tempfile
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from swarm.addresses import join_address
-from swarm.v1 import control_pb2, types_pb2
+from swarm.v1 import control_pb2
 
 from orchestrator.lab import hosts, lab, wiring
 from orchestrator.lab.formation import CALL_TIMEOUT, ask_managers
-from orchestrator.lab.layout import LabHost, LabLayout, LabOptions
+from orchestrator.lab.layout import STATE_ROOT, LabHost, LabLayout, LabOptions
 from orchestrator.lab.quickstart import BUSYBOX, EXAMPLE
-from tests.support import commands, inventory
-from tests.support.waiting import eventually
+from tests.support import commands, daemon_logs, inventory
+from tests.support.waiting import TIMEOUT, eventually
 
 SWARMCTL = Path(sys.executable).parent / "swarmctl"
 # How long commands watch new tasks for failures. The default of 5 s would be a third of the time of all tests.
 MONITOR = ("--update-monitor", "500ms", "--rollback-monitor", "500ms")
+# A node may be silent for three periods. With the default of 1 s, an agent that restarts on a busy machine loses its tasks.
+HEARTBEAT = "5s"
+LOGS = "*/logs/*.log"
+kept: set[str] = set()  # the names of the labs that `--keep-lab` has chosen
 _numbers = itertools.count()
 
 
@@ -158,7 +162,7 @@ class TestLab:
     def services(self) -> dict[str, dict[str, Any]]:
         return {summary["service"]["spec"]["name"]: summary for summary in self.json("service", "ls")}
 
-    def wait_running(self, service: str, count: int, *, timeout: float = 30) -> list[Task]:
+    def wait_running(self, service: str, count: int, *, timeout: float = TIMEOUT) -> list[Task]:
         def check() -> list[Task]:
             found = self.running(service)
             assert len(found) == count, found
@@ -183,20 +187,9 @@ class TestLab:
         return leaders[0]
 
     def lead(self, name: str) -> None:
-        """Makes this one of three managers the leader. The leader stops, and hands over to the one that is not paused.
-        It tries again if a busy machine causes another election."""
-        for _ in range(5):
-            self.wait_ready()
-            eventually(self.managers_reachable)
-            leader = eventually(self.leader)
-            if leader == name:
-                return
-            (third,) = (host.name for host in self.layout.managers if host.name not in (name, leader))
-            with self.paused(third, manager=True):
-                eventually(lambda third=third: self.nodes(name)[third]["manager_status"] == "Unreachable")
-                self.stop_manager(leader)
-        self.wait_ready()
-        assert eventually(self.leader) == name, f"{name} did not become the leader"
+        """Makes this manager the leader."""
+        eventually(self.managers_reachable)
+        self.swarmctl("node", "lead", name)
 
     def get(self, host: str, port: int, path: str = "/cgi-bin/whoami", timeout: float = 3.0) -> str:
         return self.fetch(f"http://{join_address(self.host(host).address, port)}{path}", timeout)
@@ -224,7 +217,7 @@ class TestLab:
                         found.add(words[words.index("--cid") + 1])
         return found
 
-    def wait_consistent(self, replicas: dict[str, int], *, timeout: float = 40) -> None:
+    def wait_consistent(self, replicas: dict[str, int], *, timeout: float = TIMEOUT) -> None:
         """Waits until each service has this many running tasks, and exactly these tasks have containers."""
 
         def check() -> bool:
@@ -313,14 +306,9 @@ class TestLab:
         hosts.kill([pid], signal.SIGKILL)
         eventually(lambda: hosts.processes(self.host(host)).daemon != pid)
 
-    @contextlib.contextmanager
-    def long_heartbeat(self) -> Iterator[None]:
-        """Within the block, a node may be silent for 15 s. So a restarted agent keeps its tasks on a busy machine too."""
-        self.swarmctl("swarm", "update", "--dispatcher-heartbeat", "5s")
-        try:
-            yield
-        finally:
-            self.swarmctl("swarm", "update", "--dispatcher-heartbeat", "0s")
+    def use_default_heartbeat(self) -> None:
+        """From now on a node is down after 3 s, as in production. Only `exclusive` tests can rely on that."""
+        self.swarmctl("swarm", "update", "--dispatcher-heartbeat", "0s")
 
     @contextlib.contextmanager
     def paused(self, host: str, *, manager: bool) -> Iterator[None]:
@@ -401,38 +389,25 @@ class TestLab:
 
     def log_tails(self, lines: int) -> dict[str, str]:
         """The last lines of all daemons' logs, by HOST/LOG."""
-        logs = [log for host in self.layout.hosts for log in sorted((host.state_directory / "logs").glob("*.log"))]
-        return {
-            f"{log.parts[-3]}/{log.name}": "\n".join(log.read_text(errors="replace").splitlines()[-lines:])
-            for log in logs
-        }
+        logs = daemon_logs.files(self.layout.state_directory, LOGS)
+        return {name: "\n".join(text.splitlines()[-lines:]) for name, text in logs.items()}
 
     # ------------------------------------------------------------------------------------------------- cleanup
 
-    def reset(self) -> None:
-        """Removes all services, networks and volumes, and activates all nodes."""
-        self.remove_services()
-        while added := {one.spec.name for one in self._list("ListNetworks").networks} - {"default", "ingress"}:
-            self.swarmctl("network", "rm", *added)  # one page of the list at a time
-        self.swarmctl("volume", "prune", "--all", "--force")
-        if set_aside := {path.name for path in self.layout.state_directory.glob("*/volumes/[!.]*.before-*")}:
-            self.swarmctl("volume", "rm", *set_aside)
-        for node in self._list("ListNodes").nodes:
-            if node.spec.availability in (types_pb2.AVAILABILITY_PAUSE, types_pb2.AVAILABILITY_DRAIN):
-                self.swarmctl("node", "update", "--availability", "active", node.id)
-
     def remove_services(self) -> None:
         """Removes every service and waits until all are gone."""
-        if names := [summary.service.spec.name for summary in self._list("ListServices").services]:
-            self.swarmctl("service", "rm", *names)
-            eventually(lambda: not self._list("ListServices").services, timeout=60)
 
-    def _list(self, method: str) -> Any:
-        """The first page of a list call of the control API. A command for this would cost 0.1 s."""
-        request = control_pb2.ListRequest()
-        return asyncio.run(
-            ask_managers(self.layout, lambda stub: getattr(stub, method)(request, timeout=CALL_TIMEOUT), 60)
-        )
+        def names() -> list[str]:
+            listed = self.ask(lambda stub: stub.ListServices(control_pb2.ListRequest(), timeout=CALL_TIMEOUT))
+            return [summary.service.spec.name for summary in listed.services]
+
+        if found := names():
+            self.swarmctl("service", "rm", *found)
+            eventually(lambda: not names())
+
+    def ask(self, call: Callable[[Any], Awaitable[Any]]) -> Any:
+        """Gives `call` a stub of the control API, and repeats it after an error. A command would cost 0.1 s."""
+        return asyncio.run(ask_managers(self.layout, call, 60))
 
 
 @contextlib.contextmanager
@@ -440,10 +415,12 @@ def lab_name() -> Iterator[str]:
     """A lab name that no other test process uses. Afterwards the lab is removed, and must leave nothing behind."""
     name = f"t{os.getpid()}-{next(_numbers)}"
     try:
-        yield name
+        with daemon_logs.watching(lambda: daemon_logs.files(STATE_ROOT / name, LOGS)):
+            yield name
     finally:
-        asyncio.run(lab.down(name, print))
-    inventory.assert_gone(name)
+        if name not in kept:
+            asyncio.run(lab.down(name, print))
+            inventory.assert_gone(name)
 
 
 @contextlib.contextmanager
@@ -457,10 +434,12 @@ def temporary_lab(
     random_ports: bool = False,
     ipv6: bool = False,
 ) -> Iterator[TestLab]:
-    """A new lab for the block. The keywords are those of `lab up`."""
+    """A new lab for the block, with a long heartbeat period. The keywords are those of `lab up`."""
     options = LabOptions(encrypted=encrypted or nat > 0 or ipv6, nat=nat, random_ports=random_ports, ipv6=ipv6)
     with lab_name() as name:
-        yield TestLab(asyncio.run(lab.up(name, managers, workers, print, with_registry=with_registry, options=options)))
+        new = TestLab(asyncio.run(lab.up(name, managers, workers, print, with_registry=with_registry, options=options)))
+        new.swarmctl("swarm", "update", "--dispatcher-heartbeat", HEARTBEAT)
+        yield new
 
 
 def _comm(pid: int) -> str:

@@ -176,7 +176,7 @@ def test_doctor_finds_a_node_without_handshakes(swarm: TestLab, pair: Pair) -> N
 
 def test_traffic_continues_without_daemons_and_firewall(swarm: TestLab, pair: Pair) -> None:
     before = keys(swarm)
-    with swarm.long_heartbeat(), capture(swarm) as seen, pair.lossless(), pair.connection() as exchange:
+    with capture(swarm) as seen, pair.lossless(), pair.connection() as exchange:
         for host in ("w1", "w2"):
             swarm.kill_daemon(host)
             on(swarm, host, "nft", "flush ruleset")
@@ -205,7 +205,7 @@ def test_nothing_is_sent_plain_while_parts_of_a_host_are_broken(swarm: TestLab, 
 
 def test_packets_of_published_ports_do_not_leave_plain_without_their_bridge(swarm: TestLab, pair: Pair) -> None:
     (ingress,) = (one for one in swarm.json("network", "ls") if one["spec"]["ingress"])
-    with swarm.long_heartbeat(), socket_in(host_namespace(swarm, "w1"), socket.AF_INET, socket.SOCK_DGRAM) as proxy:
+    with socket_in(host_namespace(swarm, "w1"), socket.AF_INET, socket.SOCK_DGRAM) as proxy:
         with swarm.paused("w1", manager=False):
             on(swarm, "w1", "ip", "link", "delete", bridge_name(ingress["vni"]))
             # The lab's switch stands in for the router of the default route.
@@ -252,7 +252,6 @@ def test_the_mtu_follows_the_smallest_path_or_the_setting(swarm: TestLab, pair: 
 
 def test_a_node_that_cannot_encrypt_gets_no_task(swarm: TestLab, pair: Pair) -> None:
     with contextlib.ExitStack() as taken:
-        taken.enter_context(swarm.long_heartbeat())
         swarm.kill("w1")
         # The scheduler still knows the node's last key. So the agent rejects this task, and then gets no other.
         swarm.swarmctl("service", "create", "--detach", "--name=late", "--constraint=node.hostname==w1", "web")
@@ -279,7 +278,7 @@ def test_requests_avoid_the_tasks_of_a_node_that_loses_its_key(swarm: TestLab, p
     eventually(lambda: len(answering("w2")) == 3)
     everywhere = answering("w2")
     with contextlib.ExitStack() as taken:
-        with swarm.long_heartbeat(), swarm.paused("w1", manager=False):
+        with swarm.paused("w1", manager=False):
             hosts.kill(wireguard_processes(swarm, "w1"))
             for port in WIREGUARD_PORTS:
                 other = taken.enter_context(socket_in(host_namespace(swarm, "w1"), socket.AF_INET, socket.SOCK_DGRAM))

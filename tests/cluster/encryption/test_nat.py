@@ -102,11 +102,10 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestLab]:
     with temporary_lab(1, 3, with_registry=False, nat=2) as lab:
         isolate(lab)
         lab.swarmctl("swarm", "update", "--firewall")
-        with lab.long_heartbeat():
-            for each in lab.layout.hosts:
-                run_in(each.namespace, "nft", CLOSED_FIREWALL)
-            for each in lab.layout.hosts:
-                eventually(lambda name=each.name: "swarmctl" in rules(lab, name))
+        for each in lab.layout.hosts:
+            run_in(each.namespace, "nft", CLOSED_FIREWALL)
+        for each in lab.layout.hosts:
+            eventually(lambda name=each.name: "swarmctl" in rules(lab, name))
         for availability in ("pause", "active"):
             for host in ("m1", "w1", "w3"):
                 lab.swarmctl("node", "update", "--availability", availability, host)
@@ -182,11 +181,10 @@ def test_nodes_connect_directly_also_with_new_keys_and_a_new_outer_address(shop:
         exchange()
 
         outer = str(shop.layout.subnet[100])
-        with shop.long_heartbeat():
-            shop.change_outer_address("w2", outer)
-            isolate(shop)
-            eventually(lambda: f"Outer address: {outer}:" in connection(shop, "w2"), timeout=60)
-            pair.wait_connected()
+        shop.change_outer_address("w2", outer)
+        isolate(shop)
+        eventually(lambda: f"Outer address: {outer}:" in connection(shop, "w2"), timeout=60)
+        pair.wait_connected()
         exchange()
     assert shop.state("w2") == "ready"
     eventually(lambda: shop.swarmctl("service", "logs", "--raw", "shop_web").split() == ["started"] * 2)
@@ -292,7 +290,7 @@ def test_nodes_behind_one_router_connect_at_their_local_addresses(tmp_path: Path
         eventually(lambda: "Direct to: w2" in connection(lab, "w1"), timeout=60)
         eventually(lambda: "Direct to: w1" in connection(lab, "w2"))
         assert f"Outer address: {lab.host('w1').outer_address}:" in connection(lab, "w2")
-        with lab.long_heartbeat(), pair.connection() as exchange:
+        with pair.connection() as exchange:
             run_in(router, "ip", "link", "set", "eth0", "down")  # so the relay cannot carry it
             exchange()
             run_in(router, "ip", "link", "set", "eth0", "up")

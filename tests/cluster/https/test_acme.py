@@ -54,15 +54,14 @@ def test_order_across_leaders_and_renewal_under_load(https: HttpsLab, pebble: Pe
     assert pebble.orders() == 0
 
     leader = lab.leader()
-    with lab.long_heartbeat():
-        pebble.dns("clear-aaaa", DOMAIN)
-        eventually(pebble.orders, timeout=120, period=0.01)
-        hosts.kill([pebble.pid], signal.SIGSTOP)
-        lab.kill_manager(leader)
-        hosts.kill([pebble.pid], signal.SIGCONT)
-        sites = [Site(DOMAIN, address, pebble.root) for address in addresses]
-        first = eventually(lambda: {site.certificate() for site in sites}, timeout=120)
-        eventually(lab.managers_reachable, timeout=60)
+    pebble.dns("clear-aaaa", DOMAIN)
+    eventually(pebble.orders, timeout=120, period=0.01)
+    hosts.kill([pebble.pid], signal.SIGSTOP)
+    lab.kill_manager(leader)
+    hosts.kill([pebble.pid], signal.SIGCONT)
+    sites = [Site(DOMAIN, address, pebble.root) for address in addresses]
+    first = eventually(lambda: {site.certificate() for site in sites}, timeout=120)
+    eventually(lab.managers_reachable, timeout=60)
 
     def proxies() -> list[list[Path]]:
         return [list(host.run_directory.glob(f"proxy/*{ACTIVE}")) for host in lab.layout.managers]

@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from orchestrator.lab import hosts
 from tests.support.https.application import GOING_AWAY
 from tests.support.https.lab import HttpsLab
@@ -54,7 +56,7 @@ def test_no_connection_is_lost_in_renewals_route_changes_and_without_daemons(htt
     lab = https.lab
     https.deploy("shop", *SHOP)
     sites = https.sites("shop.test")[:2]
-    with lab.long_heartbeat(), load(*sites) as requests:
+    with load(*sites) as requests:
         old = sites[0].certificate()
         lab.swarmctl("route", "renew", "shop.test")
         eventually(lambda: all(site.certificate() != old for site in sites), timeout=60)
@@ -88,6 +90,7 @@ def test_no_connection_is_lost_in_renewals_route_changes_and_without_daemons(htt
     assert requests.closed == []
 
 
+@pytest.mark.exclusive
 def test_a_dead_node_costs_only_the_requests_on_its_open_connections(https: HttpsLab) -> None:
     lab = https.lab
     https.deploy("shop", *SHOP, "--constraint=node.role==worker")

@@ -65,13 +65,12 @@ def test_ports_answer_on_ipv6_through_a_relay_that_outlives_swarmd() -> None:
         eventually(lambda: answers(other, FIRST, 8000, UDP) and answers(other, SECOND, 9000))
         assert "8002" not in on(host, "nft list table inet swarm_firewall")
 
-        with lab.long_heartbeat():
-            [relay] = relays(host)
-            lab.kill_daemon("m1")
-            assert all(answers(host, *one) for one in open_)
-            lab.start_daemon("m1")
-            lab.wait_ready()
-            assert relays(host) == [relay]
+        [relay] = relays(host)
+        lab.kill_daemon("m1")
+        assert all(answers(host, *one) for one in open_)
+        lab.start_daemon("m1")
+        lab.wait_ready()
+        assert relays(host) == [relay]
         os.kill(relay, signal.SIGKILL)
         eventually(lambda: all(answers(host, *one) for one in open_))
 

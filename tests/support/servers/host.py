@@ -186,9 +186,13 @@ class Host:
         install = "DEBIAN_FRONTEND=noninteractive apt-get -qq install --no-install-recommends"
         self.run(f"{install} {shlex.join(packages)}", timeout=900, user="root")
 
-    def journal(self, lines: int = 60) -> str:
+    def daemon_log(self) -> str:
+        """All that swarmd and its processes have logged."""
+        return self.journal("all", "--unit=swarmd", "--unit=swarmd-shutdown", "--output=short-iso-precise")
+
+    def journal(self, lines: int | str = 60, *options: str) -> str:
         """The journal's last lines, also while the host is off."""
-        read = ["chroot", str(self._root), "journalctl", "--directory=/var/log/journal", f"--lines={lines}"]
+        read = ["chroot", str(self._root), "journalctl", "--directory=/var/log/journal", f"--lines={lines}", *options]
         script = f"mount -t proc proc {self._root}/proc && {shlex.join(read)}"
         done = execute([*self._in_site, "unshare", "--mount", "sh", "-c", script], "journalctl", check=False)
         return done.stdout + done.stderr

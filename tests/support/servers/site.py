@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support import daemon_logs
 from tests.support.servers import images
 from tests.support.servers.host import BOOT_TIMEOUT, DISK, Host, descendant
 from tests.support.waiting import eventually
@@ -133,7 +134,8 @@ def servers(
         try:
             site.each(start, everyone)
             _exchange_keys(site)
-            yield site
+            with daemon_logs.watching(lambda: {host.name: host.daemon_log() for host in hosts}):
+                yield site
         except Exception as error:
             for title, lines in site.journals().items():
                 error.add_note(f"\n{title}:\n{lines}")

@@ -1,0 +1,63 @@
+"""Finds tracebacks and errors of asyncio in the logs of daemons. tests/cluster/conftest.py fails a test that caused one.
+
+Whatever starts daemons uses `watching` for as long as their logs exist.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+_ENTRY = re.compile(r"^(?=\d{4}-\d\d-\d\d[ T]\d\d:)", re.MULTILINE)
+_ERROR = re.compile(
+    r"Traceback \(most recent call last\)|(?:ERROR  |\]:) asyncio: |Exception ignored |was never awaited|Fatal Python error"
+)
+
+
+@dataclass(eq=False)
+class _Watch:
+    read: Callable[[], Mapping[str, str]]
+    seen: set[str] = field(default_factory=set)
+
+    def new_errors(self) -> list[str]:
+        found = [f"{name}: {entry}" for name, text in self.read().items() for entry in errors_in(text)]
+        new = [error for error in found if error not in self.seen]
+        self.seen.update(new)
+        return new
+
+
+_watches: list[_Watch] = []
+_of_ended_watches: list[str] = []
+
+
+def errors_in(log: str) -> list[str]:
+    """The entries that no daemon should log. An entry begins with its time, and may have further lines."""
+    return [entry.rstrip() for entry in _ENTRY.split(log) if _ERROR.search(entry)]
+
+
+def files(directory: Path, *patterns: str) -> dict[str, str]:
+    """The text of the files that match, by their paths in the directory."""
+    paths = sorted(path for pattern in patterns for path in directory.glob(pattern))
+    return {str(path.relative_to(directory)): path.read_text(errors="replace") for path in paths}
+
+
+@contextlib.contextmanager
+def watching(read: Callable[[], Mapping[str, str]]) -> Iterator[None]:
+    """`read` returns the text of each log, by a name. It is called a last time when the block ends."""
+    watch = _Watch(read)
+    _watches.append(watch)
+    try:
+        yield
+    finally:
+        _watches.remove(watch)
+        _of_ended_watches.extend(watch.new_errors())
+
+
+def new_errors() -> list[str]:
+    """What all watched daemons have logged since the last call."""
+    found = [*_of_ended_watches, *(error for watch in _watches for error in watch.new_errors())]
+    _of_ended_watches.clear()
+    return found
