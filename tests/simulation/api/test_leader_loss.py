@@ -30,6 +30,7 @@ from orchestrator.identity.revocation import is_revoked
 from orchestrator.raft import RaftConfig, RaftNode
 from orchestrator.raft.admission import join_cluster
 from orchestrator.store import Create, Store, Transactions
+from tests.support.waiting import until
 from tests.unit.orchestrator.api.support import DIGEST, no_agents, no_snapshot, web
 from tests.unit.orchestrator.identity.certificates import TestAuthority
 
@@ -131,6 +132,7 @@ async def _begin(authority: TestAuthority, manager: Manager) -> None:
 
 async def _add(leader: Manager, manager: Manager) -> None:
     node = types_pb2.Node(id=manager.member.node_id, role=types_pb2.NODE_ROLE_MANAGER)
+    node.spec.desired_role = node.role
     await leader.transactions.commit([Create(node)])
     await join_cluster([leader.member.address], manager.tls, manager.member, TIMEOUT)
 
@@ -166,6 +168,20 @@ async def test_any_manager_writes_and_reads_its_own_writes(tmp_path: Path) -> No
             for other in managers.values():
                 async with stub(other, ann) as api:
                     assert await names(api) == written
+
+
+async def test_any_manager_hands_the_leadership_to_the_chosen_one(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as (authority, managers):
+        for asked, chosen in [("m1", "m2"), ("m1", "m3"), ("m1", "m1"), ("m2", "m1")]:
+            await until(lambda: any(_leads_all(manager) for manager in managers.values()))
+            async with stub(managers[asked], authority.person("Ann", Role.ADMIN)) as api:
+                await api.TransferLeadership(control_pb2.TransferLeadershipRequest(reference=chosen), timeout=TIMEOUT)
+            assert managers[chosen].log.leadership().is_leader
+
+
+def _leads_all(manager: Manager) -> bool:
+    members = manager.log.status().members
+    return manager.log.leadership().ready and all(member.reachable and not member.learner for member in members)
 
 
 async def test_a_stream_of_writes_survives_the_loss_of_the_leader_without_loss_or_repetition(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -657,8 +658,6 @@ async def test_demoting_below_quorum_is_refused_with_the_numbers(api: Api) -> No
     members = api.log.members
 
     def status():  # type: ignore[no-untyped-def]
-        from dataclasses import replace
-
         return replace(
             healthy(),
             members=tuple(MemberStatus(member, member.node_id != "m3", False, 1) for member in members.values()),
@@ -674,6 +673,21 @@ async def test_demoting_below_quorum_is_refused_with_the_numbers(api: Api) -> No
         await api.service.RemoveNode(control_pb2.RemoveNodeRequest(reference="m2", force=True), CONTEXT)
     demoted = await set_spec(api, m3, desired_role=types_pb2.NODE_ROLE_WORKER)  # the one that is down may go
     assert demoted.spec.desired_role == types_pb2.NODE_ROLE_WORKER
+
+
+@pytest.mark.parametrize(
+    ("node", "reason"), [("w1", "is a worker; promote it"), ("m2", "is unreachable"), ("m3", "is still becoming")]
+)
+async def test_only_a_reachable_voter_can_take_the_lead(api: Api, node: str, reason: str) -> None:
+    await add_node(api, "m2", types_pb2.NODE_ROLE_MANAGER, 2)
+    await add_node(api, "m3", types_pb2.NODE_ROLE_MANAGER, 3)
+    await add_node(api, "w1", types_pb2.NODE_ROLE_WORKER, 4)
+    members = [MemberStatus(one, name != "m2", False, 1, learner=name == "m3") for name, one in api.log.members.items()]
+    status = replace(api.log.status(), members=tuple(members))
+    api.log.status = lambda: status
+    with pytest.raises(FailedPrecondition, match=reason):
+        await api.service.TransferLeadership(control_pb2.TransferLeadershipRequest(reference=node), CONTEXT)
+    assert api.log.leadership().is_leader
 
 
 async def test_removing_a_node_that_is_up_needs_force_and_revokes_it(api: Api) -> None:
