@@ -18,6 +18,7 @@ from swarm.identity.peers import TlsFiles
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.channels import open_channel, open_local
+from swarm.rpc.streams import start_call
 
 from orchestrator.client.failover import (
     FAILOVER_TIMEOUT,
@@ -73,7 +74,7 @@ class AsyncCaller:
         while True:
             attempt = await _next_attempt(failover)
             try:
-                response = await method(self.channel(attempt.endpoint))(request, timeout=attempt.timeout)
+                response = await start_call(method(self.channel(attempt.endpoint)), request, timeout=attempt.timeout)
             except grpc.aio.AioRpcError as error:
                 self._failed(failover, attempt, error, can_repeat=isinstance(request, Message))
             else:
@@ -85,7 +86,7 @@ class AsyncCaller:
         failover = Failover(self._policy, self.endpoints, self._effects, timeout=timeout)
         while True:
             attempt = await _next_attempt(failover)
-            call = method(self.channel(attempt.endpoint))(request, timeout=timeout)
+            call = start_call(method(self.channel(attempt.endpoint)), request, timeout=timeout)
             can_repeat = isinstance(request, Message)  # a stream of requests can be read only once
             try:
                 async for response in call:

@@ -31,6 +31,7 @@ from swarm.errors import (
 )
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
+from swarm.rpc.streams import start_call
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
@@ -155,7 +156,7 @@ class RelayClient:
         self._programmed_waiting.set()
         try:
             async with self._open_channel() as channel:
-                call = DispatcherRelayStub(channel).Relay(self._outgoing(queue))
+                call = start_call(DispatcherRelayStub(channel).Relay, self._outgoing(queue))
                 await self._exchange(call)
         finally:
             self._queue = None

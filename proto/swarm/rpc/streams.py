@@ -87,6 +87,24 @@ class Pumped(Generic[T]):
         await self.close()
 
 
+def start_call(method: Callable[..., T], requests: Any, **options: Any) -> T:
+    """Calls a method of a stub with a request or an iterator of requests. An iterator is cancelled when the call ends.
+
+    If the other side ends a call, gRPC leaves its task waiting for the next request forever."""
+    if not isinstance(requests, AsyncIterator):
+        return method(requests, **options)
+
+    async def until_done() -> AsyncIterator[Any]:
+        reading = asyncio.current_task()
+        assert reading is not None
+        cast(Any, call).add_done_callback(lambda _: reading.cancel())
+        async for request in requests:
+            yield request
+
+    call = method(until_done(), **options)
+    return call
+
+
 async def first_of(requests: AsyncIterator[T], part: str) -> T:
     """The first message of a stream, which must hold `part`. Raises InvalidArgument."""
     first: Any = await anext(requests, None)

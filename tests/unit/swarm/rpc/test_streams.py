@@ -3,9 +3,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
+import grpc
 import pytest
 from swarm.errors import Unavailable
-from swarm.rpc.streams import Pumped
+from swarm.rpc.streams import Pumped, start_call
+
+from tests.support.waiting import until
 
 
 async def test_values_then_the_end_again_and_again() -> None:
@@ -107,3 +110,28 @@ async def test_a_generator_that_is_cancelled_by_what_it_waits_for_is_no_endless_
         async with asyncio.timeout(20):
             with pytest.raises(Unavailable, match="was interrupted"):
                 await anext(pumped)
+
+
+async def test_the_requests_of_a_call_are_cancelled_when_the_server_ends_it() -> None:
+    never = asyncio.get_running_loop().create_future()
+    waiting = asyncio.Event()
+
+    async def requests():
+        yield b"hello"
+        waiting.set()
+        yield await never
+
+    async def respond(requests, context):
+        await waiting.wait()
+        return b"enough"
+
+    methods = {"Talk": grpc.stream_unary_rpc_method_handler(respond)}
+    server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler("test", methods)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+            assert await start_call(channel.stream_unary("/test/Talk"), requests()) == b"enough"
+            await until(never.cancelled)
+    finally:
+        await server.stop(0)
