@@ -170,8 +170,8 @@ class RaftNode(Consensus):
             while not self._stopping.is_set():
                 core.tick(_TICK_WAIT)
         except Exception as error:
-            log.exception("this manager's Raft member stopped")
             failure = error if isinstance(error, SwarmError) else InternalError(f"the replicated log stopped: {error}")
+            log.error("this manager's Raft member stopped: %s", error, exc_info=isinstance(failure, InternalError))
             self.failure = failure
             self._mailbox.post(self._failed, failure)
         finally:
