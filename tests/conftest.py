@@ -10,11 +10,12 @@ from collections import Counter
 import pytest
 from _pytest.terminal import TerminalReporter
 
-QUICK_SEEDS = 2
+FEW_SEEDS = 2
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--quick", action="store_true", help="leave out slow tests, and all but the first seeds of a test")
+    parser.addoption("--essential", action="store_true", help="run only the selection of `./dev test`")
+    parser.addoption("--quick", action="store_true", help="like --essential, but leave out slow tests too")
     parser.addoption("--keep-lab", action="store_true", help="do not remove the lab after a failed cluster test")
 
 
@@ -26,15 +27,18 @@ def pytest_configure() -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
-    """`--quick` leaves out tests with the marker `slow`, and the later cases of tests with a parameter `seed`."""
-    if not config.getoption("--quick"):
+    """Both selections go by markers, and leave out the later cases of tests with a parameter `seed`."""
+    quick = config.getoption("--quick")
+    if not quick and not config.getoption("--essential"):
         return
+    unwanted = {"exhaustive", "slow"} if quick else {"exhaustive"}
     seeds: Counter[object] = Counter()
     kept, left_out = [], []
     for item in items:
-        seeds[item.function] += "seed" in item.fixturenames
-        slow = item.get_closest_marker("slow") or seeds[item.function] > QUICK_SEEDS
-        (left_out if slow else kept).append(item)
+        markers = {marker.name for marker in item.iter_markers()}
+        wanted = "essential" in markers if "cluster" in markers else not markers & unwanted
+        seeds[item.function] += wanted and "seed" in item.fixturenames
+        (kept if wanted and seeds[item.function] <= FEW_SEEDS else left_out).append(item)
     config.hook.pytest_deselected(items=left_out)
     items[:] = kept
 

@@ -8,11 +8,11 @@ A command is a function with typer annotations. It may also be a whole `typer.Ty
 
 from __future__ import annotations
 
-from functools import cache
 import importlib
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import MISSING, Field, dataclass, fields
+from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
 import typer

@@ -11,7 +11,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-import subprocess
 import uuid
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
@@ -20,6 +19,7 @@ import pytest
 
 from agent.host import mounting
 from tests.support import daemon_logs
+from tests.support.examples import EXAMPLES, base_image
 from tests.support.lab import TestLab, kept, temporary_lab
 from tests.support.shared_lab import SharedLab
 
@@ -124,22 +124,13 @@ def _for_test(item: pytest.Item, lab: TestLab) -> TestLab:
     return lab
 
 
-@pytest.fixture(scope="session")
-def example_files(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    directory = tmp_path_factory.mktemp("examples")
-    subprocess.run(["cp", "-r", f"{Path(__file__).parents[2]}/compose-examples/.", directory], check=True)
-    with (directory / "base.tar").open("wb") as stream:
-        subprocess.run([directory / "base/make"], stdout=stream, check=True, timeout=300)
-    return directory
-
-
 @pytest.fixture
-def examples(lab: TestLab, shared_lab: SharedLab, example_files: Path) -> Path:
+def examples(lab: TestLab, shared_lab: SharedLab, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A copy of compose-examples. The lab has the image that they start from."""
     if lab.run("image", "inspect", "examples").returncode:
-        lab.swarmctl("image", "import", "--quiet", str(example_files / "base.tar"), "examples", timeout=180)
+        lab.swarmctl("image", "import", "--quiet", str(base_image()), "examples", timeout=180)
         shared_lab.keep_images()
-    return example_files
+    return shutil.copytree(EXAMPLES, tmp_path_factory.mktemp("examples"), symlinks=True, dirs_exist_ok=True)
 
 
 @pytest.fixture

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import subprocess
 
+import pytest
+
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
@@ -58,6 +60,7 @@ def test_a_standalone_container_joins_a_network_of_the_swarm(lab: TestLab) -> No
             docker(lab, host, "rm", "-f", "proxy", "client")
 
 
+@pytest.mark.essential
 def test_only_attachable_networks_take_containers(lab: TestLab) -> None:
     lab.swarmctl("network", "create", "closed")
     for network, words in (("closed", "not manually attachable"), ("nowhere", "network nowhere not found")):

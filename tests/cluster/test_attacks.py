@@ -211,6 +211,7 @@ def test_a_workers_token_makes_new_workers_only(lab: TestLab, intruder: Intruder
         known.add(peer.name)
 
 
+@pytest.mark.essential
 def test_no_role_may_call_what_is_not_its_own(lab: TestLab, intruder: Intruder, tmp_path: Path) -> None:
     """Calls every method of every service on every port, with each role that the table does not allow."""
     callers = {Role.WORKER: asyncio.run(intruder.join())}

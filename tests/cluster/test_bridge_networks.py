@@ -45,6 +45,7 @@ def published(number: int, target: int = 80, protocol: str = "tcp", host_ip: str
     return containers.LocalPort(protocol=protocol, container_port=target, host_port=number, host_ip=host_ip)
 
 
+@pytest.mark.essential
 async def test_a_host_in_no_swarm_publishes_ports_of_its_default_network() -> None:
     async with laboratory(1, swarm=False) as lab:
         (host,) = lab.hosts

@@ -145,6 +145,7 @@ async def until_output(node: Node, text: str, then: Callable[[], Any], **options
 # -------------------------------------------------------------------------------------------------------------- layers
 
 
+@pytest.mark.essential
 async def test_layers_have_what_steps_change_and_no_mount_points(either: Node) -> None:
     await either.build(
         "RUN mkdir -p /d/old /kept && echo 1 >/d/old/f && echo 1 >/gone && echo 1 >/kept/f\n", tags=["localhost/a"]
@@ -169,6 +170,7 @@ async def test_a_file_with_the_size_and_time_of_the_one_below_reaches_its_layer(
     assert (await either.files())["x"][2] == b"b"
 
 
+@pytest.mark.essential
 async def test_a_cached_build_gives_the_same_image_and_starts_no_process(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -369,6 +371,7 @@ RUN --mount=from=shell,target=/a [ ! -e /a/new ]
     assert not (either.context / "new").exists()
 
 
+@pytest.mark.essential
 async def test_a_secret_reaches_the_step_and_nothing_else(node: Node, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("DEBUG")
     secret = b"very-" + os.urandom(8).hex().encode()

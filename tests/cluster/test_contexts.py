@@ -37,6 +37,7 @@ def prepare_ssh(here: Path, docker_socket: Path) -> None:
         (here / name).chmod(0o755)
 
 
+@pytest.mark.essential
 def test_contexts_lead_through_ssh(lab: TestLab, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
     sockets = tmp_path_factory.mktemp("ssh")  # below `tmp_path`, their paths would be too long
     prepare_ssh(tmp_path, lab.host("m1").docker_socket)

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
 from tests.support.lab import SWARMCTL, TestLab
@@ -39,6 +40,7 @@ def opened(lab: TestLab) -> Iterator[Page]:
         process.wait(60)
 
 
+@pytest.mark.essential
 def test_a_service_grows_and_breaks_before_the_users_eyes(lab: TestLab) -> None:
     expect.set_options(timeout=TIMEOUT)
     lab.swarmctl("service", "create", "--name", "shop", "web")

@@ -50,6 +50,7 @@ async def _web(lab: Lab) -> tuple[str, str]:
     return tasks
 
 
+@pytest.mark.essential
 async def test_services_tasks_aliases_and_hostnames() -> None:
     async with laboratory(2) as lab:
         lab.service("ring", "", aliases=["circle"])

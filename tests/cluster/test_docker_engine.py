@@ -49,6 +49,7 @@ def archive(**files: bytes) -> bytes:
     return buffer.getvalue()
 
 
+@pytest.mark.essential
 def test_a_container_runs_exits_and_runs_again(client: Any) -> None:
     script = "echo begin; trap 'echo bye; exit 7' TERM; while :; do sleep 0.1; done"
     container = client.containers.run(
@@ -103,6 +104,7 @@ def test_standard_input_of_a_container(client: Any) -> None:
     attached.close()
 
 
+@pytest.mark.essential
 def test_files_go_in_and_out_and_become_an_image(client: Any) -> None:
     container = client.containers.create(IMAGE, ["cat", "/srv/new"])
     container.put_archive("/", archive(**{"srv/new": b"content"}))

@@ -37,6 +37,7 @@ def docker() -> Iterator[DockerSwarm]:
         swarm.down()
 
 
+@pytest.mark.essential
 def test_the_stacks_of_a_docker_swarm_run_here(lab: TestLab, docker: DockerSwarm, tmp_path: Path) -> None:
     lab.swarmctl("image", "tag", "web", "web:1")
     lab.swarmctl("image", "push", "--quiet", "web:1")

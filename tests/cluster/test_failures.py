@@ -20,6 +20,7 @@ def create_web(lab: TestLab, replicas: int, *options: str) -> None:
 
 
 @pytest.mark.exclusive
+@pytest.mark.essential
 def test_a_cut_host_is_seen_down_and_its_tasks_are_replaced(lab: TestLab) -> None:
     create_web(lab, 5)
     lab.cut("w2")
@@ -38,6 +39,7 @@ def test_a_cut_host_is_seen_down_and_its_tasks_are_replaced(lab: TestLab) -> Non
 
 
 @pytest.mark.exclusive
+@pytest.mark.essential
 def test_killing_the_leader_loses_nothing_and_the_cluster_continues(lab: TestLab) -> None:
     create_web(lab, 3)
     before = {task.id for task in lab.running("web")}
@@ -84,6 +86,7 @@ def create_client(lab: TestLab, host: str) -> str:
     return lab.running("client")[0].id
 
 
+@pytest.mark.essential
 def test_a_restarted_agent_takes_its_tasks_up_again(lab: TestLab) -> None:
     create_web(lab, 5)
     before = {task.id for task in lab.running("web")}

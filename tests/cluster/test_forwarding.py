@@ -58,6 +58,7 @@ async def arrives(lab: Lab, sender: Path, receiver: Path, address: str, *, secon
     return await lab.threads.run(job)
 
 
+@pytest.mark.essential
 async def test_a_host_does_not_become_a_router_but_later_programs_may_translate() -> None:
     async with laboratory(1) as lab, neighbour(lab.hosts[0], 2, 2) as left, neighbour(lab.hosts[0], 3, 3) as right:
         (host,) = lab.hosts

@@ -179,6 +179,7 @@ async def lines(output: AsyncIterator[str]) -> list[str]:
     return [line async for line in output]
 
 
+@pytest.mark.essential
 async def test_a_node_fetches_only_missing_layers_and_serves_the_image_on(swarm: Swarm, sending) -> None:
     digest, (a,) = await swarm.published("a")
     b, c = await swarm.needing("b", digest), await swarm.needing("c", digest)

@@ -109,6 +109,7 @@ async def test_another_build_argument_makes_another_image(base: Path, authority:
     assert "V=2" in (await images.ensure("web:2")).config.environment
 
 
+@pytest.mark.essential
 async def test_an_image_goes_from_a_build_through_the_registry_into_root_filesystems(
     base: Path, authority: Authority, registry: Registry
 ) -> None:
@@ -354,6 +355,7 @@ async def test_an_image_gets_a_further_name_and_is_shown_in_full(
             await images.tag("web:1", malformed)
 
 
+@pytest.mark.essential
 async def test_archives_carry_several_images_to_another_host(base: Path, authority: Authority) -> None:
     one, two = store(base, "a", authority), store(base, "b", authority)
     await build(one, context(base), "localhost/web:1")

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
 
+@pytest.mark.essential
 def test_a_job_completes_and_runs_again(lab: TestLab) -> None:
     lab.swarmctl(
         "service", "create", "--name", "count", "--mode", "replicated-job", "--replicas", "3", "--max-concurrent", "2",

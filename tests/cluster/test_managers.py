@@ -7,6 +7,8 @@ import subprocess
 from itertools import count
 from pathlib import Path
 
+import pytest
+
 from orchestrator.lab import hosts
 from tests.support.lab import TestLab, fill
 from tests.support.waiting import eventually
@@ -93,6 +95,7 @@ def test_all_managers_killed_at_once_lose_nothing(lab: TestLab) -> None:
 # ----------------------------------------------------------------------------------------------------------- snapshots
 
 
+@pytest.mark.essential
 def test_a_snapshot_is_saved_inspected_and_restored(own_lab: TestLab, tmp_path: Path) -> None:
     lab, file = own_lab, tmp_path / "state"
     lab.swarmctl("service", "create", "--name", "web", "--replicas", "3", "web")
@@ -201,6 +204,7 @@ def test_a_manager_without_its_data_key_says_so_and_starts_when_it_is_back(lab: 
     eventually(lambda: lab.nodes()[name].get("manager_status") == "Reachable", timeout=60)
 
 
+@pytest.mark.essential
 def test_managers_are_promoted_and_demoted(lab: TestLab) -> None:
     lab.swarmctl("node", "promote", "w1")
     eventually(lambda: lab.nodes()["w1"].get("manager_status") == "Reachable", timeout=60)
@@ -271,6 +275,7 @@ def test_managers_that_are_stopped_are_not_called_reachable(lab: TestLab) -> Non
         eventually(says_so, timeout=60)
 
 
+@pytest.mark.essential
 def test_a_leader_that_is_stopped_as_planned_hands_over_before(lab: TestLab) -> None:
     leader = lab.leader()
     others = [host for host in lab.layout.managers if host.name != leader]

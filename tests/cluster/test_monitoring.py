@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+import pytest
 import yaml
 
 from tests.support.lab import TestLab
@@ -51,6 +52,7 @@ def firing(lab: TestLab) -> set[tuple[str, str]]:
     return {(each.get("name", ""), each.get("finding", "")) for each in labels}
 
 
+@pytest.mark.essential
 def test_prometheus_finds_everything_and_alerts_fire_and_clear(lab: TestLab, tmp_path: Path) -> None:
     files = ("-c", str(EXAMPLE / "compose.yaml"), "-c", str(with_short_intervals(tmp_path)))
     try:

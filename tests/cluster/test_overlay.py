@@ -73,6 +73,7 @@ async def _transfer(lab: Lab, source: str, address: str, size: int) -> None:
         assert await lab.threads.run(exchange) == sent
 
 
+@pytest.mark.essential
 async def test_tasks_reach_each_other_across_hosts() -> None:
     async with laboratory(2) as lab:
         first, second = await _pair(lab)
@@ -91,6 +92,7 @@ async def test_the_device_mtu_follows_a_smaller_underlay() -> None:
         await _transfer(lab, first, lab.address(second), 1 << 20)
 
 
+@pytest.mark.essential
 async def test_networks_are_apart_and_internal_ones_have_no_way_out() -> None:
     async with laboratory(2) as lab:
         first, _ = await _pair(lab)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
 
+@pytest.mark.essential
 def test_every_manager_knows_what_happened_and_what_is_unhealthy(lab: TestLab) -> None:
     """The commands run through each manager, so also through followers. No other test has a service of this name."""
     # The pause lets the last `touch` finish: it is killed when the script exits.

@@ -31,6 +31,7 @@ async def _web(lab: Lab, replicas: int = 1, network: object = BACKEND) -> list[s
     return tasks
 
 
+@pytest.mark.essential
 async def test_every_host_answers_and_the_task_sees_the_client() -> None:
     async with laboratory(3) as lab:
         tasks = await _web(lab, 2)  # none on the third host

@@ -8,6 +8,8 @@ import shlex
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.lab import SWARMCTL, TestLab
 from tests.support.waiting import eventually
 
@@ -26,6 +28,7 @@ def tour() -> list[tuple[str, list[str]]]:
     return steps
 
 
+@pytest.mark.essential
 def test_every_step_of_the_tour_works_and_prints_what_the_readme_shows(lab: TestLab) -> None:
     steps = tour()
     assert len(steps) >= 8

@@ -143,6 +143,7 @@ def test_containers_find_each_other_in_a_bridge_network(node: TestLab) -> None:
     run("network", "rm", "shop")
 
 
+@pytest.mark.essential
 def test_the_life_of_a_container(node: TestLab, tmp_path: Path) -> None:
     run = node.swarmctl
     script = "echo begun; echo $A > /file; exec sleep 1000"

@@ -41,6 +41,7 @@ async def bench(request: pytest.FixtureRequest) -> AsyncIterator[Bench]:
         yield found
 
 
+@pytest.mark.essential
 async def test_the_life_of_a_container(bench: Bench) -> None:
     runtime: Runtime = bench.runtime
     settings = bench.settings(
@@ -84,6 +85,7 @@ async def test_the_life_of_a_container(bench: Bench) -> None:
             await gone
 
 
+@pytest.mark.essential
 async def test_what_a_container_sees(bench: Bench) -> None:
     (bench.base / "hosts").write_text("10.0.0.1 me\n")
     script = """
@@ -177,6 +179,7 @@ async def test_exit_codes_and_signals(bench: Bench) -> None:
         assert (await bench.runtime.wait("b")).exit_code == 128 + signal.SIGKILL
 
 
+@pytest.mark.essential
 async def test_limits_are_enforced_and_running_out_of_memory_is_reported(
     bench: Bench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -55,6 +55,7 @@ def holders(lab: TestLab) -> set[str]:
     return {host.name for host in lab.layout.hosts if any((host.run_directory / "files").iterdir())}
 
 
+@pytest.mark.essential
 def test_a_secret_is_in_its_containers_and_nowhere_else(lab_with_files: TestLab, tmp_path: Path) -> None:
     lab = lab_with_files
     lab.swarmctl(

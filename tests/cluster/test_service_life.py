@@ -80,6 +80,7 @@ def test_scale_up_and_down_and_the_port_follows(lab: TestLab) -> None:
     eventually(lambda: len({lab.who("w1", PORT) for _ in range(20)}) == 2)
 
 
+@pytest.mark.essential
 def test_a_rolling_update_loses_no_request(lab: TestLab) -> None:
     # Without a health check, a task gets requests as soon as its process starts, which is a little before it listens.
     health = (
@@ -166,6 +167,7 @@ def test_a_failing_command_shows_exit_code_and_last_output_and_backs_off(lab: Te
     assert len(lab.tasks("bad")) <= 6
 
 
+@pytest.mark.essential
 def test_drain_moves_the_tasks_and_active_takes_new_ones(lab: TestLab) -> None:
     create_web(lab, 5)
     lab.swarmctl("node", "update", "--availability", "drain", "w1")
@@ -229,6 +231,7 @@ def test_containers_reach_outside_through_their_host_but_not_from_an_internal_ne
         lab.inside(lab.running("shut")[0].id, *reach)
 
 
+@pytest.mark.essential
 def test_logs_of_all_tasks_are_merged_and_labelled(lab: TestLab) -> None:
     lab.swarmctl(
         "service", "create", "--name", "talk", "--replicas", "3", "web",

@@ -5,12 +5,15 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.lab import SWARMCTL, TestLab
 from tests.support.waiting import eventually
 
 HELLO = str(Path(__file__).parents[2] / "compose-examples/hello/compose.yaml")
 
 
+@pytest.mark.essential
 def test_a_stack_is_deployed_changed_and_removed(lab: TestLab, tmp_path: Path) -> None:
     quick, newer = tmp_path / "quick.yaml", tmp_path / "newer.yaml"
     monitor = "{deploy: {update_config: {monitor: 300ms}}}"

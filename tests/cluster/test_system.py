@@ -8,6 +8,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support import commands
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
@@ -19,6 +21,7 @@ def usage(lab: TestLab, node: str) -> dict[str, dict[str, Any]]:
     return {one["type"]: one for one in lab.json("system", "df", node)}
 
 
+@pytest.mark.essential
 def test_pruning_frees_the_space_of_ended_tasks_and_leaves_the_running_one(lab: TestLab) -> None:
     say = ("sh", "-c", "head -c 9000 /dev/zero | tr '\\0' x; echo; exec sleep 1000")
     lab.swarmctl("service", "create", "--name", "db", "--constraint", "node.hostname==w2", "web", *say)
@@ -83,6 +86,7 @@ def network_problems(lab: TestLab, *options: str) -> str:
     return "\n".join(line for line in lines if line.startswith(("tunnels", "connections", "networks", "kernel")))
 
 
+@pytest.mark.essential
 def test_a_flushed_ruleset_heals_with_one_event_and_the_doctor_repairs_the_table_of_a_container(lab: TestLab) -> None:
     def repairs() -> list[str]:
         return lab.swarmctl("events", "--filter", "event=repair", "--filter", "node=w1").splitlines()
@@ -133,6 +137,7 @@ def test_doctor_and_status_name_closed_ports_but_no_service_that_does_not_listen
         eventually(lambda: "reach" not in status(), timeout=120)
 
 
+@pytest.mark.essential
 def test_a_report_has_every_node_and_no_secret_and_a_viewer_gets_no_logs(lab: TestLab, tmp_path: Path) -> None:
     settings = "--env", "KEY=planted-1", "--label", "key=planted-2", "--container-label", "key=planted-3"
     lab.swarmctl(

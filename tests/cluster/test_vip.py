@@ -33,6 +33,7 @@ async def _answers(lab: Lab, client: str, count: int, address: str = VIP) -> lis
     return [(await lab.ask(lab.inside(client), address))[0] for _ in range(count)]
 
 
+@pytest.mark.essential
 async def test_connections_go_to_all_tasks_in_turn_and_show_the_client() -> None:
     async with laboratory(2) as lab:
         tasks, client = await _web(lab, 3)

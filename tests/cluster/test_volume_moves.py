@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
@@ -25,6 +27,7 @@ def other_than(*hosts: str) -> str:
     return next(name for name in ("w1", "w2", "m3") if name not in hosts)
 
 
+@pytest.mark.essential
 def test_a_service_moves_with_all_that_it_has_written(lab: TestLab) -> None:
     source = database(lab)
     target = other_than(source)

@@ -21,6 +21,7 @@ from tests.support.lab import CommandFailed, TestLab
 from tests.support.waiting import eventually
 
 
+@pytest.mark.essential
 def test_the_quickstarts_address_works_in_curl_and_chromium(lab: TestLab, forwarded_port: int, tmp_path: Path) -> None:
     domains = ("--domain=web.localhost", "--domain=www.web.localhost,redirect=web.localhost")
     lab.swarmctl("service", "create", "--quiet", "--name=web", *domains, "web")

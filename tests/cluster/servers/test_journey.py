@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.servers import Host, Site, images, load, servers
 from tests.support.waiting import eventually
 
@@ -45,6 +47,7 @@ def wait_served(site: Site) -> None:
     eventually(served, timeout=300, period=0.5)
 
 
+@pytest.mark.essential
 def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clean() -> None:
     with servers(["bookworm", "trixie", "bookworm"], bare=True) as site:
         laptop = site.laptop

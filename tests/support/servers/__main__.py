@@ -1,11 +1,13 @@
-"""Builds the images of the test servers. `./dev test` does that beside the tests that come before theirs."""
+"""Builds the images that `./dev test` needs, or with --all those of all cluster tests."""
 
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
+from tests.support import examples
 from tests.support.servers import images
 
+kinds = [images.installed, images.released] if "--all" in sys.argv else [images.bare]
 with ThreadPoolExecutor(3) as pool:
-    builds = [pool.submit(images.laptop)]
-    builds += [pool.submit(image, suite) for image in (images.installed, images.released) for suite in images.PYTHONS]
-    for build in builds:
+    builds = [pool.submit(image, suite) for image in kinds for suite in images.PYTHONS]
+    for build in [*builds, pool.submit(images.laptop), pool.submit(examples.base_image)]:
         build.result()
