@@ -93,7 +93,7 @@ def docker(tmp_path: Path) -> Iterator[str]:
             pass
 
     with socketserver.ThreadingUnixStreamServer(str(tmp_path / "docker.sock"), Engine) as server:
-        thread = threading.Thread(target=server.serve_forever)
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         yield f"unix://{tmp_path}/docker.sock"
         server.shutdown()
