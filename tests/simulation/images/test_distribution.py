@@ -52,6 +52,7 @@ def test_a_new_leader_learns_the_downloads_and_holders(at):
 
 
 @pytest.mark.parametrize("registry", ["down", "silent"])
+@pytest.mark.exhaustive
 def test_an_outage_stops_no_task_if_any_host_has_the_image(registry):
     swarm = Swarm(200)
     swarm.registry, swarm.stored = registry, {"n199"}
@@ -82,6 +83,7 @@ def test_hosts_that_run_the_service_send_its_image():
     assert swarm.stored == set(swarm.names) and swarm.downloads == 0
 
 
+@pytest.mark.exhaustive
 def test_holders_that_have_lost_the_image_cause_no_rush_to_the_registry():
     swarm = Swarm(200)
     for name in swarm.names[150:]:

@@ -159,6 +159,7 @@ async def docker_requests(world: World) -> list[tuple[str, str, str]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", CERTIFIED)
+@pytest.mark.exhaustive
 async def test_dockers_port(world: World, role: Role) -> None:
     client, marked = world.certificate(role), set()
     for method, route, request in await docker_requests(world):

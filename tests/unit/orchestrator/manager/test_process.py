@@ -99,6 +99,7 @@ async def test_three_managers_outlive_their_leader_and_let_one_go(hosts: Callabl
         assert {m.node_id for m in (await second.info()).raft.members} == {second_id, third_id}
 
 
+@pytest.mark.exhaustive
 async def test_a_second_manager_on_a_host_is_refused(hosts: Callable[[str], Host]) -> None:
     host = hosts("h1")
     host.init()
@@ -119,6 +120,7 @@ async def test_a_manager_without_a_beginning_says_so(hosts: Callable[[str], Host
     assert "certificate" in last
 
 
+@pytest.mark.exhaustive
 async def test_a_taken_port_is_named(hosts: Callable[[str], Host]) -> None:
     host = hosts("h1")
     host.init()
@@ -130,6 +132,7 @@ async def test_a_taken_port_is_named(hosts: Callable[[str], Host]) -> None:
     assert f"127.0.0.1:{host.cluster}" in host.stderr.read_text().splitlines()[-1]
 
 
+@pytest.mark.exhaustive
 async def test_a_manager_that_history_went_on_without_does_not_start_again(hosts: Callable[[str], Host]) -> None:
     host = hosts("h1")
     host.init()
@@ -139,6 +142,7 @@ async def test_a_manager_that_history_went_on_without_does_not_start_again(hosts
     assert host.stderr.read_text().splitlines()[-1] == "error: the swarm was recovered without this manager"
 
 
+@pytest.mark.exhaustive
 async def test_a_damaged_journal_is_one_sentence_and_its_own_exit_code(hosts: Callable[[str], Host]) -> None:
     host = hosts("h1")
     host.init()
