@@ -40,7 +40,8 @@ from orchestrator.lab import forwarder, lab
 from orchestrator.lab.layout import LabLayout, load
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "compose-examples" / "web"
-BUSYBOX = Path("/bin/busybox")
+_UNPACKED_BUSYBOX = Path(sys.prefix, "busybox")  # by ./dev, if the host's own is not static
+BUSYBOX = _UNPACKED_BUSYBOX if _UNPACKED_BUSYBOX.exists() else Path("/bin/busybox")
 SWARMCTL = Path(sys.executable).parent / "swarmctl"
 PUBLISHED_PORT = 8080
 DOMAIN = "web.localhost"
