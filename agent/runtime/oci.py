@@ -32,7 +32,7 @@ from agent.host.disk import disk_error
 from agent.host.inotify import SharedWatch
 from agent.host.layout import Owner
 from agent.logs.rotation import Rotation
-from agent.runtime import cgroups, host, monitor
+from agent.runtime import cgroups, host, monitor, mount_points
 from agent.runtime.devices import all_devices
 from agent.runtime.execution import execute, new_pid_file
 from agent.runtime.interface import (
@@ -123,6 +123,7 @@ class OciRuntime(Observation):
                 raise NotFound(
                     f"{mount['source']} does not exist on this host; it was to be mounted at {mount['destination']}"
                 )
+        mount_points.provide(settings.mounts)
         rotation = Rotation(settings.log_path, settings.log_limit, settings.log_files, settings.log_compress)
         try:
             for directory in (files.bundle, files.run, settings.log_path.parent):

@@ -460,6 +460,23 @@ async def test_a_read_only_mount_covers_the_file_systems_below_it(bench: Bench) 
     assert writable == ["/x/own"]
 
 
+@pytest.mark.essential
+async def test_mounts_in_a_read_only_mount_get_their_mount_points(bench: Bench) -> None:
+    site, uploads, config = bench.base / "site", bench.base / "uploads", bench.base / "config"
+    for directory in (site, uploads):
+        directory.mkdir(parents=True)
+    config.write_text("configured\n")
+    mounts = (
+        BindMount(site, "/site/", read_only=True),
+        BindMount(uploads, "/site/uploads"),
+        TmpfsMount("/site/var/cache"),
+        BindMount(config, "/site/conf/site.conf", read_only=True),
+    )
+    script = "cd /site; cat conf/*; for one in . conf uploads var/cache; do touch $one/f 2>/dev/null && echo $one; done"
+    _, lines = await bench.output(replace(bench.settings("c", "sh", "-c", script), mounts=mounts))
+    assert lines == ["configured", "uploads", "var/cache"]
+
+
 @pytest.mark.parametrize("compress", [False, True])
 async def test_a_log_rotates_and_a_follower_loses_no_line(bench: Bench, compress: bool) -> None:
     """The first burst comes while no agent runs. The container waits for a file before each further one."""
