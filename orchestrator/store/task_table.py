@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import (
     TaskState,
 )
 
-from orchestrator.store.maps import EMPTY, Draft, closed, interruptible, opened
+from orchestrator.store.maps import EMPTY, LARGEST_DICT, Draft, closed, interruptible, opened
 from orchestrator.store.states import is_confirmed_stopped, is_healthy, is_wanted
 from orchestrator.store.tables import Editor, Table, bare_address
 
@@ -69,6 +69,13 @@ def _has_reason(task: Task) -> bool:
     return bool(status.error or task.consecutive_failures or (status.state < TASK_STATE_ASSIGNED and status.message))
 
 
+def _in_order(slots: Mapping[SlotKey, tuple[str, ...]]) -> Iterable[tuple[SlotKey, tuple[str, ...]]]:
+    """Sorts slots, so that all managers break ties alike. A huge service stays unsorted, because callers often stop early."""
+    if len(slots) > LARGEST_DICT or len(set(map(type, slots))) > 1:
+        return slots.items()
+    return sorted(slots.items())
+
+
 class TaskTable(Table[Task]):
     """Tasks, by service and slot, by node, by network and address, and by state."""
 
@@ -94,7 +101,7 @@ class TaskTable(Table[Task]):
 
     def of_service(self, service_id: str) -> Iterator[Task]:
         objects = self._objects
-        return (objects[id_] for ids in self._by_service.get(service_id, EMPTY).values() for id_ in ids)
+        return (objects[id_] for _, ids in _in_order(self._by_service.get(service_id, EMPTY)) for id_ in ids)
 
     def slot_keys(self, service_id: str) -> Iterator[SlotKey]:
         return interruptible(self._by_service.get(service_id, EMPTY))
@@ -104,7 +111,7 @@ class TaskTable(Table[Task]):
     ) -> Iterator[tuple[SlotKey, tuple[Task, ...]]]:
         """Each slot of a service (or node, if it is global) with its tasks, oldest first. With `keys`, only these slots."""
         slots, find = self._by_service.get(service_id, EMPTY), self._objects.__getitem__
-        for key, ids in slots.items() if keys is None else ((key, slots.get(key)) for key in keys):
+        for key, ids in _in_order(slots) if keys is None else ((key, slots.get(key)) for key in keys):
             if ids:
                 yield key, tuple(map(find, ids))
 

@@ -37,3 +37,10 @@ def test_managers_with_large_tables_agree_although_their_order_is_random() -> No
     )
     assert list(persistence.dump(one, [])) == list(persistence.dump(other, []))
     assert sorted(one.tasks.slot_keys("web")) == sorted(task.slot for task in other.tasks.on_node("n1")) == [*slots[1:]]
+
+
+def test_slots_come_in_order_however_a_manager_learned_of_them() -> None:
+    tasks = (
+        Snapshot().with_changes(Create(Task(id=f"t{slot}", service_id="web", slot=slot)) for slot in (10, 1, 2)).tasks
+    )
+    assert [task.slot for task in tasks.of_service("web")] == [key for key, _ in tasks.slots("web")] == [1, 2, 10]
