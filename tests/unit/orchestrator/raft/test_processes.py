@@ -121,6 +121,7 @@ async def test_clients_see_one_register_through_kills_and_pauses(processes: list
     assert violations(clients.history) == []
 
 
+@pytest.mark.exhaustive
 async def test_everything_acknowledged_survives_all_members_killed_at_once(processes: list[Process]) -> None:
     clients = Clients(processes, random.Random(6))
     async with asyncio.TaskGroup() as group:
