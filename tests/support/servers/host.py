@@ -38,7 +38,7 @@ chroot root sh -ec '
     for unit in {MASKED}; do ln -sf /dev/null /etc/systemd/system/$unit; done
     echo $1 >/etc/hostname
     echo $2 >/etc/machine-id
-    : >/etc/resolv.conf
+    [ -L /etc/resolv.conf ] || : >/etc/resolv.conf
     rm /etc/ssh/ssh_host_*
     touch /etc/.updated /var/.updated
     # The crun of Debian 12 needs CAP_SYS_RESOURCE, which this machine may lack. So Debian 12 tests runc, and 13 crun.
@@ -79,7 +79,6 @@ class Host:
         self.name = name
         self.address = f"192.168.77.{number}"
         self.suite = suite
-        self.python = images.PYTHONS[suite]
         self._mac = f"52:54:00:00:00:{number:02x}"
         self._in_site = in_site
         self.cgroup = cgroup / name
@@ -90,6 +89,10 @@ class Host:
 
     def __repr__(self) -> str:
         return f"<{self.name} ({self.suite})>"
+
+    @property
+    def python(self) -> str:
+        return images.PYTHONS[self.suite]
 
     def make_disk(self, image: list[Path]) -> None:
         arguments = [str(self._root.parent), ":".join(map(str, image)), self.name]

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support import daemon_logs
-from tests.support.servers import images
+from tests.support.servers import images, stand_ins
 from tests.support.servers.host import BOOT_TIMEOUT, DISK, Host, descendant
 from tests.support.waiting import eventually
 
@@ -110,10 +110,12 @@ def servers(
 
     The servers have the programs that our package depends on, unless they are `bare`. With `installed`, they have the
     package too; with `released`, the last release that had no package, in /opt/swarmctl.
+    A suite may also name one of `stand_ins.IMAGES`, which comes as it is.
     `firewall` is "ufw", "firewalld", "nftables" or None; it lets only ssh in.
     """
     image = images.bare if bare else images.released if released else images.installed if installed else images.prepared
-    roots = [*map(image, suites), images.laptop()]
+    roots = [stand_ins.IMAGES[suite]() if suite in stand_ins.IMAGES else image(suite) for suite in suites]
+    roots.append(images.laptop())
     with _namespaces() as (in_site, cgroup):
         hosts = [Host(f"server{n}", 10 + n, suite, in_site, cgroup) for n, suite in enumerate(suites, 1)]
         site = Site(hosts, Host("laptop", 2, "bookworm", in_site, cgroup, user="ann"))

@@ -1,0 +1,63 @@
+"""Setup over ssh on the stand-ins for Ubuntu.
+
+They need no emulation. They are here because their images need what the other tests must not depend on: Debian sid, which
+changes daily, and a Python 3.12.
+"""
+
+from __future__ import annotations
+
+from orchestrator.servers import package
+from tests.cluster.servers.test_setup import PASSWORD, on_terminal, refusal
+from tests.support.servers import Site, servers
+from tests.support.servers.site import WEB
+from tests.support.waiting import eventually
+
+INIT = ["swarm", "init", "--ssh", "ann@server1", "--package", "ours.deb", "--dispatcher-heartbeat", "20s"]
+UPDATE_LIBRARY = 'library=$(realpath /usr/lib/*/libstdc++.so.6); cp "$library" "$library~"; mv "$library~" "$library"'
+
+
+def bring_package(site: Site, python: str) -> None:
+    architecture = site.hosts[0].run("dpkg --print-architecture").stdout.strip()
+    site.laptop.put("ours.deb", package.build(package.Target(python, architecture)))
+
+
+def set_up_and_serve(site: Site, *typed: tuple[str, str]) -> None:
+    laptop, [host] = site.laptop, site.hosts
+    shown = on_terminal(laptop, INIT, *typed)
+    assert shown.endswith("exit 0\n") and "is not tested" not in shown
+    assert "was changed" not in shown
+    host.run(WEB, timeout=300)
+    laptop.run("swarmctl service create --name web --publish 8080:80 --domain web.test,port=80 web", timeout=300)
+    eventually(lambda: laptop.run("curl -fsS -m 20 http://server1:8080/").stdout, timeout=120)
+    laptop.run("swarmctl route ca >routes.pem")
+    site.check_https(host, "web.test")
+    assert "Traceback" not in host.journal(10_000)
+
+
+def test_ubuntu_24_04() -> None:
+    with servers(["noble"]) as site:
+        [host] = site.hosts
+        host.run("systemctl is-active systemd-resolved; grep 127.0.0.53 /etc/resolv.conf")
+        bring_package(site, "3.12")
+        set_up_and_serve(site)
+        assert host.run("dpkg --search /usr/bin/runc").stdout.startswith("containerd.io:")
+
+        def daemon_after(script: str) -> str:
+            host.run(script, timeout=300)
+            return host.run("systemctl show --value --property=MainPID swarmd").stdout
+
+        daemon = daemon_after(UPDATE_LIBRARY)
+        assert daemon_after("needrestart -l") == daemon
+        assert daemon_after("rm /etc/needrestart/conf.d/swarmd.conf; needrestart -l") != daemon
+
+
+def test_ubuntu_26_04() -> None:
+    with servers(["resolute"]) as site:
+        [host] = site.hosts
+        host.run("sudo --version 2>&1 | grep sudo-rs; df --version | grep uutils")
+        host.install("busybox-static")
+        bring_package(site, "3.14")
+        host.run("rm /etc/sudoers.d/ann; gpasswd --delete ann sudo; chpasswd", stdin=f"ann:{PASSWORD}\n")
+        assert "ann may not run commands with sudo" in refusal(site.laptop, *INIT)
+        host.run("gpasswd --add ann sudo")
+        set_up_and_serve(site, ("Password for sudo", f"{PASSWORD}\n"))

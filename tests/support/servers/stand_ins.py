@@ -1,0 +1,92 @@
+"""Debian images that stand in for Ubuntu's releases: they have its name, its Python, and the programs that set it apart.
+
+They have neither Ubuntu's own builds nor its kernel, so they say nothing about its AppArmor.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+from tests.support.servers import images
+
+NAME = r"""
+printf 'PRETTY_NAME="Ubuntu %s LTS"\nID=ubuntu\nID_LIKE=debian\nVERSION_ID="%s"\n' $RELEASE $RELEASE >/usr/lib/os-release
+"""
+
+# Fills /srv/python with the files of a package, from the installation in $1.
+PYTHON = """
+mkdir -p srv/python/usr/bin srv/python/usr/lib
+cp "$1/bin/python3.12" srv/python/usr/bin
+tar -c -C "$1/lib" --exclude=test --exclude=site-packages --exclude='*.a' --exclude='*.opt-?.pyc' python3.12 |
+    tar -x --no-same-owner -C srv/python/usr/lib
+find "$1/lib" -maxdepth 1 -name 'libpython3.12.so*' -exec cp -a -t srv/python/usr/lib {} +
+"""
+
+# Like Docker CE's package, this containerd.io brings its own runc and conflicts with the system's.
+NOBLE = r"""
+wrap() {
+    mkdir "$2/DEBIAN"
+    printf "Package: $1\nVersion: 1\nArchitecture: all\nMaintainer: none\nDescription: stand-in\n$3" >"$2/DEBIAN/control"
+    dpkg-deb -Znone --build "$2" /tmp/wrapped.deb
+    dpkg --install /tmp/wrapped.deb
+    rm /tmp/wrapped.deb
+}
+wrap python3.12 /srv/python
+install -D "$(command -v runc)" /srv/containerd/usr/bin/runc
+wrap containerd.io /srv/containerd 'Provides: runc\nConflicts: runc\nReplaces: runc\n'
+echo 'deb http://deb.debian.org/debian trixie main' >/etc/apt/sources.list.d/debian.list
+apt-get -qq update
+apt-get -qq install --no-install-recommends needrestart systemd-resolved
+rm /etc/apt/sources.list.d/debian.list
+apt-get -qq update
+echo '$nrconf{restart} = "a";' >/etc/needrestart/conf.d/unattended.conf
+"""
+
+# The index of sid expires within a week. If this machine's apt accepts a mirror that lags, so does the image's.
+SID = """
+mmdebstrap() { command mmdebstrap --aptopt="Acquire::Check-Valid-Until $expires" "$@"; }
+expires=true
+eval "$(apt-config shell expires Acquire::Check-Valid-Until/b)"
+"""
+
+RESOLUTE = """
+ln -sf sudo-rs /usr/bin/sudo
+for program in /usr/lib/cargo/bin/coreutils/*; do
+    [ ! -e "/usr/bin/${program##*/}" ] || ln -sf "$program" /usr/bin
+done
+"""
+
+
+def jammy() -> list[Path]:
+    """Ubuntu 22.04. It is refused by its name, so it has nothing else."""
+    return images.on_top("jammy", images.bare("bookworm"), f"RELEASE=22.04{NAME}")
+
+
+def noble() -> list[Path]:
+    """Ubuntu 24.04 with Docker CE's runc: Debian 13 with Python 3.12, needrestart and systemd-resolved."""
+    python = images.layer("python312", PYTHON, _python_312())
+    return images.on_top("noble", [python, *images.prepared("trixie")], f"RELEASE=24.04{NOBLE}{NAME}")
+
+
+def resolute() -> list[Path]:
+    """Ubuntu 26.04, without our dependencies: Debian sid of the day of the build, with sudo-rs and Rust's coreutils."""
+    system = f"{images.SYSTEM} mount passwd sudo-rs rust-coreutils"
+    settings = f"SUITE=sid SYSTEM='{system}' MORE='{images.DEPENDENCIES} python3.14'"
+    sid = images.layer("sid-bare", f"{settings}{SID}{images.BARE}")
+    return images.on_top("resolute", [sid], f"RELEASE=26.04{RESOLUTE}{NAME}")
+
+
+IMAGES = {"jammy": jammy, "noble": noble, "resolute": resolute}
+
+
+def _python_312() -> str:
+    """The directory of a Python 3.12 on this machine. No release of Debian has that version."""
+    pyenv = Path(os.environ.get("PYENV_ROOT") or Path.home() / ".pyenv")
+    program = max(pyenv.glob("versions/3.12.*/bin/python3.12"), default=None) or shutil.which("python3.12")
+    assert program, (
+        "the stand-in for Ubuntu 24.04 needs Python 3.12; run `pyenv install 3.12`, or put python3.12 in PATH"
+    )
+    return subprocess.check_output([program, "-c", "import sys; print(sys.base_prefix)"], text=True).strip()
