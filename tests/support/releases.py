@@ -65,7 +65,7 @@ class Program:
     @classmethod
     def of(cls, level: int, directory: Path) -> Program:
         """The release with this feature level, written to `directory`."""
-        root = source(level, directory, "proto", "orchestrator", "agent")
+        root = source(level, directory, "proto", "orchestrator", "agent", "pyproject.toml")
         version = root / "proto/swarm/version.py"
         if not version.exists():  # the installation writes it
             version.write_text(f'VERSION = "0.{level}.0"\n')
@@ -74,6 +74,11 @@ class Program:
         # With PYTHONDONTWRITEBYTECODE, every command and daemon would compile what it imports.
         program._run([sys.executable, "-m", "compileall", "-q", "."], 120)
         return program
+
+    def package(self) -> Path:
+        """Builds its package for Debian 12. Releases have one from level 5 on."""
+        self._run([sys.executable, "-m", "orchestrator.servers.package", "--debian=12"], 600)
+        return next(self.root.glob("dist/*.deb"))
 
     def swarmctl(self, lab: str, *arguments: str, timeout: float = 90) -> str:
         """The output of a command in a lab. Raises AssertionError if it fails, TimeoutExpired if it does not exit."""

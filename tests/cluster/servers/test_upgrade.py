@@ -1,4 +1,4 @@
-"""`swarm upgrade` from a laptop: from a release that was installed with pip, and between two builds of one release."""
+"""`swarm upgrade` from a laptop: from releases that pip or apt installed, and between two builds of one release."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from swarm.version import VERSION
 
 from orchestrator.servers.package.building import own_build
 from orchestrator.store import features
+from tests.support.releases import RELEASES, Program
 from tests.support.servers import Host, Site, load, servers
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
@@ -99,7 +100,7 @@ def check_host_that_does_not_return(site: Site) -> None:
     second.run(f"rm {DROP_IN}; systemctl daemon-reload")
 
 
-def test_a_swarm_of_the_last_release_is_upgraded_taken_back_and_upgraded_under_load(site: Site) -> None:
+def test_a_swarm_that_pip_installed_is_upgraded_taken_back_and_upgraded_under_load(site: Site) -> None:
     first, laptop = site.hosts[0], site.laptop
     assert re.findall(r"\d\. (\w+) \((\w+)", upgrade(site, "--dry-run")) == [
         ("server2", "manager"),
@@ -155,6 +156,29 @@ def test_a_swarm_of_the_last_release_is_upgraded_taken_back_and_upgraded_under_l
     site.check_https(first, "web.test", TIMEOUT)
 
 
+def test_the_package_of_the_last_release_is_upgraded_and_taken_back(tmp_path: Path) -> None:
+    released = Program.of(max(RELEASES), tmp_path).package()
+    with servers(["bookworm"]) as site:
+        host, laptop = site.hosts[0], site.laptop
+        host.put("/tmp/released.deb", released)
+        host.install("/tmp/released.deb")
+        site.form_swarm()
+        host.swarmctl("service", "create", "--quiet", "--update-monitor=0s", "--publish=8080:80", "--name=web", "web")
+        laptop.swarmctl("context", "create", "shop", "--host", f"ssh://root@{host.name}")
+        laptop.swarmctl("context", "use", "shop")
+        before, started = host.run("readlink /usr/lib/swarmctl/current").stdout.strip(), containers(site)
+
+        with load(site, [f"http://{host.address}:8080/"]) as requests:
+            upgrade(site)
+            check_code(host, PACKAGE)
+            upgrade(site, "--rollback")
+            check_code(host, before)
+
+        assert requests.answered and not requests.lost
+        assert containers(site) == started
+
+
+@pytest.mark.essential
 def test_a_change_of_the_lock_alone_is_rolled_out_and_taken_back(tmp_path: Path) -> None:
     with servers(["bookworm"], installed=True) as site:
         host, laptop = site.hosts[0], site.laptop

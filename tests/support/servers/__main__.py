@@ -9,5 +9,6 @@ from tests.support.servers import images
 kinds = [images.installed, images.released] if "--all" in sys.argv else [images.bare]
 with ThreadPoolExecutor(3) as pool:
     builds = [pool.submit(image, suite) for image in kinds for suite in images.PYTHONS]
-    for build in [*builds, pool.submit(images.laptop), pool.submit(examples.base_image)]:
+    builds += [pool.submit(images.installed, "bookworm"), pool.submit(images.laptop), pool.submit(examples.base_image)]
+    for build in builds:
         build.result()
