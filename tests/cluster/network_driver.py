@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.clock import SystemClock
+from swarm.errors import SwarmError
 
 from agent.images.build.run.network import BuildNetworks
 from agent.network import drift
@@ -68,7 +69,7 @@ async def main(state_dir: Path, run_dir: Path, resolv_conf: Path) -> None:
             found = called(*args, **kwargs)
             result: tuple[int, bool, Any] = (number, True, await found if asyncio.iscoroutine(found) else found)
         except Exception as error:
-            logging.exception("%s failed", method)
+            logging.error("%s failed: %s", method, error, exc_info=not isinstance(error, SwarmError))
             result = (number, False, f"{type(error).__name__}: {error}")
         sys.stdout.buffer.write(base64.b64encode(pickle.dumps(result)) + b"\n")
         sys.stdout.buffer.flush()

@@ -58,7 +58,8 @@ class RelayChannel:
 
     def call(self, requests):
         CALLER.set(SimpleNamespace(name=PROCESS.get()))
-        self.cancel = self.leader.start(self.serve(requests)).cancel
+        serving = self.leader.start(self.serve(requests))
+        self.cancel, self.add_done_callback = serving.cancel, serving.add_done_callback
         return self
 
     async def serve(self, requests):
