@@ -17,6 +17,7 @@ from agent.logs import reading
 from agent.runtime import cgroups
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.oci import OciRuntime
+from orchestrator.lab.wiring import cgroups_of
 
 APPLETS = "sh sleep echo cat ls id env mount hostname dd mkdir chown unshare true kill wc touch grep seq"
 PASSWD = "root:x:0:0::/root:/bin/sh\nbob:x:1000:100::/home/bob:/bin/sh\n"
@@ -77,10 +78,14 @@ class Bench:
         await self.runtime.delete(settings.id)
         return ended.exit_code, lines
 
+    def cgroups(self, below: str = "") -> list[Path]:
+        """The host's cgroups in all hierarchies. A search of /sys/fs/cgroup would fail when other tests remove theirs."""
+        return cgroups_of(f"{self.name}/{below}")
+
     async def leftovers(self) -> list[str]:
         """Everything that this host has left in the kernel and in its directories, except logs. Processes that were killed
         may need a moment to exit."""
-        groups = [str(path) for path in Path("/sys/fs/cgroup").glob(f"**/{self.name}/*/")]
+        groups = [str(path) for path in self.cgroups() if path.name != self.name]
         files = [
             str(path) for place in ("state", "run") for path in (self.base / place).rglob("*") if not path.is_dir()
         ]

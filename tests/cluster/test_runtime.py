@@ -378,7 +378,7 @@ async def test_nothing_stays_when_the_last_container_is_gone_and_the_node_leaves
     await bench.run(bench.settings("c", "/bin/sleep", "1000"))
     await bench.runtime.delete("c")
     await bench.runtime.clear()
-    assert not list(Path("/sys/fs/cgroup").glob(f"**/{bench.name}"))
+    assert not bench.cgroups()
     assert not list((bench.base / "run").iterdir())
     await bench.runtime.clear()
 

@@ -162,7 +162,7 @@ async def test_a_paused_container_stands_still_until_it_is_resumed_or_killed(ben
 
 
 def limit(bench: Bench, controller: str, name: str) -> int:
-    return int(next(Path("/sys/fs/cgroup").glob(f"**/{controller}/{bench.name}/c/{name}")).read_text())
+    return int(next(Path("/sys/fs/cgroup").glob(f"{controller}/{bench.name}/c/{name}")).read_text())
 
 
 async def test_a_running_container_gets_other_limits(bench: Bench) -> None:
@@ -262,14 +262,14 @@ async def test_clearing_the_tasks_does_not_touch_standalone_containers(bench: Be
     await bench.run(replace(bench.settings("mine", "sleep", "1000"), log_path=directory / "log"))
     assert [state.id for state in await bench.restarted().containers()] == ["mine", "task"]
     assert (directory / "bundle").is_dir() and (bench.base / "run/e/containers/mine").is_dir()
-    assert list(Path("/sys/fs/cgroup").glob(f"**/{bench.name}/engine/mine"))
+    assert bench.cgroups("engine/mine")
     await bench.runtime.delete("task")
     await bench.runtime.clear()
     assert (await bench.runtime.exec("mine", ("true",), timeout=10)).exit_code == 0
     await bench.runtime.delete("mine")
     await OciRuntime(bench.base / "state/engine", bench.base / "run/e", f"/{bench.name}/engine").clear()
     await bench.runtime.clear()
-    assert not list(Path("/sys/fs/cgroup").glob(f"**/{bench.name}"))
+    assert not bench.cgroups()
 
 
 async def test_the_hosts_message_queues_need_no_mount_on_the_host(bench: Bench) -> None:
