@@ -103,7 +103,8 @@ def drain(context: typer.Context, node: Node, *, options: WaitFlags) -> None:
             if (users := [each.node_id for each in volume.nodes if each.tasks]) and drained.id not in users:
                 continue  # only older contents are here
             output.note(
-                f"The volume {volume.spec.name} stays on {node}; `swarmctl status` names tasks that wait for it"
+                f"The volume {volume.spec.name} stays on {node}; tasks that need it stop until that node is active again, "
+                "and `swarmctl status` names them"
             )
     if not options.detach:
         _wait_for(managers, moving, deadline, quiet=options.quiet)

@@ -49,6 +49,8 @@ def diff(context: typer.Context, name: StackName, *, options: DiffFlags) -> None
         lines += _lines(step, names, prune=options.prune)
     for line in lines or ("No difference",):
         output.finished_line(line)
+    if stack.builds:
+        output.note("Source files were not compared; `stack deploy` builds the images again.")
 
 
 def _checked(managers: Managers, stack: Stack, planned: Plan) -> control.CheckStackResponse:

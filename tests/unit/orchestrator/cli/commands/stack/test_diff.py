@@ -50,6 +50,11 @@ def test_diff_shows_each_change(stack: Run, old: str, new: str, announced: list[
     assert stack("diff", text) == ["No difference"]
 
 
+def test_diff_says_that_it_does_not_compare_builds(stack: Run, tmp_path: Path) -> None:
+    (tmp_path / "Dockerfile").write_text("FROM scratch\n")
+    assert stack("diff", COMPOSE.replace("image: x", "image: x, build: ."))[-1].startswith("Source files were not")
+
+
 @pytest.mark.parametrize(
     ("old", "new"), [("replicated", "global"), ("image: x", "image: x, cap_add: [FLY]")], ids=["plan", "managers"]
 )
