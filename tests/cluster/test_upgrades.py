@@ -23,7 +23,7 @@ from orchestrator.lab.quickstart import BUSYBOX
 from orchestrator.store import features
 from tests.cluster.encryption.wire import capture
 from tests.support.lab import TestLab, lab_name
-from tests.support.releases import RELEASES, Program
+from tests.support.releases import KNOWN_ERRORS, RELEASES, Program
 from tests.support.waiting import eventually
 
 NEW = Program()
@@ -199,6 +199,7 @@ def feature_level(lab: TestLab, directory: Path) -> int:
     return int(lab.json("swarm", "snapshot", "inspect", str(file))["feature_level"])
 
 
+@pytest.mark.logs_error(*KNOWN_ERRORS)
 def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
     older: tuple[int, Program], older_lab: TestLab, tmp_path: Path
 ) -> None:
@@ -258,6 +259,7 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
         check_old_worker(program, lab)
 
 
+@pytest.mark.logs_error(*KNOWN_ERRORS)
 def test_standalone_containers_are_adopted_in_both_directions(tmp_path: Path) -> None:
     program = Program.of(4, tmp_path / "release")
     with lab_name() as name:

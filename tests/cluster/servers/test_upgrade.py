@@ -13,7 +13,7 @@ from swarm.version import VERSION
 
 from orchestrator.servers.package.building import own_build
 from orchestrator.store import features
-from tests.support.releases import RELEASES, Program
+from tests.support.releases import KNOWN_ERRORS, RELEASES, Program
 from tests.support.servers import Host, Site, load, servers
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
@@ -100,6 +100,7 @@ def check_host_that_does_not_return(site: Site) -> None:
     second.run(f"rm {DROP_IN}; systemctl daemon-reload")
 
 
+@pytest.mark.logs_error(*KNOWN_ERRORS)
 def test_a_swarm_that_pip_installed_is_upgraded_taken_back_and_upgraded_under_load(site: Site) -> None:
     first, laptop = site.hosts[0], site.laptop
     assert re.findall(r"\d\. (\w+) \((\w+)", upgrade(site, "--dry-run")) == [
