@@ -25,7 +25,7 @@ CONTENTS = 5  # `VolumeHome.removed` and promotions of other contents than a cop
 IMAGES = OWN_IMAGES  # objects of the kind `image`
 ROUTES = 5  # objects of the kind `site_certificate`
 ENCRYPTION = 5  # `Network.encrypted` and `Cluster.mesh`: an older manager would send encrypted networks as plain ones
-SUPPORTED = 5  # the highest level that this program reads and writes
+SUPPORTED = 6  # the highest level that this program reads and writes
 
 
 class NewerVersion(InternalError):
