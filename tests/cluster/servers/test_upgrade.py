@@ -81,7 +81,8 @@ def check_code(host: Host, directory: str) -> None:
 
 
 def containers(site: Site) -> list[str]:
-    return site.each(lambda host: host.run("pgrep -x conmon").stdout)
+    """The process of each monitor with its container's id. A new swarmd also runs `conmon --version`."""
+    return site.each(lambda host: host.run("pgrep -ax conmon | grep -o '^.* --cid [^ ]*'").stdout)
 
 
 def check_host_that_does_not_return(site: Site) -> None:
