@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm.errors import FailedPrecondition, Unavailable
+from swarm.names import NEXT_ADDRESS_DELAY
 
 from agent.images.messages import PULLED, explain
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
@@ -154,7 +155,7 @@ async def unreachable(registry: str) -> str:
     host, port = address_of(registry)
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT):
-            _, writer = await asyncio.open_connection(host, port)
+            _, writer = await asyncio.open_connection(host, port, happy_eyeballs_delay=NEXT_ADDRESS_DELAY)
     except TimeoutError:
         return f"{host} did not answer on port {port} within {CONNECT_TIMEOUT:g} s"
     except OSError as error:

@@ -242,10 +242,8 @@ class BuildahImages:
             raise
 
     async def _resolve(self, wanted: Reference, auth: str, with_config: bool) -> ResolvedImage:
-        access = self._registry_access(wanted, auth)
-        found = await self._registries.look_up(*access)
-        config = await self._registries.config(*access) if with_config else None
-        return ResolvedImage(str(wanted), found.digest, found.platforms, config)
+        found = await self._registries.look_up(*self._registry_access(wanted, auth), with_config=with_config)
+        return ResolvedImage(str(wanted), found.digest, found.platforms, found.config)
 
     async def variants(self, reference: str, auth: str = "") -> list[tuple[str, dict[str, Any]]]:
         """Asks the swarm, or else the registry, for the digest and the platform of each variant of an image."""

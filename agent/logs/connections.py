@@ -7,6 +7,8 @@ import contextlib
 import socket
 from typing import TYPE_CHECKING, Any
 
+from swarm.names import NEXT_ADDRESS_DELAY
+
 if TYPE_CHECKING:
     import ssl
 
@@ -26,7 +28,9 @@ class Stream:
             self.close()
         if self._open is None:
             self._open = (
-                await asyncio.open_connection(self._host, self._port, ssl=self._tls)
+                await asyncio.open_connection(
+                    self._host, self._port, ssl=self._tls, happy_eyeballs_delay=NEXT_ADDRESS_DELAY
+                )
                 if self._port
                 else await asyncio.open_unix_connection(self._host)
             )

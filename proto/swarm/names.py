@@ -20,6 +20,7 @@ MANAGER_METRICS_PORT = 9323
 AGENT_METRICS_PORT = 9324
 
 OLDEST_KERNEL = (5, 16)  # of Linux; published ports need it
+NEXT_ADDRESS_DELAY = 0.25  # seconds after which a host's next address is tried too, as IPv6 may be broken (RFC 8305)
 
 STATE_DIRECTORY = Path("/var/lib/swarm")
 RUN_DIRECTORY = Path("/run/swarm")

@@ -3,8 +3,9 @@
 For an image with several platforms, the digest is that of the list of manifests. So each node can pull the variant for its
 own platform. `sources` says which servers to ask, so that mirrors are used as for pulls.
 
-A HEAD request gives the digest. Unlike a GET of the manifest, Docker Hub does not count it as a pull. The platforms of a
-digest never change, so they are read once.
+A HEAD request gives the digest. Unlike a GET of the manifest, Docker Hub does not count it as a pull. The documents of a
+digest never change, so they are cached. The requests of one lookup share a connection and a token, because a far registry
+takes three round trips for each new connection.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import os
 import re
 import ssl
 import urllib.parse
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -40,7 +41,7 @@ from agent.images.registry.sources import Source, certificates_of
 MAX_BODY = 4 << 20  # bytes; registries have the same limit for manifests
 MAX_REDIRECTS = 5
 MAX_CONCURRENT = 8  # requests; each may hold a body and the host's CAs in memory
-MAX_CACHED = 1000  # images whose platforms are cached
+MAX_CACHED = 2 << 20  # bytes of manifests and configurations; about a hundred images
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
 FindLogin = Callable[[str], Awaitable[LoginSpec | None]]  # takes a registry as in image names
@@ -61,92 +62,114 @@ class Timeouts:
 class Found:
     digest: str  # sha256:…
     platforms: Sequence[Platform]  # empty if they are unknown
+    config: Any = None  # the settings for containers, if they were asked for
 
 
 class Registries:
-    """Looks up images. Caches their platforms."""
+    """Looks up images."""
 
     def __init__(self, timeouts: Timeouts | None = None) -> None:
         self._timeouts = timeouts or Timeouts()
         self._slots = asyncio.Semaphore(MAX_CONCURRENT)
-        self._platforms: dict[str, Sequence[Platform]] = {}  # by digest
+        self._documents = _Documents()
 
-    async def look_up(self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None) -> Found:
+    async def look_up(
+        self,
+        sources: Sequence[Source],
+        find_login: FindLogin,
+        tls: TlsFiles | None = None,
+        *,
+        with_config: bool = False,
+    ) -> Found:
         """Asks one source after the other until one has the image. If none has it, raises the last one's error.
 
         `tls` is the node's certificate, for a registry that uses the cluster's CA. Raises NotFound, PermissionDenied,
         Unavailable and other SwarmErrors.
         """
-        client, digest = await self._first(sources, find_login, tls)
-        if digest not in self._platforms:
-            with contextlib.suppress(SwarmError, TimeoutError):
-                async with asyncio.timeout(self._timeouts.platforms), self._slots:
-                    known = platforms_of(*await client.documents(digest))
-                while len(self._platforms) >= MAX_CACHED:
-                    del self._platforms[next(iter(self._platforms))]
-                self._platforms[digest] = known
-        return Found(digest, self._platforms.get(digest, ()))
+        async with contextlib.aclosing(http.Connections()) as connections:
+            client, digest = await self._first(sources, find_login, tls, connections)
+            config = None
+            if with_config:
+                async with self._within(self._timeouts.digest, sources[-1]):
+                    config = await client.config(digest)
+            with contextlib.suppress(SwarmError):
+                async with self._within(self._timeouts.platforms, sources[-1]):
+                    return Found(digest, platforms_of(*await client.documents(digest)), config)
+            return Found(digest, (), config)
 
     async def variants(
         self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
     ) -> list[tuple[str, dict[str, Any]]]:
         """Like `look_up`, but returns the manifest's digest and the platform of each variant of the image."""
-        client, digest = await self._first(sources, find_login, tls)
-        try:
-            async with asyncio.timeout(self._timeouts.digest), self._slots:
+        async with contextlib.aclosing(http.Connections()) as connections:
+            client, digest = await self._first(sources, find_login, tls, connections)
+            async with self._within(self._timeouts.digest, sources[-1]):
                 return variants_of(digest, *await client.documents(digest))
-        except TimeoutError:
-            raise Unavailable(
-                f"image {sources[-1].reference}: the registry did not send its manifest in time"
-            ) from None
-
-    async def config(self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None) -> Any:
-        """Like `look_up`, but returns the settings for containers in the image, or in its first variant for Linux."""
-        client, digest = await self._first(sources, find_login, tls)
-        try:
-            async with asyncio.timeout(self._timeouts.digest), self._slots:
-                manifest, document = await client.documents(digest)
-                own = [own for own, platform in variants_of(digest, manifest, None) if platform.get("os") == "linux"]
-                if own and _DIGEST.fullmatch(own[0]):
-                    _, document = await client.documents(own[0])
-        except TimeoutError:
-            raise Unavailable(f"image {sources[-1].reference}: the registry did not describe it in time") from None
-        return (document.get("config") if isinstance(document, dict) else None) or {}
-
-    async def _first(
-        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None
-    ) -> tuple[_Client, str]:
-        """Returns a client for the first source that has the image, and the image's digest."""
-        *mirrors, registry = sources
-        for mirror in mirrors:
-            with contextlib.suppress(SwarmError):
-                return await self._ask(mirror, find_login, tls, self._timeouts.mirror)
-        return await self._ask(registry, find_login, tls, self._timeouts.digest)
 
     async def refuses(self, source: Source, login: LoginSpec | None) -> bool:
         """Whether the registry denies these credentials the image. False if it does not answer quickly."""
         try:
-            async with asyncio.timeout(self._timeouts.access), self._slots:
-                await _Client(source, login, None, self._timeouts.idle).digest()
-        except (SwarmError, TimeoutError) as error:
+            async with self._within(self._timeouts.access, source):
+                await _Client(source, login, None, self._timeouts.idle, self._documents).digest()
+        except SwarmError as error:
             return isinstance(error, PermissionDenied)
         return False
 
-    async def _ask(
-        self, source: Source, find_login: FindLogin, tls: TlsFiles | None, deadline: float
+    async def _first(
+        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None, connections: http.Connections
     ) -> tuple[_Client, str]:
-        client = _Client(source, await find_login(source.reference.registry), tls, self._timeouts.idle)
-        try:
-            async with asyncio.timeout(deadline), self._slots:
+        """Returns a client for the first source that has the image, and the image's digest."""
+
+        async def ask(source: Source, timeout: float) -> tuple[_Client, str]:
+            login = await find_login(source.reference.registry)
+            client = _Client(source, login, tls, self._timeouts.idle, self._documents, connections=connections)
+            async with self._within(timeout, source):
                 return client, await client.digest()
+
+        *mirrors, registry = sources
+        for mirror in mirrors:
+            with contextlib.suppress(SwarmError):
+                return await ask(mirror, self._timeouts.mirror)
+        return await ask(registry, self._timeouts.digest)
+
+    @contextlib.asynccontextmanager
+    async def _within(self, timeout: float, source: Source) -> AsyncIterator[None]:
+        try:
+            async with asyncio.timeout(timeout), self._slots:
+                yield
         except TimeoutError:
-            raise Unavailable(f"image {source.reference}: the registry did not answer within {deadline:g} s") from None
+            raise Unavailable(f"image {source.reference}: the registry did not answer within {timeout:g} s") from None
+
+
+class _Documents:
+    """The newest documents by their URLs, so that no registry can answer for another."""
+
+    def __init__(self) -> None:
+        self._bodies: dict[str, bytes] = {}
+
+    def get(self, url: str) -> bytes | None:
+        return self._bodies.get(url)
+
+    def add(self, url: str, body: bytes) -> None:
+        self._bodies[url] = body
+        while sum(len(key) + len(value) for key, value in self._bodies.items()) > MAX_CACHED:
+            del self._bodies[next(iter(self._bodies))]
 
 
 class _Client:
     """Asks one registry about one image. Only the registry itself and its token service get the credentials."""
 
-    def __init__(self, source: Source, login: LoginSpec | None, tls: TlsFiles | None, idle_timeout: float) -> None:
+    def __init__(
+        self,
+        source: Source,
+        login: LoginSpec | None,
+        tls: TlsFiles | None,
+        idle_timeout: float,
+        documents: _Documents,
+        *,
+        connections: http.Connections | None = None,
+    ) -> None:
+        self._documents, self._connections = documents, connections
         self._idle_timeout = idle_timeout
         self._reference = source.reference
         self._subject = f"image {source.reference}"
@@ -176,11 +199,24 @@ class _Client:
         config = config_digest(manifest)
         return manifest, await self._json(f"blobs/{config}") if config else None
 
+    async def config(self, digest: str) -> Any:
+        """Returns the settings for containers in the image, or in its first variant for Linux."""
+        manifest, document = await self.documents(digest)
+        own = [own for own, platform in variants_of(digest, manifest, None) if platform.get("os") == "linux"]
+        if own and _DIGEST.fullmatch(own[0]):
+            _, document = await self.documents(own[0])
+        return (document.get("config") if isinstance(document, dict) else None) or {}
+
     async def _json(self, path: str) -> Any:
+        """`path` ends with a digest."""
+        url = f"{self._path}/{path}"
+        body = self._documents.get(url) or (await self._request("GET", path)).body
         try:
-            return json.loads((await self._request("GET", path)).body)
+            document = json.loads(body)
         except (ValueError, RecursionError) as error:
             raise Unavailable(f"{self._subject}: the registry's response is not JSON: {error}") from error
+        self._documents.add(url, body)
+        return document
 
     # ------------------------------------------------------------------------------------------------------- requests
 
@@ -258,7 +294,15 @@ class _Client:
             tls = await asyncio.to_thread(self._ssl_context, unverified=self._is_insecure(url))
             proxy = proxy_for(url, os.environ)
             return await http.fetch(
-                method, url, headers, body, max_body=MAX_BODY, idle_timeout=self._idle_timeout, tls=tls, proxy=proxy
+                method,
+                url,
+                headers,
+                body,
+                max_body=MAX_BODY,
+                idle_timeout=self._idle_timeout,
+                tls=tls,
+                proxy=proxy,
+                connections=self._connections,
             )
         except http.NotTls:
             raise

@@ -14,17 +14,20 @@ import asyncio
 import os
 import socket
 import ssl
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain, zip_longest
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
 import httpcore
 
 from swarm.host.tls import client_context
+from swarm.names import NEXT_ADDRESS_DELAY
+from swarm.rpc.cancellation import cancelled
 
 # OpenSSL's error codes, in different versions, for a server that does not speak TLS
 _PLAIN_TEXT = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
@@ -72,6 +75,22 @@ class Response:
         return next(iter(self.all(header)), "")
 
 
+class Connections:
+    """Keeps connections open for further requests with the same settings, until `aclose`."""
+
+    def __init__(self) -> None:
+        self._pools: dict[object, httpcore.AsyncConnectionPool] = {}
+
+    async def pool(self, tls: ssl.SSLContext | None, proxy: str, uds: str | None) -> httpcore.AsyncConnectionPool:
+        via = await _proxy(proxy) if proxy else None
+        new = httpcore.AsyncConnectionPool(tls, via, uds=uds, network_backend=_Network())
+        return self._pools.setdefault((tls, proxy, uds), new)
+
+    async def aclose(self) -> None:
+        for pool in self._pools.values():
+            await pool.aclose()
+
+
 async def fetch(
     method: str,
     url: str,
@@ -83,10 +102,19 @@ async def fetch(
     tls: ssl.SSLContext | None = None,
     proxy: str = "",
     unix_socket: str | None = None,
+    connections: Connections | None = None,
 ) -> Response:
     """Like `stream`, but reads the whole body. With a `max_body` of 0, it reads none."""
     async with stream(
-        method, url, headers, body, idle_timeout=idle_timeout, tls=tls, proxy=proxy, unix_socket=unix_socket
+        method,
+        url,
+        headers,
+        body,
+        idle_timeout=idle_timeout,
+        tls=tls,
+        proxy=proxy,
+        unix_socket=unix_socket,
+        connections=connections,
     ) as (response, chunks):
         return replace(response, body=await _read(chunks, max_body)) if max_body else response
 
@@ -102,11 +130,12 @@ async def stream(
     tls: ssl.SSLContext | None = None,
     proxy: str = "",
     unix_socket: str | None = None,
+    connections: Connections | None = None,
 ) -> AsyncIterator[tuple[Response, AsyncIterator[bytes]]]:
-    """Sends a request on a new connection. Yields the response without a body, and the body in chunks. Raises HttpError.
+    """Sends a request. Yields the response without a body, and the body in chunks. Raises HttpError.
 
     `idle_timeout` limits each connect, read and write; use `asyncio.timeout` for a total deadline. Without `tls`, the host's
-    CAs are trusted. The URL `proxy` may hold a password.
+    CAs are trusted. The URL `proxy` may hold a password. Without `connections`, the request gets one of its own.
     """
     async with AsyncExitStack() as stack:
         with _http_errors():
@@ -115,10 +144,8 @@ async def stream(
                 tls = await asyncio.to_thread(client_context)
             sent = {"Host": host, "User-Agent": "swarmctl", "Accept-Encoding": "identity", **(headers or {})}
             timeouts = {"timeout": dict.fromkeys(("connect", "read", "write"), idle_timeout)}
-            via = await _proxy(proxy) if proxy else None
-            pool = await stack.enter_async_context(
-                httpcore.AsyncConnectionPool(tls, via, uds=unix_socket, network_backend=_Network())
-            )
+            connections = connections or await stack.enter_async_context(aclosing(Connections()))
+            pool = await connections.pool(tls, proxy, unix_socket)
             response = await stack.enter_async_context(
                 pool.stream(method, target, headers=list(sent.items()), content=body, extensions=timeouts)
             )
@@ -188,12 +215,37 @@ def _network_error(error: BaseException) -> HttpError:
 
 
 class _Network(httpcore.AnyIOBackend):
-    """Resolves names on `_dns_threads`, and tries each address in turn."""
+    """Resolves names on `_dns_threads`, and does not wait for a silent address before it tries the next."""
 
     async def connect_tcp(self, host: str, port: int, *arguments: Any, **options: Any) -> httpcore.AsyncNetworkStream:
         resolve = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
-        *others, last = (str(each[4][0]) for each in await asyncio.wrap_future(_dns_threads.submit(resolve)))
-        for address in others:
-            with suppress(httpcore.ConnectError, httpcore.ConnectTimeout):
-                return await super().connect_tcp(address, port, *arguments, **options)
-        return await super().connect_tcp(last, port, *arguments, **options)
+        addresses = [str(each[4][0]) for each in await asyncio.wrap_future(_dns_threads.submit(resolve))]
+        connect = super().connect_tcp
+        return await _first_connected(_alternating(addresses), lambda each: connect(each, port, *arguments, **options))
+
+
+def _alternating(addresses: Sequence[str]) -> list[str]:
+    """IPv6 and IPv4 in turn, beginning with the first address."""
+    preferred = [each for each in addresses if (":" in each) == (":" in addresses[0])]
+    return list(filter(None, chain(*zip_longest(preferred, (each for each in addresses if each not in preferred)))))
+
+
+async def _first_connected(
+    addresses: list[str], connect: Callable[[str], Awaitable[httpcore.AsyncNetworkStream]]
+) -> httpcore.AsyncNetworkStream:
+    """Starts the next attempt when one fails or takes long. Raises the error of the one that fails last."""
+    attempts: set[asyncio.Future[httpcore.AsyncNetworkStream]] = set()
+    try:
+        while True:
+            if addresses:
+                attempts.add(asyncio.ensure_future(connect(addresses.pop(0))))
+            delay = NEXT_ADDRESS_DELAY if addresses else None
+            ended, _ = await asyncio.wait(attempts, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
+            for attempt in ended:
+                attempts.remove(attempt)
+                if attempt.exception() is None or not (addresses or attempts):
+                    return attempt.result()
+    finally:
+        for spare in await cancelled(*attempts):
+            if isinstance(spare, httpcore.AsyncNetworkStream):
+                await spare.aclose()

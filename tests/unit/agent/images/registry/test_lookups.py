@@ -21,6 +21,7 @@ from swarm.v1.types_pb2 import LoginSpec
 from agent.images.reference import parse
 from agent.images.registry.client import Found, Registries, Timeouts
 from agent.images.registry.sources import Source
+from agent.images.store import BuildahImages
 
 INDEX = {"manifests": [{"platform": {"os": "linux", "architecture": each}} for each in ("amd64", "arm64")]}
 SINGLE = {"config": {"digest": "sha256:config"}}
@@ -51,9 +52,12 @@ class Site:
 
     def __init__(self, answers: Answers) -> None:
         self.asked: list[Asked] = []
+        self.connections: set[object] = set()  # that brought a request
         site = self
 
         class Handler(BaseHTTPRequestHandler):
+            protocol_version = "HTTP/1.1"
+
             def do_GET(self) -> None:
                 length = int(self.headers.get("Content-Length") or 0)
                 words = (self.headers.get("Accept", ""), self.headers.get("Authorization", ""))
@@ -65,6 +69,7 @@ class Site:
                     self.headers.get("Content-Type", ""),
                 )
                 site.asked.append(asked)
+                site.connections.add(self)
                 reply = answers(asked)
                 body = reply.body if isinstance(reply.body, bytes) else json.dumps(reply.body).encode()
                 self.send_response(reply.status)
@@ -263,3 +268,26 @@ async def test_a_redirect_to_an_invalid_url_is_reported() -> None:
         pytest.raises(Unavailable, match="invalid URL"),
     ):
         await look_up(f"{hub.address}/web:1")
+
+
+async def test_the_ports_of_an_image_cost_one_connection_and_one_token_and_are_read_once(tmp_path) -> None:
+    config = {**CONFIGURATION, "config": {"ExposedPorts": {"80/tcp": {}}}}
+    manifest = {"config": {"digest": digest_of(config)}}
+    index = {"manifests": [{"digest": digest_of(manifest), "platform": CONFIGURATION}]}
+    documents = {"1": index, **{digest_of(each): each for each in (config, manifest, index)}}
+
+    def like_docker_hub(asked: Asked) -> Reply:
+        if asked.path.startswith("/token"):
+            return Reply(body={"token": "t"})
+        if asked.authorization != "Bearer t":
+            return Reply(401, headers=(("WWW-Authenticate", f'Bearer realm="http://{hub.address}/token"'),))
+        document = documents[asked.path.rpartition("/")[2]]
+        return Reply(body=document, headers=(("Docker-Content-Digest", digest_of(document)),))
+
+    with site(like_docker_hub) as hub:
+        images = BuildahImages(tmp_path, tmp_path, tmp_path)
+        for lookups in (1, 2):
+            found = await images.resolve(f"{hub.address}/web:1", with_config=True)
+            assert (found.config, show_platforms(found.platforms)) == (config["config"], "linux/arm64")
+            assert len(hub.connections) == sum("/token" in asked.path for asked in hub.asked) == lookups
+            assert sum(asked.method == "GET" and "/v2/" in asked.path for asked in hub.asked) == 3
