@@ -25,7 +25,7 @@ class Packages:
         self.version = releases[0] if releases else VERSION
         self._builds = {build_of(one.version) for one in described.values()}
 
-    def build(self) -> str:
+    def exact_version(self) -> str:
         """RELEASE+DIGEST. Only RELEASE if the files' digests differ, as those of releases without a lock do."""
         first, *others = self._builds or {own_build()}
         return self.version if others else first

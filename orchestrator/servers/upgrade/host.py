@@ -28,15 +28,15 @@ _DESCRIBE = (
 def look(server: Server) -> Host:
     """Which node the server is, and what runs there. It also works while swarmd is down."""
     script = f"""
-        echo "$(cat {layout.PACKAGED_VERSION}) $(pgrep -u root -af '{_DAEMONS}' | tr '\\n' ' ')"
+        echo "$(cat {layout.PACKAGED_VERSION})"
+        echo "$(pgrep -u root -af '{_DAEMONS}' | tr '\\n' ' ')"
         echo "$(tr -d '\\n' <{STATE_DIRECTORY}/node.json)"
         {hosts.SWARMCTL} info --format json"""
     return parse_host(server.run(script, timeout=TIMEOUT, check=False).out)
 
 
 def parse_host(text: str) -> Host:
-    first, record, info = [*text.split("\n", 2), "", ""][:3]
-    packaged, _, processes = first.partition(" ")
+    packaged, processes, record, info = [*text.split("\n", 3), "", "", ""][:4]
     recorded = re.search(r'"node_id": *"(\w+)"', record)
     try:
         document = json.loads(info)
@@ -75,13 +75,6 @@ def target_of(server: Server) -> Target:
     if facts.free_bytes < NEEDED_BYTES:
         raise FailedPrecondition(f"its disk has less than {NEEDED_BYTES >> 20} MiB free; make room")
     return facts.target
-
-
-def save_snapshot(server: Server, name: str) -> Path:
-    """On a manager's host, because a snapshot contains the key of the CA."""
-    path = layout.SNAPSHOTS / name
-    server.run(f"install -d -m 700 {layout.SNAPSHOTS}; {hosts.SWARMCTL} swarm snapshot save {path}", timeout=TIMEOUT)
-    return path
 
 
 def go_back(server: Server, directory: str) -> None:

@@ -85,6 +85,14 @@ def containers(site: Site) -> list[str]:
     return site.each(lambda host: host.run("pgrep -ax conmon | grep -o '^.* --cid [^ ]*'").stdout)
 
 
+def check_snapshot(host: Host, path: str) -> None:
+    """It is encrypted, and the old release reads it after the advised command."""
+    key = host.swarmctl("swarm", "unlock-key", "--quiet").stdout
+    advised = host.swarmctl("swarm", "snapshot", "inspect", path, check=False).stderr.splitlines()[-1]
+    host.run(advised.replace(" -d ", " -d -pass stdin "), stdin=key)
+    host.run(f"{RELEASE}bin/swarmctl swarm snapshot inspect /run/swarm.snapshot")
+
+
 def check_host_that_does_not_return(site: Site) -> None:
     first, second, third = site.hosts
     settings = cluster(site)
@@ -123,13 +131,16 @@ def test_a_swarm_that_pip_installed_is_upgraded_taken_back_and_upgraded_under_lo
     with load(site, [f"http://{host.address}:8080/" for host in site.hosts]) as requests:
         saved = re.search(r"Saved a snapshot on (\w+): (\S+)", upgrade(site))
         assert saved is not None
-        next(host for host in site.hosts if host.name == saved[1]).swarmctl("swarm", "snapshot", "inspect", saved[2])
+        check_snapshot(next(host for host in site.hosts if host.name == saved[1]), saved[2])
         site.each(lambda host: check_code(host, PACKAGE))
         assert "swarm upgrade --finish" in laptop.swarmctl("status").stdout
         assert "swarm upgrade --finish" in laptop.swarmctl("swarm", "update", "--firewall", check=False).stderr
         routed = laptop.swarmctl("service", "update", "--domain-add=web.test,port=80", "web", check=False)
         assert "swarm upgrade --finish" in routed.stderr
-        assert "1. " not in upgrade(site), "nothing is left to do"
+        site.hosts[2].run("install -D /dev/null /var/backups/swarmctl/before-0.snapshot")
+        repeated = upgrade(site)
+        assert "1. " not in repeated, "nothing is left to do"
+        assert re.findall(r"before-\S+", repeated) == ["before-0.snapshot"], "only that one is readable"
 
         upgrade(site, "--rollback")
         site.each(lambda host: check_code(host, RELEASE))

@@ -21,6 +21,7 @@ from orchestrator.cli.formatting import output, words
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.swarm_settings import Advertise, DataPath, Listen, ask_for_key
 from orchestrator.client.session import Session
+from orchestrator.servers.upgrade.snapshots import ENCRYPTED, decryption
 
 TRANSFER_TIMEOUT = 600.0  # seconds
 IMAGES_TIMEOUT = 24 * 3600.0
@@ -31,7 +32,14 @@ app = typer.Typer(
     subcommand_metavar="COMMAND [ARGS]…",
 )
 
-File = Annotated[Path, typer.Argument(metavar="FILE", help="A snapshot on this host")]
+
+def _decrypted(file: Path) -> Path:
+    if file.name.endswith(ENCRYPTED):
+        raise InvalidArgument(f"{file} is encrypted with the unlock key; decrypt it first:\n{decryption(file)}")
+    return file
+
+
+File = Annotated[Path, typer.Argument(metavar="FILE", callback=_decrypted, help="A snapshot on this host")]
 
 
 @app.command()

@@ -39,7 +39,7 @@ from orchestrator.client.target import Target
 from orchestrator.servers.hosts import install
 from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, each, fail
-from orchestrator.servers.upgrade import host, plan, settings
+from orchestrator.servers.upgrade import host, plan, settings, snapshots
 from orchestrator.servers.upgrade.rollout import POLL_INTERVAL, Reached, Rollout, reach
 
 MAX_PARALLELISM = 100  # each host costs this machine two processes
@@ -102,6 +102,8 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
             reached.servers[node.id].address for node in swarm.nodes if node.is_manager and node.id in reached.servers
         ]
         command = _Command(_Managers(context, spare), swarm, reached, options, parallelism, timeout)
+        if swarm.autolock:
+            _warn_of_readable_snapshots(list(reached.servers.values()))
         if not options.dry_run:
             _remember(target, swarm, reached)
         if options.rollback:
@@ -175,7 +177,7 @@ class _Command:
     timeout: float
 
     def upgrade(self, packages: Packages) -> None:
-        swarm, servers, version = self.swarm, self.reached.servers, packages.build()
+        swarm, servers, version = self.swarm, self.reached.servers, packages.exact_version()
         problems = self.managers.problems()
         planned = plan.plan_upgrade(
             swarm, self.reached.hosts, version, problems, parallelism=self.parallelism, force=self.options.force
@@ -230,20 +232,35 @@ class _Command:
         node = next((node for node in usable if self.reached.hosts[node.id].manager), None)
         if node is None:
             raise Unavailable("no manager's host can save a snapshot; name one with --ssh")
-        name = f"before-{version}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.snapshot"
+        label, key = f"{version}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}", self._unlock_key()
         try:
-            path = host.save_snapshot(self.reached.servers[node.id], name)
+            path = snapshots.save(self.reached.servers[node.id], label, key)
         except SwarmError as error:
             raise type(error)(f"nothing was changed, because {node.name} cannot save a snapshot: {error}") from error
         output.line(f"Saved a snapshot on {node.name}: {path}")
+        if key:
+            output.line("It is encrypted with the current unlock key.")
+
+    def _unlock_key(self) -> str:
+        return self.managers.unlock_key() if self.swarm.autolock else ""
 
     def _run(self, planned: plan.Plan, version: str, switch: Callable[[Server, plan.Step], None]) -> None:
-        key = self.managers.unlock_key() if self.swarm.autolock else ""
+        key = self._unlock_key()
         with HostProgress(step.node.name for step in planned.steps) as progress:
             rollout = Rollout(
                 self.managers, self.reached.servers, switch, progress.say, key, self.timeout, self.options.force
             )
             rollout.run(planned, version)
+
+
+def _warn_of_readable_snapshots(servers: Sequence[Server]) -> None:
+    """Workers are searched too, because they may have been managers."""
+    found, _ = each(servers, snapshots.readable)
+    if files := "".join(f"  {server.name}: {path}\n" for server, paths in found.items() for path in paths):
+        output.note(
+            f"Warning: these snapshots of earlier upgrades are readable, despite autolock:\n{files}"
+            "Remove them with `shred -u`, and run `swarmctl swarm unlock-key --rotate`."
+        )
 
 
 def _finish(managers: _Managers, swarm: plan.Swarm, timeout: float, *, dry_run: bool) -> None:

@@ -72,7 +72,7 @@ def test_a_manager_that_fails_meanwhile_stops_the_run_before_the_quorum_is_lost(
 
 
 @pytest.mark.parametrize(
-    "text", ["", "\n\n", '2.0+py311.ab \n{"node_id": "n1"}\nError', '\n\n{"swarm": null, "nodes": []}']
+    "text", ["", "\n\n", '2.0+py311.ab\n\n{"node_id": "n1"}\nError', '\n\n\n{"swarm": null, "nodes": []}']
 )
 def test_a_host_whose_swarmd_is_down_has_no_running_version(text: str) -> None:
     seen = host.parse_host(text)
