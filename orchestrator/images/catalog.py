@@ -11,7 +11,7 @@ from difflib import get_close_matches
 from typing import cast
 
 from swarm.feature_levels import level_of_node
-from swarm.specs.references import swarm_name
+from swarm.specs.references import swarm_name, tagged_name
 from swarm.v1.types_pb2 import NODE_STATE_READY, Image, ImageVariant, Node, Service, ServiceRevision
 
 from orchestrator.store import Snapshot, features, kinds
@@ -101,7 +101,8 @@ def runs(snapshot: Snapshot, service: Service, image: Image) -> bool:
 
 def used_as(snapshot: Snapshot, image: Image) -> str:
     """The name under which a revision uses the image. Empty if none does."""
-    return min((swarm_name(each.spec.task.container.image) for each in revisions_of(snapshot, image)), default="")
+    references = (each.spec.task.container.image for each in revisions_of(snapshot, image))
+    return min((swarm_name(each) or tagged_name(each) for each in references), default="")
 
 
 def _variants(snapshot: Snapshot, digest: str) -> list[ImageVariant]:

@@ -1,4 +1,4 @@
-"""The maps of which tables consist. A map never changes: `opened` returns a draft of the next one, and `closed` completes it.
+"""The maps inside tables. A map never changes: `opened` returns a draft of the next one, and `closed` completes it.
 
 A small map is a dict, and its draft is a copy. A large map is a hash trie of `rpds`, which shares its unchanged parts with the
 previous version. Most maps are small even in a large swarm, and a dict is many times faster to read and to iterate.

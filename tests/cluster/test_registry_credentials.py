@@ -58,8 +58,8 @@ def private(lab: TestLab, tmp_path: Path) -> Iterator[str]:
 def test_nodes_use_the_swarms_login_and_say_if_they_need_one(lab: TestLab, private: str) -> None:
     registry, leader = private.partition("/")[0], lab.leader()
     create = ("service", "create", "--detach", "--name", "web", "--constraint", f"node.hostname=={leader}")
-    said = lab.run(*create, private).stderr
-    assert f"`swarmctl login {registry}`" in said, "the lookup of the digest was refused"
+    assert f"`swarmctl login {registry}`" in lab.refused(*create, private)[1]
+    lab.swarmctl(*create, "--no-resolve-image", private)
 
     def refused() -> bool:
         return any(f"`swarmctl login {registry}`" in task.error for task in lab.tasks("web"))

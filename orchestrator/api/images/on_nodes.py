@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from swarm.feature_levels import level_of_node
 from swarm.specs.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
-from swarm.v1.node_pb2 import InspectImageRequest, InspectImageResponse, RemoveImageRequest
+from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest, InspectImageResponse, RemoveImageRequest
 from swarm.v1.node_pb2_grpc import ImagesStub
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents
@@ -20,6 +20,7 @@ from orchestrator.store.tables import node_name
 
 CALL_TIMEOUT = 30.0  # seconds
 SEARCH_TIMEOUT = 3.0  # seconds, if the request can go on without that node
+MAX_ASKED = 50  # nodes, if any may have an image
 
 
 class Named(NamedTuple):
@@ -37,18 +38,33 @@ async def variant_on(node: types.Node, image_id: str, channel: AgentChannel) -> 
     return _variant(node, await call_agent(node, lambda node: _inspect(node, image_id, channel, CALL_TIMEOUT)))
 
 
-async def newest_named(snapshot: Snapshot, name: str, channel: AgentChannel) -> Named:
+async def newest_named(snapshot: Snapshot, name: str, channel: AgentChannel, *, pulled: bool = False) -> Named:
     """Asks the managers' hosts for an image to which a user gave this name. Users there are administrators; on workers they
-    are not, so workers are never asked."""
+    are not, so workers are never asked. With `pulled`, an image that got the name from its registry comes last."""
     managers = [node for node in snapshot.nodes.managers() if catalog.can_send(node)]
     responses, silent = await call_agents(managers, lambda node: _inspect(node, name, channel, SEARCH_TIMEOUT))
     found = [
-        Named(_variant(node, response), response.named_ago, silent)
+        Named(_variant(node, response), response.named_ago if response.HasField("named_ago") else math.inf, silent)
         for node, response in responses
-        if not isinstance(response, SwarmError) and response.HasField("named_ago")
+        if not isinstance(response, SwarmError) and (pulled or response.HasField("named_ago"))
     ]
     silent += [f'node "{node_name(node)}": {each}' for node, each in responses if isinstance(each, DeadlineExceeded)]
     return min(found, key=lambda each: each.ago, default=Named(None, math.inf, silent))
+
+
+async def nodes_that_can_run(snapshot: Snapshot, reference: str, channel: AgentChannel, *, by_pull: bool) -> list[str]:
+    """The names of some nodes that have the image. `by_pull`: also of those whose own credentials its registry accepts."""
+    nodes = [snapshot.nodes[id_] for id_ in sorted(snapshot.nodes.ids_in(types.NODE_STATE_READY))[:MAX_ASKED]]
+
+    async def succeeding(ask: Callable[[types.Node], Awaitable[object]]) -> list[str]:
+        responses, _ = await call_agents(nodes, ask)
+        return [node_name(node) for node, response in responses if not isinstance(response, SwarmError)]
+
+    names = await succeeding(lambda node: _inspect(node, reference, channel, SEARCH_TIMEOUT))
+    if names or not by_pull:
+        return names
+    request = ImageRequest(reference=reference)
+    return await succeeding(lambda node: ImagesStub(channel(node)).Resolve(request, timeout=SEARCH_TIMEOUT))
 
 
 async def remove_name(snapshot: Snapshot, image: types.Image, name: str, channel: AgentChannel, *, force: bool) -> None:

@@ -18,7 +18,7 @@ from swarm.specs.references import swarm_name
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.types_pb2 import Image
 
-from orchestrator.api.images.on_nodes import newest_named
+from orchestrator.api.images.on_nodes import newest_named, nodes_that_can_run
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.images import catalog, publishing
 from orchestrator.store import Snapshot
@@ -28,7 +28,7 @@ from orchestrator.store import Snapshot
 class OwnImage:
     image: Image
     digest: str  # of the image, or of one of its variants
-    publish_as: str = ""  # set if the name has this meaning only on a manager's host so far
+    publish_as: Sequence[str] | None = None  # its names, if the reference means it only on a manager's host so far
     warnings: Sequence[str] = ()
 
     @property
@@ -42,9 +42,7 @@ async def find_own(
 ) -> OwnImage | None:
     """`digest` is empty unless the caller has chosen one. `now` is the wall-clock time. Raises InvalidArgument."""
     name = swarm_name(reference)
-    if not name:
-        return None
-    found = await _by_name(snapshot, name, channel, now)
+    found = await _by_name(snapshot, name, channel, now) if name else None
     if not digest or (found is not None and found.digest == digest):
         return found
     image = catalog.by_digest(snapshot, digest)
@@ -66,4 +64,28 @@ async def _by_name(snapshot: Snapshot, name: str, channel: AgentChannel, now: fl
     if variant is None:
         return None
     warnings += publishing.hiding_warnings(snapshot, [name])
-    return OwnImage(publishing.image_of([variant]), variant.image_id, name, warnings)
+    return OwnImage(publishing.image_of([variant]), variant.image_id, [name], warnings)
+
+
+@dataclass(frozen=True)
+class Hosts:
+    """What the hosts offer if a registry does not deliver an image. Images that must be published are added to `found`."""
+
+    snapshot: Snapshot
+    channel: AgentChannel
+    found: list[OwnImage]
+
+    async def substitute(self, reference: str, *, refused: bool) -> ResolveImageResponse | None:
+        """An image on a manager's host. It gets no name in the swarm, so the registry decides again when it is back.
+
+        If the registry `refused` access, an image that was pulled with other credentials does not count."""
+        if not catalog.takes_names(self.snapshot):
+            return None
+        variant, _, _ = await newest_named(self.snapshot, reference, self.channel, pulled=not refused)
+        if variant is None:
+            return None
+        self.found.append(own := OwnImage(publishing.image_of([variant]), variant.image_id, publish_as=()))
+        return own.resolved
+
+    async def able_to_run(self, reference: str, *, refused: bool) -> list[str]:
+        return await nodes_that_can_run(self.snapshot, reference, self.channel, by_pull=refused)

@@ -21,7 +21,7 @@ from swarm.v1.traffic_pb2 import Traffic
 from orchestrator.api import lists, views
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.credentials import check_service_login, own_auth, with_service_login
-from orchestrator.api.images.resolving import OwnImage, find_own
+from orchestrator.api.images.resolving import Hosts, OwnImage, find_own
 from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find_service
 from orchestrator.api.progress import comparison, shown_progress, summarize
@@ -265,14 +265,17 @@ class ServiceCalls(Calls):
             own=self._own_resolver(found),
             similar=self._similar,
             services=snapshot.services,
+            hosts=Hosts(snapshot, self.agent_channel, found),
         )
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)
         )
         for own in found:
             warnings += own.warnings
-            if own.publish_as and not (isinstance(request, control_pb2.UpdateServiceRequest) and request.dry_run):
-                decide = partial(publish, offered=own.image, names=[own.publish_as], now=self.clock.wall())
+            if own.publish_as is not None and not (
+                isinstance(request, control_pb2.UpdateServiceRequest) and request.dry_run
+            ):
+                decide = partial(publish, offered=own.image, names=own.publish_as, now=self.clock.wall())
                 await self._write(types_pb2.Image, self.ids(), decide)
         return [*warnings, *fits_no_node(task, snapshot.nodes)]
 

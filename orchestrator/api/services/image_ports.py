@@ -16,13 +16,12 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest
 from swarm.v1.node_pb2_grpc import ImagesStub
 
+from orchestrator.api.images.on_nodes import MAX_ASKED, SEARCH_TIMEOUT
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
 from orchestrator.images import catalog
 from orchestrator.store import Snapshot
 
-REGISTRY_TIMEOUT = 5.0  # seconds
-NODE_TIMEOUT = 3.0  # seconds
-MAX_ASKED = 50  # nodes
+REGISTRY_TIMEOUT = 12.0  # seconds; Docker Hub takes about 13 round trips
 
 
 async def set_image_ports(
@@ -93,7 +92,7 @@ async def _from_nodes(
     request = InspectImageRequest(reference=reference)
     responses, _ = await call_agents(
         (snapshot.nodes[id_] for id_ in asked),
-        lambda node: ImagesStub(channel(node)).Inspect(request, timeout=NODE_TIMEOUT),
+        lambda node: ImagesStub(channel(node)).Inspect(request, timeout=SEARCH_TIMEOUT),
     )
     configs = {node.id: response.config for node, response in responses if not isinstance(response, SwarmError)}
     return next((configs[id_] or "{}" for id_ in asked if id_ in configs), "")

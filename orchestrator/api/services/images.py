@@ -4,6 +4,9 @@ The spec stores the digest, so that all tasks of a revision run the same image e
 that tasks only go to nodes that can run it. If the image does not exist, the request fails. If the registry is unreachable,
 there is only a warning, because the nodes may be able to reach it.
 
+Docker Hub and GHCR refuse access to a repository that does not exist. So a refusal fails the request too, unless a service
+uses that image already, or a node can run it.
+
 The swarm's own images come first, and no registry is asked about them.
 """
 
@@ -13,14 +16,17 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
+from typing import NamedTuple
 
 from swarm.errors import DeadlineExceeded, NotFound, PermissionDenied, SwarmError
+from swarm.names import some_of
 from swarm.specs.platforms import runs_on, show_platforms
 from swarm.specs.references import parse_image_reference
 from swarm.v1.control_pb2 import CheckImagesResponse
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.types_pb2 import Node, Service, TaskSpec
 
+from orchestrator.api.images.resolving import Hosts
 from orchestrator.stacks.plan import BUILT
 
 Resolver = Callable[[str], Awaitable[ResolveImageResponse]]  # takes an image reference and asks its registry
@@ -33,6 +39,7 @@ PUBLIC_REGISTRY = "docker.io"
 _IF_ON_A_WORKER = (
     "; if it was built on a worker, an administrator publishes it with `swarmctl image push --node NODE {image}`"
 )
+_IF_LOADED = "; to send it to all nodes, run `swarmctl image load` on a manager's host, and deploy again"
 _THEN_UPDATE = ", and then runs `swarmctl service update --image {image} SERVICE`"
 
 
@@ -50,6 +57,8 @@ async def check_images(
         digest = parse_image_reference(image).digest
         try:
             found = (await own(image, digest) if own else None) or await _look_up(image, resolve, default_registry)
+        except PermissionDenied:
+            return CheckImagesResponse(refused=[image])
         except SwarmError as error:
             # An image with a digest is pinned already. Nodes may have it even if no registry does.
             is_missing = isinstance(error, NotFound) and not digest
@@ -72,13 +81,14 @@ async def pin_image(
     default_registry: str,
     own: OwnResolver | None = None,
     similar: Similar | None = None,
-    services: Iterable[Service] = (),
+    services: Collection[Service] = (),
+    hosts: Hosts | None = None,
 ) -> list[str]:
     """Sets the digest and the platforms of the task's image. Returns warnings. `current` is the spec before an update.
 
     Keeps a digest and platforms that the request itself brings. If `resolve` is None, no registry is asked. `own` is None
     if the swarm takes no images of its own. Raises NotFound if the registry does not have the image. If the registry is
-    down, the digest may come from one of `services`.
+    down, the digest may come from one of `services`, or the image from `hosts`.
     """
     container, sent = task.container, list(task.placement.platforms)
     before = current if current is not None and current.container.image == container.image else TaskSpec()
@@ -90,7 +100,7 @@ async def pin_image(
     warnings: list[str] = []
     container.image_in_swarm = False
     if given and given == before.container.image_digest:
-        found = ResolveImageResponse(digest=given, platforms=before.placement.platforms)
+        found = _pin_of(before)
         container.image_in_swarm = before.container.image_in_swarm
     elif own and (given or resolve) and (ours := await own(container.image, given)):
         found, container.image_in_swarm = ours, True
@@ -101,8 +111,24 @@ async def pin_image(
         found = await _platforms_of(container.image, given, resolve, default_registry)
     else:
         advice = partial(_advice, container.image, own, similar)
-        found, warnings = await _pinned(before, container.image, resolve, default_registry, advice, services=services)
-        container.image_in_swarm = before.container.image_in_swarm and found.digest == before.container.image_digest
+        try:
+            found = await _look_up(container.image, resolve, default_registry)
+            if not found.platforms and found.digest == before.container.image_digest:
+                found = _pin_of(before)
+        except NotFound as error:
+            raise NotFound(f"{error}{advice()}") from error
+        except SwarmError as error:
+            registry = parse_image_reference(container.image).domain or default_registry or PUBLIC_REGISTRY
+            found, container.image_in_swarm, outcome = await _without_registry(
+                _Failure(container.image, registry, isinstance(error, PermissionDenied)),
+                before,
+                services,
+                hosts,
+                advice,
+            )
+            warnings = [
+                f'image "{container.image}" could not be looked up in the registry {registry} ({error}); {outcome}'
+            ]
     container.image_digest = found.digest
     # Clients that change only the image send the platforms of the old one back.
     stale = current is not None and sent == list(current.placement.platforms) and not (resolve is None and given)
@@ -141,35 +167,45 @@ async def _platforms_of(image: str, digest: str, resolve: Resolver, default_regi
     return ResolveImageResponse(digest=digest)
 
 
-async def _pinned(
-    before: TaskSpec,
-    image: str,
-    resolve: Resolver,
-    default_registry: str,
-    advice: Callable[..., str],
-    *,
-    services: Iterable[Service],
-) -> tuple[ResolveImageResponse, list[str]]:
-    """Asks for the digest and the platforms of an image. Also returns warnings. Raises NotFound.
+def _pin_of(task: TaskSpec) -> ResolveImageResponse:
+    return ResolveImageResponse(digest=task.container.image_digest, platforms=task.placement.platforms)
 
-    If the registry does not respond, the service keeps what it has. `before` is its spec, or empty if it had another image.
+
+class _Failure(NamedTuple):
+    image: str
+    registry: str
+    refused: bool  # else the registry did not answer
+
+
+async def _without_registry(
+    failure: _Failure, before: TaskSpec, services: Collection[Service], hosts: Hosts | None, advice: Callable[..., str]
+) -> tuple[ResolveImageResponse, bool, str]:
+    """Returns what to pin, whether that is in the swarm, and the end of a warning. Raises NotFound.
+
+    `before` is the service's spec, or empty if it had another image. Digests from the registry come first, because an image on
+    a host may be much older.
     """
-    known = ResolveImageResponse(digest=before.container.image_digest, platforms=before.placement.platforms)
-    try:
-        found = await _look_up(image, resolve, default_registry)
-    except NotFound as error:
-        raise NotFound(f"{error}{advice()}") from error
-    except SwarmError as error:
-        registry = parse_image_reference(image).domain or default_registry or PUBLIC_REGISTRY
-        failure = f'image "{image}" could not be looked up in the registry {registry} ({error})'
-        if not known.digest and not isinstance(error, PermissionDenied) and (other := _last_to_pin(image, services)):
-            task = other.spec.task
-            found = ResolveImageResponse(digest=task.container.image_digest, platforms=task.placement.platforms)
-            return found, [f"{failure}; this service gets the same version as the service {other.spec.name}"]
-        return known, [
-            f"{failure}; each node will try by itself, and nodes may run different versions{advice(unpinned=True)}"
-        ]
-    return (found if found.platforms or found.digest != known.digest else known), []
+    (image, registry, refused), old = failure, before.container
+    if not old.image_digest and not refused and (other := _last_to_pin(image, services)):
+        return _pin_of(other.spec.task), False, f"this service gets the same version as the service {other.spec.name}"
+    if (
+        hosts
+        and (old.image_in_swarm or not old.image_digest)
+        and (found := await hosts.substitute(image, refused=refused))
+    ):
+        return found, True, "the nodes get the image of that name from a manager's host"
+    if old.image_digest:
+        return _pin_of(before), old.image_in_swarm, "the service keeps its version"
+    able = await hosts.able_to_run(image, refused=refused) if hosts else []
+    if refused and not able and all(service.spec.task.container.image != image for service in services):
+        raise NotFound(
+            f'image "{image}" was not found in the registry {registry}, or is private; check its name, or log in with '
+            f"`swarmctl login {registry}`{advice()}"
+        )
+    outcome = "each node will try by itself, and nodes may run different versions"
+    if able:
+        outcome += f"; {some_of(able)} can run it"
+    return ResolveImageResponse(), False, outcome + (advice(unpinned=True) or _IF_LOADED * bool(able))
 
 
 def _last_to_pin(image: str, services: Iterable[Service]) -> Service | None:

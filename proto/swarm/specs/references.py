@@ -75,6 +75,12 @@ def swarm_name(text: str) -> str:
     return f"{reference.path if '/' in short else short}:{reference.tag or 'latest'}"
 
 
+def tagged_name(text: str) -> str:
+    """The reference with a tag, and without a digest. Raises InvalidArgument."""
+    name = text.partition("@")[0]
+    return name if parse_image_reference(name).tag else f"{name}:latest"
+
+
 def is_bare_id(text: str) -> bool:
     """Whether `text` is an image id without its `sha256:`."""
     return _IDENTIFIER.fullmatch(text) is not None

@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.stack.execution import execute
 from orchestrator.cli.commands.stack.files import FileFlags, StackName, read_stack
-from orchestrator.cli.commands.stack.images import build_images, check_image_ports, check_images, note_build
+from orchestrator.cli.commands.stack.images import build_images, check_images, check_pinning, note_build
 from orchestrator.cli.commands.stack.present import check_with_managers, read_present
 from orchestrator.cli.commands.stack.removal import begin_removal, finish_removal
 from orchestrator.cli.formatting import output
@@ -76,8 +76,8 @@ def deploy(context: typer.Context, name: StackName, *, options: DeployFlags) -> 
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
     logins = {name: service_login(managers, image) for name, image in images.items()}
-    check_images(managers, stack, resolving, present, no_build=options.no_build)
-    check_image_ports(managers, stack, resolving, present, logins)
+    refused = check_images(managers, stack, resolving, present, no_build=options.no_build)
+    check_pinning(managers, stack, resolving, present, logins, refused=refused)
 
     def attempt() -> dict[str, types.Service]:
         # Builds and registries take minutes, and others may deploy meanwhile. So plan again, and after each conflict.

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from swarm.errors import FailedPrecondition, NotFound
+from swarm.feature_levels import OWN_IMAGES
 from swarm.specs.references import parse_image_reference
 from swarm.specs.routes import needs_default_port
 from swarm.v1 import control_pb2 as control
@@ -64,8 +65,10 @@ def note_build(spec: types.ServiceSpec, built: Mapping[str, str], resolve: str) 
 
 def check_images(
     managers: Managers, stack: Stack, resolving: Mapping[str, str], present: Present, *, no_build: bool
-) -> None:
-    """Raises NotFound if registries lack images of the stack. `resolving`: see the flag --resolve-image, for each service."""
+) -> Collection[str]:
+    """Raises NotFound if registries lack images of the stack, and returns those to which they refuse access.
+
+    `resolving`: see the flag --resolve-image, for each service."""
     used = {name: service.spec.task.container.image for name, service in present.by_name("service").items()}
     images = {
         spec.task.container.image
@@ -74,7 +77,7 @@ def check_images(
         or (resolving[spec.name] == "changed" and spec.task.container.image != used.get(spec.name))
     }
     if not images:
-        return
+        return ()
     request = control.CheckImagesRequest(images=sorted(images))
     response = managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT)
     skipped = {name for build in stack.builds for name in (build.image, *build.tags) if no_build}
@@ -88,18 +91,23 @@ def check_images(
     for image, advice in unbuilt.items():  # no registry answered, so nodes may still get it
         if not parse_image_reference(image).domain and takes_images(cluster_of(managers)):
             output.note(f"Warning: {advice}")
+    # Below this level, managers cannot check a service before it is created.
+    return response.refused if response.refused and cluster_of(managers).feature_level >= OWN_IMAGES else ()
 
 
-def check_image_ports(
+def check_pinning(
     managers: Managers,
     stack: Stack,
     resolving: Mapping[str, str],
     present: Present,
     logins: Mapping[str, types.LoginSpec | None],
+    *,
+    refused: Collection[str],
 ) -> None:
-    """Raises FailedPrecondition if a route names no port, and its image does not expose exactly one."""
+    """Raises FailedPrecondition if a route names no port and its image does not expose exactly one, or if a service cannot get
+    a `refused` image with its own credentials either."""
     problems: list[str] = []
-    for spec in filter(needs_default_port, stack.services):
+    for spec in (each for each in stack.services if needs_default_port(each) or each.task.container.image in refused):
         resolve, stored = resolving[spec.name], present.by_name("service").get(spec.name)
         routed = control.UpdateServiceRequest(
             spec=merged(spec, stored.spec, keep_digest=resolve != "always") if stored else spec,
@@ -109,4 +117,4 @@ def check_image_ports(
         request = control.CheckImagesRequest(routed=routed)
         problems += managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).missing
     if problems:
-        raise FailedPrecondition("\n".join([*problems, "Nothing was deployed."]))
+        raise FailedPrecondition("\n".join([*dict.fromkeys(problems), "Nothing was deployed."]))

@@ -8,7 +8,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, InvalidArgument, NotFound, Unavailable
+from swarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InUse,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    Unavailable,
+)
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.specs.references import swarm_name
@@ -34,6 +42,12 @@ class Host(ImagesServicer):
     def __init__(self) -> None:
         self.names: dict[str, tuple[str, float | None]] = {}
         self.delay = 0.0
+        self.has_login = False
+
+    async def Resolve(self, request: node.ImageRequest, context: Any) -> node.ResolveImageResponse:
+        if not self.has_login:
+            raise PermissionDenied("the registry refused access")
+        return node.ResolveImageResponse(digest=DIGEST)
 
     async def Inspect(self, request: node.InspectImageRequest, context: Any) -> node.InspectImageResponse:
         if context.time_remaining() < self.delay:
@@ -295,3 +309,50 @@ def test_publishing_waits_for_a_slow_node(swarm: Swarm) -> None:
     swarm.hosts["w1"].delay = 10.0
     swarm.publish("web", ONE)
     assert swarm.means(swarm_name("web")) == ONE
+
+
+VENDORS = "registry.example/vendor/app:1"
+DOWN, REFUSED = Unavailable("no route"), PermissionDenied("the registry refused access")
+
+
+@pytest.mark.parametrize(("error", "named_ago"), [(DOWN, 5.0), (DOWN, None), (REFUSED, 5.0)])
+def test_without_its_registry_an_image_comes_from_a_managers_host(swarm: Swarm, error, named_ago) -> None:
+    swarm.api.images[VENDORS], swarm.hosts["m2"].names[VENDORS] = error, (ONE, named_ago)
+    assert pinned(swarm.create(VENDORS)) == (ONE, True, ["amd64"])
+    (image,) = catalog.table(swarm.api.snapshot)
+    assert not image.names and catalog.used_as(swarm.api.snapshot, image) == VENDORS
+    assert pinned(swarm.create(VENDORS, ONE, "copy"))[:2] == (ONE, True)
+    swarm.hosts["m3"].names[VENDORS] = TWO, 1.0
+    assert pinned(swarm.deploy_again())[:2] == (TWO, True)
+    del swarm.api.images[VENDORS]
+    assert pinned(swarm.deploy_again())[:2] == (DIGEST, False), "the registry is back"
+    swarm.api.images[VENDORS] = error
+    assert pinned(swarm.deploy_again())[:2] == (DIGEST, False), "an outage brings no older image back"
+
+
+def test_a_refused_name_is_an_error_because_docker_hub_answers_so_to_a_typo(swarm: Swarm) -> None:
+    swarm.publish("shop", ONE)
+    swarm.api.images["shoop"] = REFUSED
+    with pytest.raises(NotFound, match=r"or is private.*`swarmctl login docker.io`.*did you mean shop:latest"):
+        swarm.create("shoop")
+
+
+@pytest.mark.parametrize(("error", "has_login"), [(REFUSED, True), (REFUSED, False), (DOWN, False)])
+def test_an_image_that_only_a_worker_can_get_is_accepted_and_not_spread(swarm: Swarm, error, has_login) -> None:
+    swarm.api.images[VENDORS], swarm.hosts["w1"].has_login = error, has_login
+    if not has_login:
+        swarm.hosts["w1"].names[VENDORS] = ONE, 1.0
+    created = swarm.served.call("CreateService", control.CreateServiceRequest(spec=web(image=VENDORS)))
+    assert pinned(created.service) == ("", False, [])
+    assert "w1 can run it" in created.warnings[0] and "image load" in created.warnings[0]
+
+
+def test_a_stack_with_a_refused_image_changes_nothing(swarm: Swarm, tmp_path: Path, capsys) -> None:
+    swarm.api.images["ngnix"] = REFUSED
+    (file := tmp_path / "compose.yaml").write_text(
+        "services: {a: {image: redis}, b: {image: ngnix}, c: {image: ngnix}}"
+    )
+    assert main.run(["--host", swarm.served.host, "stack", "deploy", "--detach", "-c", str(file), "shop"])
+    assert capsys.readouterr().err.count("or is private") == 1 and not list(swarm.api.snapshot.services)
+    checked = swarm.served.call("CheckImages", control.CheckImagesRequest(images=["ngnix"]))
+    assert not checked.missing, "older clients may have credentials, and send them only with the service"
