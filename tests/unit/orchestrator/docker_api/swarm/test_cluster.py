@@ -88,11 +88,12 @@ def test_every_setting_survives_the_way_to_a_client_and_back() -> None:
         resources.ClearField("swap_bytes")
         resources.ClearField("memory_swappiness")
     container.ClearField("oom_score_adj")
+    container.secrets[0].mode_is_zero = container.configs[0].mode_is_zero = False
     for resource in spec.task.reservations.generic:
         resource.ClearField("ids")
     (mount,) = container.mounts
     mount.type = types.MOUNT_TYPE_VOLUME
-    for name in ("size_bytes", "mode", "uid", "gid", "exec"):
+    for name in ("size_bytes", "mode", "mode_is_zero", "uid", "gid", "exec", "atime"):
         mount.ClearField(f"tmpfs_{name}")
     mount.ClearField("declared")  # set by the managers
     for name in ("name", "copies", "backups"):  # a declaration has them

@@ -36,7 +36,7 @@ def difference(old: Any, new: Any, path: str = "") -> dict[str, Any]:
 
 def file(name: str, **values: Any) -> dict[str, Any]:
     """A secret or config that a service uses."""
-    return {"id": "", "name": name, "target": "", "uid": 0, "gid": 0, "mode": 0, **values}
+    return {"id": "", "name": name, "target": "", "uid": 0, "gid": 0, "mode": 0, "mode_is_zero": False, **values}
 
 
 def volume(source: str, target: str) -> dict[str, Any]:
@@ -54,6 +54,8 @@ def volume(source: str, target: str) -> dict[str, Any]:
         "tmpfs_exec": False,
         "propagation": "",
         "create_source": False,
+        "tmpfs_mode_is_zero": False,
+        "tmpfs_atime": [],
     }
 
 
