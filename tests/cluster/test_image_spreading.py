@@ -55,7 +55,7 @@ def test_workers_get_the_swarms_images_for_administrators_only(small_lab: TestLa
 
 def test_an_image_with_a_registrys_name_spreads_from_a_manager(small_lab: TestLab, tmp_path: Path) -> None:
     lab, image = small_lab, "127.0.0.1:1/vendor/app:1"
-    (tmp_path / "Dockerfile").write_text(f"{DOCKERFILE}LABEL from=vendor\n")
+    (tmp_path / "Dockerfile").write_text(DOCKERFILE.replace("/bin/", "/opt/"))  # no layer of the next test's image
     shutil.copy(BUSYBOX, tmp_path / "busybox")
     lab.swarmctl("image", "build", "--no-push", "-t", image, str(tmp_path), node="m1")
     lab.swarmctl("service", "create", "-d", "--name=vendor", "--constraint=node.hostname==w2", image)

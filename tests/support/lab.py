@@ -213,7 +213,7 @@ class TestLab:
             for pid in hosts.processes(host).all:
                 with contextlib.suppress(OSError):
                     words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
-                    if Path(words[0]).name == "conmon" and "--exec" not in words:
+                    if Path(words[0]).name == "conmon" and "--cid" in words:
                         found.add(words[words.index("--cid") + 1])
         return found
 
