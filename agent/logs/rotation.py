@@ -24,6 +24,7 @@ from itertools import takewhile
 from pathlib import Path
 
 from swarm.errors import InternalError
+from swarm.host import durable
 
 from agent.host.inotify import SharedWatch
 from agent.logs import compressed, reading
@@ -182,7 +183,7 @@ class Rotation:
                 target.flush()
                 status = os.fstat(source.fileno())
                 os.utime(target.fileno(), ns=(status.st_atime_ns, status.st_mtime_ns))
-                synced = asyncio.ensure_future(asyncio.to_thread(os.fsync, target.fileno()))
+                synced = asyncio.ensure_future(asyncio.to_thread(durable.sync, new))
                 try:
                     while not (await asyncio.wait([synced], timeout=SHORTEST_PAUSE))[0]:
                         self._keep_linked()

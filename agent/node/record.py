@@ -14,7 +14,8 @@ from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, ResourceExhausted
-from swarm.identity.peers import Peer, Role, write_atomically
+from swarm.host import durable
+from swarm.identity.peers import Peer, Role
 from swarm.names import AGENT_PORT
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -81,14 +82,14 @@ class NodeFile:
             raise FailedPrecondition(f"{self.path} cannot be read: {error}") from error
 
     def write(self, record: NodeRecord) -> None:
-        self.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        durable.make_directory(self.path.parent, 0o700)
         value = {"schema": SCHEMA_VERSION, **asdict(record)}
         value = {key: each for key, each in value.items() if each or key not in _ONLY_IF_SET}
         if ids := value.pop("manager_ids"):
             value["managers"] = dict(zip(record.managers, ids, strict=True))
         data = json.dumps(value, indent=1).encode()
         try:
-            write_atomically(self.path, data)
+            durable.write_atomically(self.path, data)
         except OSError as error:
             raise ResourceExhausted(f"{self.path} cannot be written: {error}") from error
 

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import write_atomically
 from swarm.names import RUN_DIRECTORY
 
 from agent.host import systemd

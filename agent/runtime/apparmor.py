@@ -13,8 +13,8 @@ import re
 from pathlib import Path
 
 from swarm.errors import SwarmError
+from swarm.host.durable import write_atomically
 from swarm.host.process import run
-from swarm.identity.peers import write_atomically
 
 from agent.runtime.host import program
 

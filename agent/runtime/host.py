@@ -8,8 +8,8 @@ import shutil
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition
+from swarm.host.durable import write_atomically
 from swarm.host.process import missing_program
-from swarm.identity.peers import write_atomically
 from swarm.names import ALL_CAPABILITIES
 
 from agent.runtime import cgroups

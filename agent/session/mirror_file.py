@@ -13,7 +13,6 @@ it. Without a file, it waits for a manager's assignments first.
 from __future__ import annotations
 
 import contextlib
-import errno
 import logging
 import os
 import struct
@@ -24,7 +23,7 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 from swarm.errors import ResourceExhausted
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import append, write_atomically
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.session.mirror import Mirror, StaleAssignments
@@ -94,13 +93,7 @@ class MirrorFile:
                 self._exists, self.behind = True, False
                 return
             data = b"".join(_entry(message) for message in entry.parts)
-            descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
-            try:
-                if os.write(descriptor, data) < len(data):  # the disk filled up during the write
-                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-                os.fdatasync(descriptor)
-            finally:
-                os.close(descriptor)
+            append(self._path, data)
         except OSError as error:
             self.behind, self._exists = True, False
             with contextlib.suppress(OSError):

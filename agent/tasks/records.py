@@ -19,7 +19,7 @@ from pathlib import Path
 
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import ResourceExhausted, is_host_exhausted
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import write_atomically
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.settings import HealthCheck

@@ -23,8 +23,8 @@ from weakref import WeakValueDictionary
 from google.protobuf.message import DecodeError
 from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
+from swarm.host import durable
 from swarm.host.process import CommandFailed, run
-from swarm.identity.peers import write_atomically
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.node_pb2 import StoredCopy
@@ -175,7 +175,7 @@ class CopyStore:
                 await file_lists.match_list(place / "versions", incoming / _CONTENT)
             write_about(incoming / _ABOUT, start)
             size = await _size(incoming)
-            await run(["sync", "--file-system", incoming], timeout=SYNC_TIMEOUT)
+            await durable.sync_file_system(incoming)
             if complete.exists():
                 exchange(incoming, complete)
             else:
@@ -280,4 +280,4 @@ def read_about(path: Path) -> About | None:
 
 def write_about(path: Path, about: About) -> None:
     """The new metadata is on the disk when this returns. Raises OSError."""
-    write_atomically(path, about.SerializeToString())
+    durable.write_atomically(path, about.SerializeToString())

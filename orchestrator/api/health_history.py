@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.clock import Clock, timestamp
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import write_atomically
 from swarm.rpc.cancellation import carried_through
 from swarm.specs.modes import is_job
 from swarm.v1 import control_pb2

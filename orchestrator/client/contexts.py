@@ -110,7 +110,7 @@ def _missing(name: str) -> NotFound:
 
 
 def _replace(path: Path, text: str) -> None:
-    from swarm.identity.peers import write_atomically
+    from swarm.host.durable import write_atomically
 
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     write_atomically(path, f"{text}\n".encode())

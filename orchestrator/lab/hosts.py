@@ -22,9 +22,9 @@ from pathlib import Path
 
 import grpc
 from swarm.errors import DeadlineExceeded, InternalError, SwarmError, from_rpc
+from swarm.host.durable import write_atomically
 from swarm.host.labs import IN_LAB
 from swarm.host.python import python
-from swarm.identity.peers import write_atomically
 from swarm.rpc.channels import open_local
 from swarm.v1 import node_pb2, node_pb2_grpc
 

@@ -23,7 +23,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from swarm.errors import InvalidArgument, ResourceExhausted
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import write_atomically
 from swarm.names import CONTROL_SOCKET, NODE_SOCKET
 
 from orchestrator.client import labs

@@ -31,8 +31,8 @@ import typer
 from swarm.addresses import join_address
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, Unavailable
 from swarm.host import process
+from swarm.host.durable import write_atomically
 from swarm.host.tls import client_context
-from swarm.identity.peers import write_atomically
 
 from orchestrator.client.labs import DEFAULT_LAB
 from orchestrator.client.reminders import Reminders

@@ -14,7 +14,8 @@ from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, InternalError
 from swarm.host import process
-from swarm.identity.peers import TlsFiles, write_atomically
+from swarm.host.durable import write_atomically
+from swarm.identity.peers import TlsFiles
 
 from orchestrator.lab import hosts
 from orchestrator.lab.layout import REGISTRY_PORT, LabHost, LabLayout

@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 from swarm.addresses import join_address
 from swarm.clock import Clock
 from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import write_atomically
 from swarm.ids import IdSource
 from swarm.v1 import store_pb2, types_pb2
 

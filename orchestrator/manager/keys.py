@@ -18,7 +18,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.identity.peers import Role, TlsFiles, TlsMaterial, write_atomically
+from swarm.host.durable import write_atomically
+from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 
 from orchestrator.manager.options import ManagerPaths
 from orchestrator.raft.sealing import Sealed, Sealer

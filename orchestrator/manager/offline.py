@@ -28,7 +28,8 @@ from typing import Any
 from swarm.addresses import join_address
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
-from swarm.identity.peers import Role, write_atomically
+from swarm.host.durable import write_atomically
+from swarm.identity.peers import Role
 from swarm.ids import IdSource
 from swarm.v1 import types_pb2 as types
 

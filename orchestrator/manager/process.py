@@ -23,8 +23,9 @@ from swarm.addresses import join_address
 from swarm.clock import SystemClock
 from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
 from swarm.host import footprint
+from swarm.host.durable import write_atomically
 from swarm.host.labs import in_lab
-from swarm.identity.peers import Peer, Role, check_authority, check_not_revoked, write_atomically
+from swarm.identity.peers import Peer, Role, check_authority, check_not_revoked
 from swarm.identity.tokens import new_secret
 from swarm.ids import id_source, stocked_id_source
 from swarm.rpc.probe import Probe

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Protocol
 
 from swarm.errors import ResourceExhausted, is_disk_full
+from swarm.host import durable
 
 
 class DiskFull(ResourceExhausted):
@@ -107,7 +108,7 @@ class LocalDirectory:
     """A directory on this host. Created with mode 0700 if it is missing."""
 
     def __init__(self, path: Path) -> None:
-        path.mkdir(parents=True, exist_ok=True, mode=0o700)
+        durable.make_directory(path, 0o700)
         self.path = path
 
     def names(self) -> list[str]:
@@ -123,8 +124,4 @@ class LocalDirectory:
         (self.path / name).unlink(missing_ok=True)
 
     def sync(self) -> None:
-        descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        durable.sync(self.path)

@@ -15,7 +15,7 @@ from pathlib import Path
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from swarm.errors import FailedPrecondition, InternalError
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import write_atomically
 
 KEY_BYTES = 32
 _NONCE_BYTES = 12

@@ -24,14 +24,13 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.host.process import run
+from swarm.host import durable
 from swarm.rpc.cancellation import carried_through
 
 from agent.host.disk import remove_tree, tree_sizes
 from agent.images.build.retention import CACHE_MOUNT, size_limit, to_remove
 from agent.images.interface import CacheRecord
 
-SYNC_TIMEOUT = 600.0
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _MEASURED_AT_ONCE = 200
@@ -193,7 +192,7 @@ class BuildCache:
         await self.remove(record.id for record in to_remove(await self.records(), keep_bytes=limit))
         written = {entry: entry.used_at for entry in self._entries.values() if not entry.synced and not entry.users}
         if written:
-            await run(["sync", "--file-system", self._directory], timeout=SYNC_TIMEOUT)
+            await durable.sync_file_system(self._directory)
         for entry, used_at in written.items():
             unchanged = not entry.users and entry.used_at == used_at
             if unchanged and entry.id in self._entries and entry.size_bytes is not None:

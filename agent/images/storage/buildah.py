@@ -24,8 +24,9 @@ from swarm.errors import (
     ResourceExhausted,
     SwarmError,
 )
+from swarm.host.durable import write_atomically
 from swarm.host.process import kill_group, missing_program
-from swarm.identity.peers import TlsFiles, write_atomically
+from swarm.identity.peers import TlsFiles
 
 from agent.host import mounting
 from agent.host.disk import check_room, disk_error

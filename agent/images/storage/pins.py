@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from hashlib import sha256
 from pathlib import Path
 
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import write_atomically
 
 _DIRECTORY = "swarm"
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 from swarm.errors import InvalidArgument, NotFound
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import write_atomically
 from swarm.v1 import containers_pb2 as containers
 
 DEFAULT = "bridge"

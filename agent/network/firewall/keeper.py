@@ -16,7 +16,7 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 from swarm.errors import SwarmError
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import write_atomically
 from swarm.names import VXLAN_PORT
 from swarm.v1.types_pb2 import FirewallSettings, HostProblem
 

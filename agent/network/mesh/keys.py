@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
-from swarm.identity.peers import write_atomically
+from swarm.host.durable import write_atomically
 from swarm.v1.types_pb2 import MeshStatus
 
 from agent.network.mesh.wireguard import KEY_BYTES

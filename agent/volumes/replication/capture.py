@@ -37,7 +37,7 @@ from typing import IO
 
 from swarm.clock import Clock
 from swarm.errors import DeadlineExceeded, InternalError
-from swarm.host.process import run
+from swarm.host import durable
 
 from agent.host.disk import check_room, disk_error, remove_tree
 from agent.volumes.file_lists import comparing, write_list
@@ -69,7 +69,7 @@ LIMITS = Limits()
 async def settle(source: Path, clock: Clock, limits: Limits) -> float:
     """Writes all changes to the disk. Files that are older than the returned time cannot change without a new time."""
     settled_at = clock.wall() - limits.clock_tick
-    await run(["sync", "--file-system", source], timeout=SYNC_TIMEOUT)
+    await durable.sync_file_system(source)
     return settled_at
 
 

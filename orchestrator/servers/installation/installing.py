@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, PermissionDenied
+from swarm.host.durable import link_atomically, write_atomically
 from swarm.host.process import run
 from swarm.host.python import python
 from swarm.host.sockets import accepts
-from swarm.identity.peers import link_atomically, write_atomically
 from swarm.names import NODE_SOCKET, RUN_DIRECTORY, SOCKET_GROUP, STATE_DIRECTORY
 
 from orchestrator.servers.installation import layout, units

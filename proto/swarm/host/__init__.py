@@ -1,4 +1,4 @@
-"""What both sides need of their host: subprocesses, logging, memory, tar archives, restic, conmon's socket.
+"""What both sides need of their host: subprocesses, durable files, logging, memory, tar archives, restic, conmon's socket.
 
-It may import `swarm.errors`, `swarm.specs`, `swarm.identity` and other plain modules, but not `rpc` or `http`.
+It may import `swarm.errors`, `swarm.specs` and other plain modules, but not `identity`, `rpc` or `http`.
 """

@@ -8,7 +8,6 @@ and act as `Role.LOCAL`.
 from __future__ import annotations
 
 import enum
-import os
 import shutil
 import tempfile
 from collections.abc import Iterable, Mapping
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarm.errors import FailedPrecondition, ResourceExhausted, Unauthenticated, is_disk_full
+from swarm.host import durable
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -202,14 +202,13 @@ class TlsFiles:
             raise kind(f"the certificate cannot be written to {self.directory}: {error}") from error
 
     def _write(self, key_pem: bytes, certificate_pem: bytes, ca_pem: bytes) -> None:
-        self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        durable.make_directory(self.directory, 0o700)
         before = self._generation()
         generation = Path(tempfile.mkdtemp(prefix="generation-", dir=self.directory))
         for name, data in ((self.ca.name, ca_pem), (self.key.name, key_pem), (self.certificate.name, certificate_pem)):
-            write_atomically(generation / name, data)
-            link_atomically(self.directory / name, Path("current") / name)
-        link_atomically(self.directory / "current", Path(generation.name))
-        _sync_directory(self.directory)
+            durable.write_atomically(generation / name, data)
+            durable.link_atomically(self.directory / name, Path("current") / name)
+        durable.link_atomically(self.directory / "current", Path(generation.name))
         # Keep the previous generation: another process may be reading it.
         for old in self.directory.glob("generation-*"):
             if old not in (generation, before):
@@ -250,37 +249,3 @@ class TlsMaterial:
     @property
     def peer(self) -> Peer:
         return peer_from_certificate(self.certificate)
-
-
-def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Writes, syncs and renames the file. After a crash, the path holds either the old or the new content."""
-    temporary = path.with_name(f".{path.name}.new")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
-    try:
-        with os.fdopen(descriptor, "wb", closefd=True) as stream:
-            stream.write(data)
-            stream.flush()
-            os.fsync(stream.fileno())
-        temporary.replace(path)
-    except OSError:
-        temporary.unlink(missing_ok=True)
-        raise
-    _sync_directory(path.parent)
-
-
-def link_atomically(path: Path, target: Path) -> None:
-    """Makes `path` a symbolic link to `target`. A rename replaces what was there."""
-    if path.is_symlink() and path.readlink() == target:
-        return
-    temporary = path.with_name(f".{path.name}.new")
-    temporary.unlink(missing_ok=True)
-    temporary.symlink_to(target)
-    temporary.replace(path)
-
-
-def _sync_directory(path: Path) -> None:
-    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)

@@ -11,6 +11,7 @@ from typing import Annotated, Any, BinaryIO
 
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument, ManagerLocked, SwarmError
+from swarm.host import durable
 from swarm.host.process import run
 from swarm.host.python import python
 from swarm.names import SNAPSHOT_IMAGES_SUFFIX, some_of
@@ -60,8 +61,8 @@ def save(
             last = _receive(managers, state, archive, images=images)
             contents, archive_bytes = read(Path(state.name)), archive.tell()
             if archive_bytes:
-                Path(archive.name).rename(_images_of(file))
-            Path(state.name).rename(file)
+                durable.rename(Path(archive.name), _images_of(file))
+            durable.rename(Path(state.name), file)
     except OSError as error:
         raise InvalidArgument(f"{file} cannot be written: {error.strerror}") from error
     counts = f"{words.plural(contents['services'], 'service')}, {words.plural(contents['nodes'], 'node')}"
@@ -94,8 +95,7 @@ def _receive(managers: Managers, state: BinaryIO, archive: BinaryIO, *, images: 
         state.write(chunk.data)
         archive.write(chunk.images)
     for stream in (state, archive):
-        stream.flush()
-        os.fsync(stream.fileno())
+        durable.sync_stream(stream)
     return chunk
 
 
