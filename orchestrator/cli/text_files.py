@@ -1,12 +1,12 @@
-"""Reads the files that users name. Text is UTF-8 whatever the locale says, with or without a byte order mark."""
+"""Reads the files that users name. Text is UTF-8 whatever the locale says, or UTF-16 with a byte order mark."""
 
 from __future__ import annotations
 
-import io
 import sys
 from pathlib import Path
 
 from swarm.errors import InvalidArgument
+from swarm.specs.env_files import decoded
 
 MAX_BYTES = 1 << 20  # more than the managers accept
 MAX_TEXT = 4 << 20  # bytes; the maximum size of a message to the managers
@@ -26,7 +26,7 @@ def read_text(path: str) -> str:
     if len(data) > MAX_TEXT:
         raise InvalidArgument(f"{name} is longer than {MAX_TEXT >> 20} MiB, the most that one file may have")
     try:
-        return io.TextIOWrapper(io.BytesIO(data), encoding="utf-8-sig").read()  # also converts \r\n to \n
+        return decoded(data)
     except UnicodeDecodeError as error:
         raise InvalidArgument(f"{name} is not a text file in UTF-8") from error
 

@@ -43,15 +43,16 @@ def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.File
         plan, status = subject.spec.backups, subject.backup
         if plan.secret != old.name or new.data == old.data:
             continue
-        after = credentials(plan, new.data).variables["RESTIC_PASSWORD"]
+        after = credentials(plan, new.data).passwords
         try:
-            before = credentials(plan, old.data).variables["RESTIC_PASSWORD"]
+            before = credentials(plan, old.data).passwords
         except InvalidArgument:
             continue  # the new content repairs the secret
-        if after != before and status.HasField("contents_at") and WRONG_PASSWORD not in status.problem:
+        if set(before) - set(after) and status.HasField("contents_at") and WRONG_PASSWORD not in status.problem:
+            quotes = "Its quotes, spaces and comment must stay too. " if len(before) > 1 else ""
             raise FailedPrecondition(
                 f'secret "{old.name}" keeps its content: another RESTIC_PASSWORD cannot open the backups in {plan.target}. '
-                "To change it, run `restic key add` on each repository, create another secret, and then: "
+                f"{quotes}To change it, run `restic key add` on each repository, create another secret, and then: "
                 f"{_update(subject)} --backup-secret SECRET"
             )
 

@@ -12,7 +12,9 @@ import dns.resolver
 from lexicon.client import Client
 from lexicon.config import ConfigResolver
 from lexicon.exceptions import ProviderNotAvailableError
+from swarm.errors import InvalidArgument
 from swarm.specs.domains import WILDCARD
+from swarm.specs.env_files import decoded, secret_entries
 from swarm.v1.acme_pb2 import AcmeJob
 
 from orchestrator.https.client import checks
@@ -50,11 +52,13 @@ def _settings(job: AcmeJob) -> dict[str, str]:
             "store lines such as provider=cloudflare and auth_token=TOKEN in a secret, and run: "
             "swarmctl swarm update --acme-dns-secret SECRET",
         )
-    lines = map(str.strip, job.dns_settings.decode("utf-8-sig", errors="replace").splitlines())
-    parts = [line.partition("=") for line in lines if line and not line.startswith("#")]
-    settings = {key.strip().lower().replace("-", "_"): value.strip() for key, _, value in parts}
-    if not all(equals for _, equals, _ in parts) or not settings.get("provider"):
-        problem = f"the secret {job.spec.dns_secret} must have lines KEY=VALUE, and one of them must be provider=NAME"
+    problem = f"the secret {job.spec.dns_secret} must have lines KEY=VALUE, and one of them must be provider=NAME"
+    try:
+        found = secret_entries(decoded(job.dns_settings, errors="replace"))
+        settings = {key.lower().lstrip("-").replace("-", "_"): value.text for _, key, value in found}
+    except InvalidArgument as error:
+        raise Problem(KIND, f"{problem}: {error}", _correct(job)) from None
+    if not settings.get("provider"):
         raise Problem(KIND, problem, _correct(job))
     return settings
 

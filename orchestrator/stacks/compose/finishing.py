@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from swarm.errors import InvalidArgument
+from swarm.specs.env_files import raw_lines
 
 from orchestrator.stacks.compose.interpolation import environment_file
 from orchestrator.stacks.compose.nodes import Node, Problems
@@ -74,8 +75,7 @@ def _of_file(entry: Node, variables: Mapping[str, str], read_text: ReadText, pro
             raise InvalidArgument(f"{path} does not exist; write required: false if it may be missing")
         return {}
     if entry.get("format") == "raw":
-        lines = [line for line in text.splitlines() if line.strip() and not line.lstrip().startswith("#")]
-        pairs = [line.partition("=") for line in lines]
+        pairs = [line.partition("=") for line in raw_lines(text)]
         values: dict[str, str | None] = {key: value if equals else None for key, equals, value in pairs}
     else:
         values = environment_file(text, path, variables, problems)

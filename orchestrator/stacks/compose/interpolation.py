@@ -7,6 +7,7 @@ from collections import ChainMap
 from collections.abc import Callable, Mapping
 
 from swarm.errors import InvalidArgument, ResourceExhausted
+from swarm.specs.env_files import entries
 
 from orchestrator.stacks.compose.nodes import Node, Problems
 
@@ -14,12 +15,10 @@ Unset = Callable[[str], None]  # gets the name of each variable that is used but
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _EXPRESSION = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)(?:(:?[-+?])(.*))?", re.DOTALL)
 _BRACE = re.compile("[{}]")
-_LINE = re.compile(r"\s*(?:export\s+)?([^\s=:#'\"]+)\s*(?:([=:])[^\S\n]*)?")
 MAX_DEPTH = 50  # of ${A:-${B:-…}}
 MAX_SHOWN = 80  # characters of a value in an error
 MAX_VALUE = 1 << 20  # characters; values that contain each other grow quickly
 MAX_VALUES = 16 << 20  # of one file together
-_ESCAPES = {"n": "\n", "t": "\t", "r": "\r", '"': '"', "\\": "\\", "$": "$$"}
 
 
 def interpolated(text: str, variables: Mapping[str, str], unset: Unset = lambda name: None, depth: int = 0) -> str:
@@ -127,51 +126,12 @@ def environment_file(text: str, file: str, variables: Mapping[str, str], problem
     found: dict[str, str | None] = {}
     earlier: dict[str, str] = {}  # those with a value
     known = ChainMap(dict(variables), earlier)
-    position, number = 0, 1
-    text = text.removeprefix("\ufeff").replace("\r\n", "\n") + "\n"  # so that every line has an end
-    while position < len(text):
-        end = text.index("\n", position)
-        line = text[position:end].strip()
-        if not line or line.startswith("#"):
-            position, number = end + 1, number + 1
-            continue
-        match = _LINE.match(text, position, end)
-        if match is None or (not match[2] and match.end() < end and text[match.end()] != "#"):
-            raise InvalidArgument(f"{file}:{number}: {_shown(line)} is not NAME=VALUE")
-        if not match[2]:
-            found[match[1]] = None
-            earlier.pop(match[1], None)
-            position, number = end + 1, number + 1
-            continue
-        place = Node(None, file, number, match[1])
-        raw, is_literal, after = _file_value(text, match.end(), place)
-        with problems.at(place):
-            value = found[match[1]] = raw if is_literal else _filled_in(place.with_value(raw), known, problems)
-            earlier[match[1]] = value
-        number += text.count("\n", position, after)
-        position = after
-    return found
-
-
-def _file_value(text: str, start: int, place: Node) -> tuple[str, bool, int]:
-    """(value, whether `$` stands for itself, where the next line begins)."""
-    quote = text[start : start + 1]
-    if quote not in ("'", '"'):
-        end = text.index("\n", start)
-        return re.split(r"(?:^|\s)#", text[start:end], maxsplit=1)[0].strip(), False, end + 1
-    parts, position = [], start + 1
-    while position < len(text) and text[position] != quote:
-        if quote == '"' and text[position] == "\\" and position + 1 < len(text):
-            escaped = text[position + 1]
-            parts.append(_ESCAPES.get(escaped, f"\\{escaped}"))
-            position += 2
+    for line, key, value in entries(text, file):
+        if value is None:
+            found[key] = None
+            earlier.pop(key, None)
         else:
-            parts.append(text[position])
-            position += 1
-    if position >= len(text):
-        raise InvalidArgument(f"{place.file}:{place.line}: {place.key}: the quote {quote} is not closed")
-    end = text.index("\n", position)
-    rest = text[position + 1 : end].strip()
-    if rest and not rest.startswith("#"):
-        raise InvalidArgument(f"{place.file}:{place.line}: {place.key}: {rest!r} follows the closing quote")
-    return "".join(parts), quote == "'", end + 1
+            place = Node(value.template, file, line, key)
+            with problems.at(place):
+                found[key] = earlier[key] = _filled_in(place, known, problems)
+    return found

@@ -67,7 +67,7 @@ class Restic:
                 f"or start a new one in an empty place: restic -r {shlex.quote(self._location())} init"
             )
         else:
-            await self._run("init")
+            await self._create()
 
     async def back_up(self, path: Path, at: float, tags: Sequence[str] = (), beside: Sequence[str] = ()) -> Backup:
         """Stores a file or directory under its last name. Its parent is a scratch directory.
@@ -122,6 +122,17 @@ class Restic:
         except (OSError, ValueError) as error:
             raise FailedPrecondition(f"the backup {backup_id} cannot be restored: {error}") from error
 
+    async def _create(self) -> None:
+        """Each reading of the password gets a key, so that nodes with an older release can open the repository too."""
+        if not self._credentials.variables["RESTIC_PASSWORD"]:
+            raise FailedPrecondition(
+                f'secret "{self._plan.secret}": RESTIC_PASSWORD is empty; '
+                f"set one with `swarmctl secret rotate {self._plan.secret} FILE`"
+            )
+        await self._run("init")
+        for password in self._credentials.passwords[1:]:
+            await self._run("key", "add", stdin=f"{password}\n".encode())
+
     def _has_keys(self) -> bool:
         """Whether a directory holds a repository that has lost only its file `config`."""
         return self._plan.target.startswith("/") and any(Path(self._location(), "keys").glob("*"))
@@ -134,7 +145,12 @@ class Restic:
         return f"{target.rstrip('/')}/{self._path}"
 
     async def _run(
-        self, *words: str, check: bool = True, cwd: Path | None = None, timeout: float = METADATA_TIMEOUT
+        self,
+        *words: str,
+        check: bool = True,
+        cwd: Path | None = None,
+        timeout: float = METADATA_TIMEOUT,
+        stdin: bytes | None = None,
     ) -> Completed:
         target, variables = self._plan.target, self._credentials.variables
         if target.startswith("/"):
@@ -151,7 +167,14 @@ class Restic:
                 target = f"sftp:{sftp['host']}:{sftp['path']}"
             environment = {**variables, "RESTIC_REPOSITORY": f"{target.rstrip('/')}/{self._path}", "TZ": "UTC"}
             command = ["restic", *options, *words]
-            done = await run(command, env=environment, cwd=cwd, timeout=timeout, check=False, kill_on=_CANNOT_OPEN)
+            kill_on = None if stdin else _CANNOT_OPEN  # `run` cannot do both
+            for password in self._credentials.passwords:
+                environment["RESTIC_PASSWORD"] = password
+                done = await run(
+                    command, env=environment, cwd=cwd, stdin=stdin, timeout=timeout, check=False, kill_on=kill_on
+                )
+                if done.exit_code == 0 or WRONG_PASSWORD not in _errors(done):
+                    break
         if check:
             self._check(done)
         return done

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from swarm.errors import InvalidArgument
 from swarm.specs.checks import check_text, refuse
+from swarm.specs.env_files import Value, decoded, secret_entries
 from swarm.specs.quantities import count
 from swarm.specs.schedules import Cron
 from swarm.v1.types_pb2 import BackupPlan
@@ -29,6 +30,8 @@ class Credentials(NamedTuple):
 
     variables: Mapping[str, str]
     private_key: str  # for sftp
+    # One of these opens the repository. Releases up to feature level 5 took quotes and comments for a part of the password.
+    passwords: tuple[str, ...]
 
 
 def check_plan(plan: BackupPlan) -> None:
@@ -62,21 +65,27 @@ def kept(plan: BackupPlan) -> Mapping[str, int]:
 
 def credentials(plan: BackupPlan, secret: bytes) -> Credentials:
     """Reads lines KEY=VALUE and a private key. Raises InvalidArgument, whose message shows nothing of the content."""
-    text, name = secret.decode(errors="replace"), f'secret "{plan.secret}"'
-    variables = {}
-    for line in map(str.strip, _PRIVATE_KEY.sub("", text).splitlines()):
-        if line and not line.startswith("#"):
-            key, _, value = line.partition("=")
-            if key not in _KEYS or not line.isprintable():
-                raise InvalidArgument(
-                    f"{name} must have lines KEY=VALUE, such as RESTIC_PASSWORD=…; possible keys: {', '.join(_KEYS)}"
-                )
-            variables[key] = value
+    text, name = decoded(secret, errors="replace"), f'secret "{plan.secret}"'
+    values = _values(_PRIVATE_KEY.sub(lambda key: "\n" * key[0].count("\n"), text), name)
     scheme = plan.target.partition(":")[0]
     for key in ("RESTIC_PASSWORD", *{"s3": _S3_KEYS, "sftp": ("SSH_HOST_KEY",)}.get(scheme, ())):
-        if not variables.get(key):
+        if key not in values or not values[key].written:
             raise InvalidArgument(f"{name} needs a line {key}=… for backups to {plan.target}")
     private_key = _PRIVATE_KEY.search(text)
     if scheme == "sftp" and private_key is None:
         raise InvalidArgument(f"{name} needs a private SSH key for backups to {plan.target}; append the key's file")
-    return Credentials(variables, f"{private_key[0]}\n" if private_key else "")
+    variables, password = {key: value.text for key, value in values.items()}, values["RESTIC_PASSWORD"]
+    passwords = tuple(dict.fromkeys(filter(None, (password.text, password.written))))
+    return Credentials(variables, f"{private_key[0]}\n" if private_key else "", passwords)
+
+
+def _values(text: str, name: str) -> dict[str, Value]:
+    advice = f"write lines KEY=VALUE, such as RESTIC_PASSWORD=…; possible keys: {', '.join(_KEYS)}"
+    try:
+        found = list(secret_entries(text))
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{name}: {error}; {advice}") from None
+    for number, key, _ in found:
+        if key not in _KEYS:
+            raise InvalidArgument(f"{name}: line {number} has an unknown key; {advice}")
+    return {key: value for _, key, value in found}

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterable, Mapping
 
 from swarm.errors import InvalidArgument
+from swarm.specs.env_files import raw_lines
 from swarm.specs.networks import attachment_to
 from swarm.specs.quantities import byte_count, count, truth
 from swarm.specs.values import MAX_UINT32
@@ -103,8 +104,7 @@ def environment(words: Iterable[str], ours: Mapping[str, str], where: str = "--e
 
 def environment_file(text: str, path: str) -> list[str]:
     """The lines of an --env-file, without comments and empty lines."""
-    lines = [line.lstrip() for line in text.removeprefix("\ufeff").splitlines()]
-    kept = [line for line in lines if line and not line.startswith("#")]
+    kept = raw_lines(text)
     environment(kept, {}, f"--env-file {path}:")  # only checks the lines; an error names the file
     return kept
 

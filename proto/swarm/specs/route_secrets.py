@@ -13,6 +13,7 @@ from swarm.errors import InvalidArgument
 from swarm.names import some_of
 from swarm.specs.checks import in_field
 from swarm.specs.domains import WILDCARD
+from swarm.specs.env_files import decoded
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import FileSpec
 
@@ -31,8 +32,7 @@ _SHA_CRYPT = re.compile(r"\$[56]\$(?:rounds=([1-9][0-9]{3,8})\$)?[./A-Za-z0-9]{1
 
 
 def _text(data: bytes) -> str:
-    is_wide = data.startswith((b"\xff\xfe", b"\xfe\xff"))  # as PowerShell saves files
-    return data.decode("utf-16" if is_wide else "utf-8-sig", errors="replace").replace("\ufeff", "")
+    return decoded(data, errors="replace").replace("\ufeff", "")
 
 
 def users_of(data: bytes) -> dict[str, str]:

@@ -9,6 +9,7 @@ from swarm.specs.backups import check_plan, credentials, set_keep
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.generic import PLAIN
+from orchestrator.api.volumes.backups import check_secret_update
 from orchestrator.controllers.volumes.backups import RETRY, due_at
 from orchestrator.findings.backups import LATE, backup_findings
 from orchestrator.store import Create, Snapshot, kinds
@@ -85,3 +86,13 @@ def test_the_password_of_backups_cannot_be_rotated_away_but_can_be_put_back() ->
         rotate(b"RESTIC_PASSWORD=b")
     with pytest.raises(InvalidArgument, match="needs a line RESTIC_PASSWORD"):
         rotate(b"AWS_ACCESS_KEY_ID=new")
+
+
+def test_the_quotes_of_a_password_stay_because_older_repositories_need_them() -> None:
+    data = backed_up()
+    data.spec.backups.secret = "vault"
+    plain, quoted = (types.FileSpec(name="vault", data=b"RESTIC_PASSWORD=" + text) for text in (b"a", b'"a"'))
+    snapshot = world().with_changes([Create(data)])
+    check_secret_update(snapshot, plain, quoted)
+    with pytest.raises(FailedPrecondition, match="Its quotes"):
+        check_secret_update(snapshot, quoted, plain)

@@ -1,0 +1,81 @@
+"""Files with lines KEY=VALUE, as people type them and as their editors save them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from swarm.errors import InvalidArgument
+from swarm.specs.backups import credentials
+from swarm.specs.env_files import entries, raw_lines
+from swarm.v1.acme_pb2 import AcmeJob
+from swarm.v1.types_pb2 import BackupPlan
+
+from orchestrator.cli.text_files import read_text
+from orchestrator.https.client import dns_provider
+from orchestrator.stacks.compose.interpolation import environment_file
+from orchestrator.stacks.compose.nodes import Problems
+
+PLAN = BackupPlan(target="/b", secret="vault")
+AWKWARD = st.text("an #'\"\\$=:é", max_size=12)
+
+
+@pytest.mark.parametrize(
+    ("line", "encoding", "value"),
+    [
+        ('KEY="a b"', "utf-8", "a b"),
+        ("KEY='a # $b' # note", "utf-8", "a # $b"),
+        ("KEY=a#b\t# note", "utf-8", "a#b"),
+        ("KEY=#a", "utf-8", "#a"),
+        (r"KEY='it\'s'", "utf-8", "it's"),
+        (r"KEY='C:\'", "utf-8", "C:\\"),
+        (r'KEY="a\"\$b"', "utf-8", 'a"$b'),
+        ("  export KEY = a ", "utf-8", "a"),
+        ("KEY=é\r", "utf-8-sig", "é"),
+        ("KEY=é\r", "utf-16", "é"),
+    ],
+)
+def test_secrets_and_env_files_are_read_alike(
+    line: str, encoding: str, value: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def saved(key: str, more: str = "") -> bytes:
+        return f"{line.replace('KEY', key)}\n\n# note\n{more}".encode(encoding)
+
+    assert credentials(PLAN, saved("RESTIC_PASSWORD")).variables == {"RESTIC_PASSWORD": value}
+    monkeypatch.setattr(dns_provider, "Client", lambda config: config)  # it would download the list of public suffixes
+    config = dns_provider.provider(AcmeJob(dns_settings=saved("auth_token", "provider=cloudflare")), "*.example.com")
+    assert config.resolve("lexicon:cloudflare:auth_token") == value
+    (tmp_path / ".env").write_bytes(saved("A"))
+    assert environment_file(read_text(str(tmp_path / ".env")), ".env", {}, Problems()) == {"A": value}
+
+
+def test_a_secret_has_no_variables() -> None:
+    assert credentials(PLAN, b"RESTIC_PASSWORD=a$$b${c}").passwords == ("a$$b${c}",)
+
+
+@given(AWKWARD.filter(str.strip))
+def test_each_password_is_also_known_as_it_is_written(written: str) -> None:
+    assert written.rstrip() in credentials(PLAN, f"RESTIC_PASSWORD={written}\n".encode()).passwords
+
+
+@given(st.lists(AWKWARD).map("\n".join))
+def test_any_text_can_be_quoted_and_none_crashes_the_reader(text: str) -> None:
+    escaped = text.replace("\\", "\\\\").replace('"', '\\"').replace("$", "\\$")
+    assert environment_file(f'A="{escaped}" # note\nB', "f", {}, Problems()) == {"A": text, "B": None}
+    with suppress(InvalidArgument):
+        list(entries(text, "f"))
+
+
+def test_a_raw_value_is_the_rest_of_its_line() -> None:
+    assert raw_lines('\ufeff A="a\u2028b" # c \r\n # note\nB') == ['A="a\u2028b" # c ', "B"]
+
+
+@pytest.mark.parametrize("line", ["sesame", "sesame=1", "RESTIC_PASSWORD=sesame\0"])
+def test_an_error_in_a_secret_names_only_the_line(line: str) -> None:
+    key = "-----BEGIN PRIVATE KEY-----\nsesame\n-----END PRIVATE KEY-----"
+    with pytest.raises(InvalidArgument, match='secret "vault": line 4 ') as refused:
+        credentials(PLAN, f"{key}\n{line}".encode())
+    assert "sesame" not in str(refused.value)
