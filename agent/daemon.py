@@ -16,14 +16,16 @@ import shutil
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 from swarm.clock import Clock
-from swarm.errors import FailedPrecondition
+from swarm.errors import FailedPrecondition, InternalError
 from swarm.host import footprint
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
+from swarm.supervision import Loop, Supervisor
 from swarm.v1 import node_pb2_grpc
 from swarm.v1.containers_pb2_grpc import add_NodeContainersServicer_to_server
 from swarm.v1.dispatcher_pb2 import VolumeUsers
@@ -94,10 +96,12 @@ class Daemon:
         clock: Clock,
         rng: random.Random,
         use_registry: Callable[[str], None],
+        supervisor: Supervisor,
         peers: Peers | None = None,
     ) -> None:
         self._options = options
         self._runtime = runtime
+        self._supervisor = supervisor
         self._data_plane = data_plane
         self._repair_builds = images.repair_build_networks
         self._image_peers = ImagePeersService(peers) if peers else None
@@ -126,6 +130,7 @@ class Daemon:
             clock=clock,
             rng=rng,
             use_registry=use_registry,
+            supervisor=supervisor,
             peers=peers,
             probes=PathProbes(data_plane.overlays),
             counters=self._metrics.tasks,
@@ -168,7 +173,8 @@ class Daemon:
     async def run(self) -> bool:
         """Returns whether it stopped with its host, and so stopped all containers.
 
-        Raises SwarmError if the local socket cannot be opened, or if the node's record cannot be read."""
+        Raises SwarmError if the local socket cannot be opened, if the node's record cannot be read, or if the
+        membership fails. The containers keep running then, and systemd starts another daemon."""
         abandoned = [path for name in _TEMPORARY for path in (self._options.state / name).glob("*")]
         server = RpcServer()
         self._add_services(server)
@@ -178,16 +184,13 @@ class Daemon:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self.stop)
         self.membership.resume()
-        adopting = asyncio.create_task(self._adopt_containers())
+        adopting = asyncio.create_task(self._supervisor.supervise("container adoption", self._adopt_containers))
         await self._may_serve.wait()
         await server.start()
         endpoint = await self._metrics.serve(self.membership, self._runtime)
-        reaping = asyncio.create_task(self._reap(abandoned))
-        docker = asyncio.create_task(DockerSocket(self._options).run())
-        healing = asyncio.create_task(drift.watch_host(self._keepers, self._repaired, self._engine.backends.clock))
-        relaying = asyncio.create_task(self._data_plane.watch_ipv6())
-        checking = asyncio.create_task(self._versions.watch())
-        counting, logging_access = asyncio.create_task(self._meter.run()), asyncio.create_task(self._access_log.run())
+        loops = asyncio.create_task(self._supervisor.run(self._loops(abandoned)))
+        failure = asyncio.create_task(self.membership.until_failed())
+        failure.add_done_callback(lambda _: self.stop())
         log.info("swarmd listens on %s; state in %s", self._options.node_socket, self._options.state)
         with_host = False
         try:
@@ -196,11 +199,11 @@ class Daemon:
             with_host = self._options.shut_down or await systemd.is_shutting_down()
             if with_host:
                 await shutdown.stop_containers(self.membership.member, self._standalone)
+            elif failure.done():
+                raise InternalError(f"this node stopped working in the swarm: {self.membership.problem}")
         finally:
             log.info("swarmd stops%s", "" if with_host else "; containers and their networks keep running")
-            reaping.cancel()
-            docker.cancel()
-            await cancelled(adopting, healing, relaying, checking, counting, logging_access)
+            await cancelled(adopting, loops, failure)
             await self._standalone.close()
             if endpoint is not None:
                 await endpoint.stop()
@@ -210,6 +213,17 @@ class Daemon:
                 await shutdown.stop_helpers(self._options, self.membership.member, self._data_plane)
             await self._data_plane.stop()
         return with_host
+
+    def _loops(self, abandoned: Iterable[Path]) -> dict[str, Loop]:
+        return {
+            "orphan reaper": partial(self._reap, abandoned),
+            "Docker's socket": DockerSocket(self._options).run,
+            "network repair": partial(drift.watch_host, self._keepers, self._repaired, self._engine.backends.clock),
+            "IPv6 relay": self._data_plane.watch_ipv6,
+            "version checks": self._versions.watch,
+            "traffic meter": self._meter.run,
+            "access log": self._access_log.run,
+        }
 
     def _add_services(self, server: RpcServer) -> None:
         """Adds the services that both the local socket and the agent port offer."""

@@ -9,6 +9,7 @@ import random
 import sys
 from collections.abc import Sequence
 from contextlib import nullcontext
+from functools import partial
 
 from swarm.host import footprint, logs
 
@@ -62,6 +63,7 @@ async def _run(options: Options) -> bool:
     from swarm.clock import SystemClock
     from swarm.host import stalls
     from swarm.identity.peers import TlsFiles
+    from swarm.supervision import Supervisor
 
     from agent.daemon import Daemon
     from agent.host.layout import Directories
@@ -88,17 +90,20 @@ async def _run(options: Options) -> bool:
         build_cache_bytes=options.build_cache_bytes,
     )
     await images.recover_builds()
+    supervisor = Supervisor("swarmd", SystemClock(), random.Random())
     daemon = Daemon(
         options,
         OciRuntime(options.state, options.run, options.cgroup_parent, apparmor_profile=profile),
         images,
-        LinuxDataPlane(options.state, options.run, ipv6_ports=options.ipv6_ports),
+        LinuxDataPlane(options.state, options.run, ipv6_ports=options.ipv6_ports, supervisor=supervisor),
         clock=SystemClock(),
         rng=random.Random(),
         use_registry=images.use_registry,
+        supervisor=supervisor,
         peers=images.peers,
     )
-    room = asyncio.create_task(evict_when_full(images, options.image_high_threshold, options.image_low_threshold))
+    evict = partial(evict_when_full, images, options.image_high_threshold, options.image_low_threshold)
+    room = asyncio.create_task(supervisor.supervise("image eviction", evict))
     try:
         with stalls.reported(asyncio.get_running_loop()):
             return await daemon.run()

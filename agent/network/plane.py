@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import random
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
@@ -25,6 +26,7 @@ from swarm.clock import Clock, SystemClock
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.names import HOST_GATEWAY
 from swarm.specs.ports import PortKey
+from swarm.supervision import Supervisor
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 
@@ -75,7 +77,9 @@ class LinuxDataPlane:
         resolv_conf_path: Path = HOST_RESOLV_CONF,
         ipv6_ports: bool = False,
         clock: Clock | None = None,
+        supervisor: Supervisor | None = None,
     ) -> None:
+        self._supervisor = supervisor or Supervisor("swarmd", SystemClock(), random.Random())
         self._resolv_conf_path = resolv_conf_path
         self._threads = NamespaceThreads()
         self._tools = Tools(self._threads, NftContexts())
@@ -117,7 +121,7 @@ class LinuxDataPlane:
             await self._resolver.start(
                 {id_: self._containers.described(one) for id_, one in self._containers.attached.items()}
             )
-            self._watch = asyncio.create_task(self._watch_resolver())
+            self._watch = asyncio.create_task(self._supervisor.supervise("resolver", self._watch_resolver))
 
     def _prepare(self) -> None:
         self._forwarding.enable(IPV4)

@@ -27,7 +27,7 @@ from swarm.addresses import split_address
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.host.python import python
 from swarm.identity.peers import TlsFiles
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancelled, first_failure
 from swarm.rpc.retry import Backoff
 
 from agent.host import processes
@@ -66,11 +66,9 @@ class DockerSocket:
         log.info("Docker's clients find this host at %s", path)
         over_tls = self._choose_tcp_socket(self._open_tcp())
         with listening, over_tls or nullcontext():
-            keeping = asyncio.create_task(self._replace_keepers(listening))
-            try:
+            async with first_failure() as group:
+                group.create_task(self._replace_keepers(listening))
                 await self._serve(listening, over_tls)
-            finally:
-                await cancelled(keeping)
 
     def leave_stand_in(self) -> None:
         """Starts the process that responds to clients if no `swarmd` follows this one (`stand_in`)."""

@@ -106,7 +106,9 @@ def certificate_problems(peer: Peer, now: float) -> Iterator[HostProblem]:
 
 def manager_problems(manager: ManagerProcess | None) -> Iterator[HostProblem]:
     """`manager` is the node's manager process, if it should have one."""
-    if manager is not None and manager.problem and not manager.pid:
+    if manager is not None and manager.pid:
+        yield from manager.failed_loops()
+    elif manager is not None and manager.problem:
         yield HostProblem(
             kind=MANAGER_ENDED,
             problem=f"has a manager that does not stay alive: {manager.problem}",

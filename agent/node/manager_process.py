@@ -18,8 +18,9 @@ from itertools import pairwise
 from pathlib import Path
 
 from swarm.errors import InternalError, SwarmError
-from swarm.names import CONTROL_SOCKET
+from swarm.names import CONTROL_SOCKET, MANAGER_PROBLEMS
 from swarm.rpc.retry import Backoff
+from swarm.v1.types_pb2 import HostProblem, NodeDescription
 
 from agent.host import processes
 from agent.node.options import Options
@@ -74,6 +75,13 @@ class ManagerProcess:
     @property
     def log_path(self) -> Path:
         return self._options.state / "logs" / "manager.log"
+
+    def failed_loops(self) -> Sequence[HostProblem]:
+        """What the process itself reports. Reads a file."""
+        try:
+            return NodeDescription.FromString((self._options.run / MANAGER_PROBLEMS).read_bytes()).problems
+        except FileNotFoundError:
+            return ()
 
     async def run(self) -> None:
         delays = BACKOFF.delays(self._rng)

@@ -12,10 +12,11 @@ import ipaddress
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 
 from swarm.addresses import join_address, split_address, with_default_port
 from swarm.clock import timestamp
-from swarm.errors import ResourceExhausted, SwarmError
+from swarm.errors import NodeRemoved, ResourceExhausted, SwarmError
 from swarm.host.logs import one_line
 from swarm.identity.peers import TlsFiles
 from swarm.mesh import HOSTS, address_in, agent_host
@@ -26,6 +27,7 @@ from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.specs.ports import PortKey, conflict_messages
 from swarm.specs.proxies import PROXY_PORTS
+from swarm.supervision import Loop
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
@@ -122,6 +124,7 @@ class Member:
                 starts=asyncio.Semaphore(max(1, cores // CORES_PER_START)),
                 node=self.description,
                 last_line=last_line,
+                loops=parts.supervisor,
                 counters=parts.counters,
             ),
             parts.new_rng(),
@@ -177,36 +180,50 @@ class Member:
             admit=self._leases.admit,
             stop_copying=self.primaries.stop_copying,
         )
-        peers = self._parts.peers
+        peers, supervisor = self._parts.peers, self._parts.supervisor
         exchanging = peers.in_swarm(lambda: self.session.connected_to) if peers else contextlib.nullcontext()
         try:
             async with self.volumes.in_swarm(hooks), exchanging, asyncio.TaskGroup() as group:
                 if server is not None:
                     group.create_task(self._serve(server))
                 if not ipaddress.ip_address(self.record.listen_address).is_unspecified:
-                    group.create_task(self._serve_in_mesh())
-                group.create_task(self.firewall.run(self._members))
+                    group.create_task(supervisor.supervise("agent port in the mesh", self._serve_in_mesh))
+                group.create_task(supervisor.supervise("firewall", partial(self.firewall.run, self._members)))
                 group.create_task(self.role.run())
                 await self._retry_step(self._recover, SwarmError, OSError)
-                group.create_task(self.assigned.networks.run())
-                group.create_task(self.data_plane.watch_mesh(self.session.describe))
-                group.create_task(self.proxy.run())
-                group.create_task(self.assigned.proxy.run())
-                group.create_task(self.assigned.interest.run(self.session.want))
-                group.create_task(self.session.run())
-                group.create_task(self.primaries.run())
-                group.create_task(self.kept_images.run(self.assigned.ready.wait))
-                group.create_task(self._leases.run())
-                group.create_task(self._watch_ports())
-                group.create_task(self._watch_host())
-                if self._parts.probes is not None:
-                    group.create_task(self._parts.probes.run(self._paths, self._neighbours))
+                group.create_task(supervisor.run(self._loops(), fatal=(NodeRemoved,)))
         finally:
             await self.tasks.close()
             await self._leases.tidy()
             await self.assigned.written()
             if server is not None:
                 await server.stop()
+
+    def _loops(self) -> dict[str, Loop]:
+        """The loops that start after the recovery."""
+        loops: dict[str, Loop] = {
+            "networks": self.assigned.networks.run,
+            "mesh": partial(self.data_plane.watch_mesh, self.session.describe),
+            "proxy": self.proxy.run,
+            "routes": self.assigned.proxy.run,
+            "large services": partial(self.assigned.interest.run, self.session.want),
+            "session": self.session.run,
+            "volume copies": self.primaries.run,
+            "kept images": partial(self.kept_images.run, self.assigned.ready.wait),
+            "volume leases": self._leases.run,
+            "port conflicts": self._watch_ports,
+            "host checks": self._watch_host,
+            "failure reports": self._report_failed_loops,
+        }
+        if self._parts.probes is not None:
+            loops["path probes"] = partial(self._parts.probes.run, self._paths, self._neighbours)
+        return loops
+
+    async def _report_failed_loops(self) -> None:
+        """Apart from the host checks, which may be the loop that fails."""
+        while True:
+            await self._parts.supervisor.changed.wait()
+            self.session.describe()
 
     async def _retry_step(self, step: Callable[[], Awaitable[None]], *errors: type[Exception]) -> None:
         """Repeats a step of the start until it succeeds. Meanwhile the node's state shows the problem."""
@@ -311,7 +328,7 @@ class Member:
         )
         description.data_path_address = record.data_path_address
         description.port_conflicts.extend(conflict_messages(self._port_conflicts))
-        description.problems.extend(self._host_problems.all())
+        description.problems.extend([*self._host_problems.all(), *self._parts.supervisor.problems()])
         return description
 
     async def _watch_ports(self) -> None:

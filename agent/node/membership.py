@@ -55,6 +55,7 @@ class Membership:
         self._file = NodeFile(parts.options.state)
         self._changing = asyncio.Lock()
         self._running: asyncio.Task[None] | None = None
+        self._failed = asyncio.Event()
         self._pending = ""
         self.member: Member | None = None
         self.problem = ""
@@ -80,6 +81,15 @@ class Membership:
             self._running.cancel()
             await asyncio.gather(self._running, return_exceptions=True)
 
+    async def until_failed(self) -> None:
+        """Returns when the membership has failed outside its supervised loops. `problem` says why."""
+        while True:
+            await self._failed.wait()
+            async with self._changing:  # a join that fails undoes itself, and tells its caller
+                if self.state == "error":
+                    return
+                self._failed.clear()
+
     def begin(self, record: NodeRecord) -> Member:
         """Starts a membership whose identity is already on disk."""
         self.member = Member(self._parts, self._file, record, self._add_services)
@@ -97,9 +107,11 @@ class Membership:
         except* SwarmError as errors:
             self.problem = str(first_error(errors))
             log.error("the node stopped working in the swarm: %s", self.problem)
+            self._failed.set()
         except* Exception as errors:
             self.problem = f"the node daemon failed unexpectedly: {first_error(errors)!r}; its log says more"
             log.exception("the node stopped working in the swarm")
+            self._failed.set()
 
     async def _clean_up_after_removal(self) -> None:
         """Stops all tasks and forgets the swarm, because the managers removed this node. Nothing else would stop its
@@ -144,6 +156,7 @@ class Membership:
             or (f"the certificate was not renewed: {refused}" if isinstance(refused, Unauthenticated) else "")
             or (manager.problem if manager is not None else "")  # more precise than "no manager answers"
             or member.session.problem
+            or next((f"this node {each.problem}" for each in self._parts.supervisor.problems()), "")
             or str(member.assigned.networks.error or "")
         )
         with contextlib.suppress(SwarmError):

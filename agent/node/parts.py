@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from swarm.clock import Clock
 from swarm.host.python import python
+from swarm.supervision import Supervisor
 
 from agent.containers.engine import Engine
 from agent.images.interface import ImageStore
@@ -48,6 +49,7 @@ class NodeParts:
     clock: Clock
     rng: random.Random
     use_registry: Callable[[str], None]  # passes the cluster's default registry to the image store
+    supervisor: Supervisor
     peers: Peers | None = None  # without it, the node exchanges no images with others
     probes: PathProbes | None = None  # without it, the node does not check the paths to others
     counters: TaskCounters = field(default_factory=TaskCounters)

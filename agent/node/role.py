@@ -59,9 +59,7 @@ class NodeRole:
         return Role.MANAGER if self._tls.locked_manager.exists() else self._tls.read().peer.role
 
     async def run(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._keep_certificate())
-            group.create_task(self._keep_manager())
+        await self._parts.supervisor.run({"certificate renewal": self._keep_certificate, "role": self._keep_manager})
 
     # ------------------------------------------------------------------------------------------- what managers want
 
@@ -143,7 +141,7 @@ class NodeRole:
 
     async def _run_manager(self) -> None:
         self.manager = manager = self._new_manager()
-        running = asyncio.create_task(manager.run())
+        running = asyncio.create_task(self._parts.supervisor.supervise("manager process", manager.run))
         try:
             while await self._is_manager():
                 await self._changed.wait()

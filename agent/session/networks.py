@@ -68,6 +68,7 @@ class NetworkApplier:
         now = asyncio.get_running_loop().time
         next_apply_at = now() - _CREDIT
         delays = _BACKOFF.delays(self._rng)
+        self._wake.set()  # a failed run may have left a view
         while True:
             await self._wake.wait()
             self._wake.clear()

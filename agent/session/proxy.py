@@ -97,16 +97,25 @@ class ProxyApplier:
         while True:
             await self._submitted.wait()
             self._submitted.clear()
-            mirror = self._mirror
-            position, inputs = (mirror.epoch, mirror.index), (mirror.revision, tuple(mirror.others.values()))
-            if inputs != self._inputs or not self._applied:
-                self._inputs, snapshot = inputs, snapshot_of(mirror, self._me())
-                if self._applied != [snapshot]:
-                    await self._until_networks(position[1])
-                    await self._change(snapshot)
+            try:
+                position = await self._follow(self._mirror)
+            except BaseException:
+                self._applied = []
+                self._submitted.set()  # for the next run
+                raise
             self._position, self._hangs = position, False
             self._is_off = self._applied == [None] and not self._submitted.is_set()
             self._on_progress()
+
+    async def _follow(self, mirror: Mirror) -> tuple[int, int]:
+        """Returns the epoch and the index that the proxy has reached."""
+        position, inputs = (mirror.epoch, mirror.index), (mirror.revision, tuple(mirror.others.values()))
+        if inputs != self._inputs or not self._applied:
+            self._inputs, snapshot = inputs, snapshot_of(mirror, self._me())
+            if self._applied != [snapshot]:
+                await self._until_networks(position[1])
+                await self._change(snapshot)
+        return position
 
     async def _change(self, snapshot: ProxySnapshot | None) -> None:
         self._applied = []

@@ -8,6 +8,7 @@ that the managers still need.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import random
 from collections import Counter
@@ -38,6 +39,7 @@ class TaskSupervisor:
     def __init__(self, host: TaskHost, rng: random.Random) -> None:
         self._host, self._engine, self._backends = host, host.engine, host.backends
         self._epoch = 0
+        self._mirror = Mirror()  # the last one that was applied
         self._rng = rng
         self.workers: dict[str, TaskWorker] = {}  # by id; also those of finished tasks
         self._running: dict[str, asyncio.Task[None]] = {}
@@ -59,6 +61,7 @@ class TaskSupervisor:
 
     def apply(self, mirror: Mirror) -> None:
         """Creates, updates and stops workers to match the tasks in `mirror`."""
+        self._mirror = mirror
         first, self._recovered = self._recovered, None
         for task_id, record in (first or {}).items():
             self._add(task_id, record, mirror)
@@ -75,9 +78,15 @@ class TaskSupervisor:
             self._epoch = mirror.epoch
             self._resend(mirror)
         if first is not None:
-            self._sweep = asyncio.create_task(self._sweep_until_clean())
+            self._sweep = asyncio.create_task(self._host.loops.supervise("leftovers of tasks", self._sweep_until_clean))
 
     def _add(self, task_id: str, record: TaskRecord | None, mirror: Mirror) -> None:
+        self._new_worker(task_id, record, mirror, self._found.pop(task_id, None))
+        self._running[task_id] = asyncio.create_task(self._run(task_id))
+
+    def _new_worker(
+        self, task_id: str, record: TaskRecord | None, mirror: Mirror, found: ContainerState | None
+    ) -> None:
         worker = TaskWorker(task_id, self._host, self, random.Random(self._rng.random()), record)
         task = mirror.tasks.get(task_id)
         self.workers[task_id] = worker
@@ -87,22 +96,33 @@ class TaskSupervisor:
             if record is None and task.status.state >= types.TASK_STATE_ACCEPTED:
                 # The record is lost. Continue from the managers' status, because the state never goes back.
                 worker.record = TaskRecord(task_id, task.status)
-        worker.begin(self._found.pop(task_id, None))
+        worker.begin(found)
         if task is None:
             worker.unassign()
-        self._running[task_id] = asyncio.create_task(self._run(worker))
 
-    async def _run(self, worker: TaskWorker) -> None:
+    async def _run(self, task_id: str) -> None:
+        attempts = itertools.count()
+
+        async def work() -> None:
+            if next(attempts):
+                await self._replace(self.workers[task_id])
+            await self.workers[task_id].run()
+
         try:
-            await worker.run()
-        except Exception:
-            log.exception("task %s: its worker failed; the task is adopted at the agent's next start", worker.task_id)
+            await self._host.loops.supervise(f"task {task_id}", work)
         finally:
-            if worker.container.is_removed:
-                self.workers.pop(worker.task_id, None)
-                self._running.pop(worker.task_id, None)
+            if self.workers[task_id].container.is_removed:
+                del self.workers[task_id], self._running[task_id]
                 if not self.workers:
                     self._emptied.set()
+
+    async def _replace(self, failed: TaskWorker) -> None:
+        """A new worker adopts the task, as after a restart of the agent."""
+        found = await self._engine.found(Owner.TASK)
+        self._engine.forget(failed.container)
+        mirror = self._mirror if failed.is_assigned else Mirror()
+        self._new_worker(failed.task_id, failed.record, mirror, found.get(failed.task_id))
+        self._resend(mirror)
 
     def _resend(self, mirror: Mirror) -> None:
         """Sends statuses again that an earlier agent process did not send, or that a snapshot restore has undone."""

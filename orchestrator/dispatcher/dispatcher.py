@@ -23,6 +23,7 @@ from swarm.clock import Clock, timestamp
 from swarm.ids import IdSource
 from swarm.pulse import Pulse
 from swarm.rpc.call_priority import CallPriority
+from swarm.supervision import Loop
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -76,6 +77,7 @@ class Dispatcher:
         self._sessions: dict[str, Session] = {}
         self._by_node: dict[str, set[str]] = {}
         self._uplink: Uplink | None = None
+        self._previous_leader = ""
         self._leadership_changed = asyncio.Event()
         self._leader_contact = LeaderContact()
         self.dismissed = False  # whether the leader accepts bundles said that this node is no longer a manager
@@ -108,8 +110,10 @@ class Dispatcher:
         The index counts entries that changed nothing, too. Managers must agree on it, because an agent refuses state
         that is older than what it has seen.
         """
+        if self._watch is None:  # the loop that follows the store waits for its start
+            return self.mirrors.index
         index = self._store.snapshot().index
-        events = self._watch.take() if self._watch is not None else None
+        events = self._watch.take()
         if events is not None:
             self._apply_events(events)
         return max(index, self.mirrors.index)
@@ -295,23 +299,27 @@ class Dispatcher:
         """Call this when the leadership changes, and when a leader's address may have changed."""
         self._leadership_changed.set()
 
-    async def run(self) -> None:
-        """Runs until cancelled."""
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._follow_store())
-            group.create_task(self._send_implicit_acks())
-            group.create_task(self._send())
-            group.create_task(self._follow_leadership())
-            group.create_task(self._watch_leader())
+    def loops(self) -> dict[str, Loop]:
+        """The background loops, for a supervisor."""
+        return {
+            "assignments": self._follow_store,
+            "network acknowledgements": self._send_implicit_acks,
+            "send queue": self._send,
+            "node reports": self._follow_leadership,
+            "leader contact": self._watch_leader,
+        }
 
     async def _follow_store(self) -> None:
         snapshot, watch = self._store.watch()
-        with watch:
-            self._watch = watch
+        self._watch = watch
+        try:
             self._apply_events(Events(snapshot, None))
             del snapshot  # or it would stay in memory forever
             async for events in watch:
                 self._apply_events(events)
+        finally:
+            self._watch = None
+            watch.close()
 
     def _apply_events(self, events: Events) -> None:
         keys = None if events.changes is None else [(change.kind, change.id) for change in events.changes]
@@ -439,15 +447,16 @@ class Dispatcher:
 
     async def _follow_leadership(self) -> None:
         """Runs one uplink at a time: the one for the current leadership."""
-        previous_leader = ""
         while True:
             self._leadership_changed.clear()
             leadership = self._leadership()
-            uplink = self._make_uplink(self, leadership, previous_leader)
+            uplink = self._make_uplink(self, leadership, self._previous_leader)
             work = None if uplink is None else self._use(uplink, leadership)
-            await for_leadership(leadership, work, self._leadership, self._leadership_changed)
-            self._uplink = None
-            previous_leader = leadership.leader_id or previous_leader
+            try:
+                await for_leadership(leadership, work, self._leadership, self._leadership_changed)
+            finally:
+                self._uplink = None
+                self._previous_leader = leadership.leader_id or self._previous_leader
 
     async def _use(self, uplink: Uplink, leadership: Leadership) -> None:
         if leadership.is_leader:

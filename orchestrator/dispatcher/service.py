@@ -28,7 +28,7 @@ from orchestrator.store import Store, Transactions
 
 
 class DispatcherService:
-    """Call `register` before the server of the cluster port starts, then `hub.run` for as long as the manager lives."""
+    """Call `register` before the server of the cluster port starts, then run `hub.loops` while the manager lives."""
 
     def __init__(
         self,

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from swarm.clock import timestamp
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import HostProblem
 
 from orchestrator.consensus import ConsensusStatus
 
@@ -37,6 +38,8 @@ class Observed:
     losses: Mapping[str, int] = field(default_factory=dict)  # node id → how often the node went down recently
     undelivered: str = ""  # why notifications do not arrive
     failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
+    # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
+    problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)
 
 
 def finding(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from swarm.clock import seconds_of
 from swarm.feature_levels import FIREWALL, level_of_node
@@ -38,8 +38,9 @@ def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterato
         state = _state(node, now)
         if state is not None and node.id not in lost:
             yield state
+        yield from _host_problems(node, observed.problems.get(node.id, ()))
         if node.status.state == types.NODE_STATE_READY:
-            yield from _reported(node)
+            yield from _port_conflicts(node)
             if (
                 snapshot.cluster is not None
                 and snapshot.cluster.spec.firewall
@@ -87,23 +88,27 @@ def _state(node: types.Node, now: float) -> Finding | None:
     return finding("node", name, kind, problem, advice, severity=severity, since=since)
 
 
-def _reported(node: types.Node) -> Iterator[Finding]:
-    name = node_name(node)
-    for problem in node.description.problems:
+def _host_problems(node: types.Node, observed: Sequence[types.HostProblem]) -> Iterator[Finding]:
+    reported = node.description.problems if node.status.state == types.NODE_STATE_READY else ()
+    known = {problem.kind for problem in observed}
+    for problem in (*observed, *(each for each in reported if each.kind not in known)):
         full = problem.kind == DISK_FULL
         yield finding(
             "node",
-            name,
+            node_name(node),
             problem.kind,
             problem.problem + (", so it gets no new tasks" if full else ""),
             problem.advice,
             severity=CRITICAL if full else WARNING,
             since=seconds_of(problem.since),
         )
+
+
+def _port_conflicts(node: types.Node) -> Iterator[Finding]:
     for conflict in node.description.port_conflicts:
         yield finding(
             "node",
-            name,
+            node_name(node),
             f"port-{conflict.port}",
             f"does not forward the published port {conflict.port}: {conflict.program} uses it",
             "stop that program, or publish another port",

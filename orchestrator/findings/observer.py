@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 
 from swarm.clock import Clock
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.traffic_pb2 import Traffic
+from swarm.v1.types_pb2 import HostProblem
 
 from orchestrator.consensus import Consensus
 from orchestrator.findings import Observed, all_findings
@@ -24,7 +25,14 @@ TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
 class Observer:
     """`undelivered` says why notifications do not arrive. The notifier sets it."""
 
-    def __init__(self, store: Store, consensus: Consensus, clock: Clock) -> None:
+    def __init__(
+        self,
+        store: Store,
+        consensus: Consensus,
+        clock: Clock,
+        problems: Callable[[], Mapping[str, Sequence[HostProblem]]] = dict,
+    ) -> None:
+        self._problems = problems
         self._store = store
         self._consensus = consensus
         self._clock = clock
@@ -33,7 +41,13 @@ class Observer:
 
     def observed(self) -> Observed:
         lost = losses(self._store.history, self._clock.wall())
-        return Observed(self._consensus.status(), losses=lost, undelivered=self.undelivered, failing=self._failing)
+        return Observed(
+            self._consensus.status(),
+            losses=lost,
+            undelivered=self.undelivered,
+            failing=self._failing,
+            problems=self._problems(),
+        )
 
     async def watch_traffic(self, read: Callable[[Snapshot], Awaitable[Traffic]]) -> None:
         """Runs on every manager, so that a new leader has the same findings as the old one."""

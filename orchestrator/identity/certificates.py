@@ -117,6 +117,8 @@ class UnlistedCertificates:
 
     async def run(self) -> None:
         """Writes the list while this manager leads."""
+        if self._used:  # left by a run that failed
+            self._noticed.set()
         while True:
             await self._noticed.wait()
             self._noticed.clear()

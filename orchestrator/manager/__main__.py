@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import random
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
@@ -79,13 +80,15 @@ def _run(options: RunOptions) -> None:
 
 async def _manager(options: RunOptions) -> None:
     from swarm.host import stalls
+    from swarm.supervision import Supervisor
 
     from orchestrator.manager.autolock import wait_until_unlocked
     from orchestrator.manager.process import Manager
 
     with stalls.reported(asyncio.get_running_loop()):
         keys, ready_fd = await wait_until_unlocked(options.paths, options.ready_fd)
-        await Manager(replace(options, ready_fd=ready_fd), keys).run()
+        supervisor = Supervisor("manager", SystemClock(), random.Random())
+        await Manager(replace(options, ready_fd=ready_fd), keys, supervisor).run()
 
 
 def exit_code(error: SwarmError) -> int:

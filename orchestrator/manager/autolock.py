@@ -84,6 +84,8 @@ class AutoLock:
                 finally:
                     if renewing is not None:
                         await cancelled(renewing)
+                if renewing is not None and not renewing.cancelled():
+                    renewing.result()  # raises its error
 
     async def _reconcile(self) -> None:
         while True:

@@ -41,15 +41,17 @@ class Joining:
     _: KW_ONLY
     leaderless_timeout: float = LEADERLESS_TIMEOUT
 
+    def __post_init__(self) -> None:
+        self._changed = asyncio.Event()
+        self.consensus.on_leadership(lambda _: self._changed.set())
+        self.consensus.on_members(lambda _: self._changed.set())
+
     async def run(self) -> None:
         """Runs until cancelled."""
-        changed = asyncio.Event()
-        self.consensus.on_leadership(lambda _: changed.set())
-        self.consensus.on_members(lambda _: changed.set())
         delays = _JOIN_BACKOFF.delays(self.rng)
         named = False
         while True:
-            changed.clear()
+            self._changed.clear()
             before, named = named, self.consensus.member in self.consensus.members()
             if named:
                 if not before:
@@ -58,7 +60,7 @@ class Joining:
                 leaderless = not self.consensus.leadership().leader_id
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self.leaderless_timeout if leaderless else None):
-                        await changed.wait()
+                        await self._changed.wait()
                     continue
             try:
                 await self._ask()

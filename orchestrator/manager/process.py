@@ -28,8 +28,10 @@ from swarm.host.labs import in_lab
 from swarm.identity.peers import Peer, Role, check_authority, check_not_revoked
 from swarm.identity.tokens import new_secret
 from swarm.ids import id_source, stocked_id_source
+from swarm.names import MANAGER_PROBLEMS
 from swarm.rpc.probe import Probe
 from swarm.rpc.servers import RpcServer
+from swarm.supervision import Loop, Supervisor
 from swarm.v1.control_pb2_grpc import add_ManagerLockServicer_to_server
 from swarm.v1.enrolment_pb2_grpc import add_CertificatesServicer_to_server, add_EnrolmentServicer_to_server
 from swarm.v1.image_peers_pb2_grpc import add_ImageTrackerServicer_to_server
@@ -59,13 +61,14 @@ from orchestrator.identity.revocation import check_history, is_demoted, is_revok
 from orchestrator.identity.rotation import RotationKeeper
 from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.backups import Backups
-from orchestrator.manager.bootstrap import commit_bootstrap, is_bootstrapping
+from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, is_bootstrapping
 from orchestrator.manager.images import AgentImages
 from orchestrator.manager.joining import Joining
 from orchestrator.manager.judge import Judge
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.leadership import LeaderWork
 from orchestrator.manager.options import RunOptions
+from orchestrator.manager.problems import publish_problems
 from orchestrator.manager.roles import RoleKeeper
 from orchestrator.manager.scheduled_backups import ScheduledBackups
 from orchestrator.manager.serving import until_served
@@ -87,12 +90,13 @@ ASK_TIMEOUT = 3.0  # seconds in which another manager must report its feature le
 class Manager:
     """One manager. `run` returns after SIGTERM or SIGINT, and raises if the manager cannot continue."""
 
-    def __init__(self, options: RunOptions, keys: ManagerKeys) -> None:
+    def __init__(self, options: RunOptions, keys: ManagerKeys, supervisor: Supervisor) -> None:
         """Raises FailedPrecondition if `keys` are not a manager's, HistoryCut if the swarm continued without this one."""
         paths = options.paths
         if paths.superseded.exists():
             raise HistoryCut(paths.superseded.read_text().strip())
         self._options = options
+        self._supervisor = supervisor
         self._clock = SystemClock()
         self._rng = random.Random()
         self._keys = self._tls = keys
@@ -109,7 +113,7 @@ class Manager:
         self._transactions = Transactions(self.consensus, self.store, proposer=self._node_id, clock=self._clock)
         self._channels = PeerChannels(self._tls)
         self._images = AgentImages(options.agent_socket)
-        self._observer = Observer(self.store, self.consensus, self._clock)
+        self._observer = Observer(self.store, self.consensus, self._clock, lambda: {me.name: supervisor.problems()})
         self._notifier = Notifier(
             self.store, self._transactions, self.consensus, self._observer, clock=self._clock, rng=self._rng
         )
@@ -131,25 +135,26 @@ class Manager:
         self._leader_work = LeaderWork(
             self.consensus.leadership,
             self._prepare_to_lead,
-            [
-                self._control_loop,
-                self._record_leadership,
-                RoleKeeper(self.store, self._transactions, self.consensus, self._node_id).run,
-                self._make_feature_keeper().run,
-                RotationKeeper(self.store, self._transactions, clock=self._clock, new_secret=new_secret).run,
-                self._notifier.run,
-                self._unlisted.run,
-                self._tracker.run,
-                Judge(self.store, self._transactions, self._channels.to_agent, self._clock).run,
-                CertificateKeeper(
+            {
+                "scheduling": self._control_loop,
+                "leader event": self._record_leadership,
+                "roles": RoleKeeper(self.store, self._transactions, self.consensus, self._node_id).run,
+                "feature level": self._make_feature_keeper().run,
+                "CA rotation": RotationKeeper(
+                    self.store, self._transactions, clock=self._clock, new_secret=new_secret
+                ).run,
+                "notifications": self._notifier.run,
+                "user certificates": self._unlisted.run,
+                "image tracker": self._tracker.run,
+                "update verdicts": Judge(self.store, self._transactions, self._channels.to_agent, self._clock).run,
+                "site certificates": CertificateKeeper(
                     self.store, self._transactions, clock=self._clock, ids=id_source(), in_lab=in_lab()
                 ).run,
-                ScheduledBackups(
+                "backups": ScheduledBackups(
                     self.store, self._transactions, self._channels.to_agent, self._backups.saved, self._clock
                 ).run,
-            ],
-            monotonic=self._clock.monotonic,
-            rng=self._rng,
+            },
+            supervisor,
         )
         self.consensus.on_leadership(self._leader_work.leadership_changed)
         self.consensus.on_leadership(self._log_leadership)
@@ -328,32 +333,38 @@ class Manager:
         self._cluster.listen_tls(join_address(options.listen, options.cluster_port), self._tls)
         self._enrolment.listen_tls(join_address(options.listen, options.enrolment_port), self._tls)
         self._local.listen_unix(options.paths.control_socket)
-        monitoring = self._make_monitoring()
+        loops = self._loops()
         tasks: list[asyncio.Task[None]] = []
         try:
             await self._cluster.start()
             await self.consensus.start()
             collector.exempt_store()
-            coroutines = [
-                self._dispatcher.hub.run(),
-                self._leader_work.run(),
-                Joining(self.consensus, options.join, self._tls, self._rng).run(),
-                self._health.watch(self.store, self._clock),
-                self._health.keep(),
-                self._observer.watch_traffic(partial(read_traffic, agent_channel=self._channels.to_agent)),
-                footprint.keep_small(),
-                self._notifier.watch_leader(self._node_id),
-                AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run(),
-            ]
-            if monitoring is not None:
-                coroutines.append(monitoring.run())
-            tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
+            tasks.append(asyncio.create_task(self._supervisor.run(loops, fatal=(ClusterLost,))))
             await self._enrolment.start()
             await self._local.start()
             tasks.append(asyncio.create_task(self._announce_ready()))
             await self._until_stopped(tasks)
         finally:
             await self._shut_down(tasks)
+
+    def _loops(self) -> dict[str, Loop]:
+        """The loops that run whether this manager leads or not."""
+        read = partial(read_traffic, agent_channel=self._channels.to_agent)
+        loops: dict[str, Loop] = {
+            **self._dispatcher.hub.loops(),
+            "leadership": self._leader_work.run,
+            "Raft membership": Joining(self.consensus, self._options.join, self._tls, self._rng).run,
+            "health samples": partial(self._health.watch, self.store, self._clock),
+            "health history": self._health.keep,
+            "traffic": partial(self._observer.watch_traffic, read),
+            "garbage collection": footprint.keep_small,
+            "leader alerts": partial(self._notifier.watch_leader, self._node_id),
+            "autolock": AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run,
+            "failure reports": partial(publish_problems, self._supervisor, self._options.paths.run / MANAGER_PROBLEMS),
+        }
+        if (monitoring := self._make_monitoring()) is not None:
+            loops["metrics"] = monitoring.run
+        return loops
 
     def _manager_addresses(self) -> list[str]:
         """The addresses of all managers, with this one first."""

@@ -24,6 +24,7 @@ NEXT_ADDRESS_DELAY = 0.25  # seconds after which a host's next address is tried 
 
 STATE_DIRECTORY = Path("/var/lib/swarm")
 RUN_DIRECTORY = Path("/run/swarm")
+MANAGER_PROBLEMS = "manager.problems"  # in the run directory: a NodeDescription, from the manager for its agent
 CONTROL_SOCKET = "control.sock"  # of the manager, in the run directory
 NODE_SOCKET = "swarmd.sock"  # of the agent, in the run directory
 SOCKET_GROUP = "swarm"

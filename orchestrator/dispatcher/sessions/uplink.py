@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
@@ -12,8 +11,6 @@ from swarm.rpc.cancellation import cancelled
 from orchestrator.consensus import Leadership
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.sessions.session import Session
-
-log = logging.getLogger(__name__)
 
 RETRY = 0.5  # seconds to wait after an uplink failed
 
@@ -53,17 +50,16 @@ class Uplink(Protocol):
 async def for_leadership(
     known: Leadership, work: Coroutine[Any, Any, None] | None, current: Callable[[], Leadership], changed: asyncio.Event
 ) -> None:
-    """Runs `work` until the leadership differs from `known`. Returns after a delay if the work fails."""
+    """Runs `work` until the leadership differs from `known`. Raises its error, or returns after a delay if it returns."""
     another = asyncio.create_task(_leadership_change(known, current, changed))
     running = [asyncio.create_task(work)] if work is not None else []
     try:
         await asyncio.wait({another, *running}, return_when=asyncio.FIRST_COMPLETED)
         if not another.done():
+            running[0].result()
             await asyncio.wait({another}, timeout=RETRY)
     finally:
-        for result in await cancelled(another, *running):
-            if isinstance(result, Exception):
-                log.error("the dispatcher's uplink failed and is restarted", exc_info=result)
+        await cancelled(another, *running)
 
 
 async def _leadership_change(known: Leadership, current: Callable[[], Leadership], changed: asyncio.Event) -> None:

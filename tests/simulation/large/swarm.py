@@ -27,6 +27,7 @@ from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.dispatcher.relay.client import RelayClient
 from orchestrator.dispatcher.relay.server import RelayServicer
 from orchestrator.store import Create, Store, Transactions
+from tests.support.supervision import StrictSupervisor
 from tests.support.virtual_time import PROCESS
 from tests.support.waiting import until
 from tests.unit.orchestrator.dispatcher.managers import Log, View
@@ -90,7 +91,7 @@ class Manager:
         )
         view.on_leadership(self.hub.leadership_changed)
         self.relays = RelayServicer(self.hub, lambda: self.leading)
-        self.start(self.hub.run())
+        self.start(StrictSupervisor().run(self.hub.loops()))
 
     def start(self, coroutine):
         self.tasks.append(self.swarm.loop.start(self.name, coroutine))

@@ -12,6 +12,7 @@ from orchestrator.consensus import Leadership
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.sessions.send_queue import MAX_PAUSE
 from orchestrator.store import Create, SetTaskStatus
+from tests.support.supervision import StrictSupervisor
 from tests.support.virtual_time import VirtualLoop
 from tests.unit.orchestrator.dispatcher.worlds import BACK, World, task
 
@@ -40,7 +41,7 @@ async def receivers_during_a_deployment():
         clock=loop,
         ids=id_source(),
     )
-    running, outboxes = asyncio.create_task(hub.run()), {}
+    running, outboxes = asyncio.create_task(StrictSupervisor().run(hub.loops())), {}
     await asyncio.sleep(1)
     for number in range(1, NODES + 1):
         outboxes[f"n{number}"] = outbox = hub.begin(f"n{number}", dispatcher.SessionHello()).outbox

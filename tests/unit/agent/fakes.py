@@ -17,6 +17,7 @@ from pathlib import Path
 from swarm.errors import NotFound, SwarmError
 from swarm.packing import packed
 from swarm.specs.ports import PortKey
+from swarm.supervision import Supervisor
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
@@ -502,6 +503,7 @@ class FakeHost:
                     hostname="host", address="192.0.2.7", os="linux", architecture="amd64"
                 ),
                 last_line=self.last_line,
+                loops=Supervisor("swarmd", self.clock, random.Random(7)),
                 counters=self.counters,
             ),
             random.Random(7),

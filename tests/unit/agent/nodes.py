@@ -10,6 +10,7 @@ from typing import Any
 
 from swarm.errors import NodeRemoved
 from swarm.identity.peers import Peer, TlsFiles
+from swarm.supervision import Supervisor
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -75,6 +76,7 @@ class Node:
         self.registries: list[str] = []
         self.may_serve = asyncio.Event()
         self.may_serve.set()
+        parts.setdefault("supervisor", Supervisor("swarmd", self.host.clock, random.Random(1)))
         self.parts = NodeParts(
             self.options,
             self.host.engine(),

@@ -12,6 +12,7 @@ import pytest
 from swarm.clock import SystemClock
 from swarm.errors import ResourceExhausted
 from swarm.rpc.servers import RpcServer
+from swarm.supervision import Supervisor
 
 from agent.daemon import Daemon
 from agent.host import mounting
@@ -22,7 +23,7 @@ from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost
 
 
-def daemon_of(tmp_path: Path) -> Daemon:
+def daemon_of(tmp_path: Path, supervisor: Supervisor | None = None) -> Daemon:
     host = FakeHost(tmp_path)
     return Daemon(
         Options(state=tmp_path / "state", run=tmp_path / "run", metrics=""),
@@ -32,6 +33,7 @@ def daemon_of(tmp_path: Path) -> Daemon:
         clock=SystemClock(),
         rng=random.Random(1),
         use_registry=lambda _: None,
+        supervisor=supervisor or Supervisor("swarmd", host.clock, random.Random(1)),
     )
 
 

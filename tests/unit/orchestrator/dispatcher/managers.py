@@ -28,6 +28,7 @@ from orchestrator.dispatcher.session_service import NodeRates
 from orchestrator.identity.authority import RootAuthority
 from orchestrator.store import Store, Transactions
 from tests.support.consensus import LocalConsensus
+from tests.support.supervision import StrictSupervisor
 from tests.unit.orchestrator.dispatcher.worlds import ReferenceMirror
 
 DEADLINE = 20.0  # seconds for anything to happen that should
@@ -105,7 +106,7 @@ class Manager:
 
     async def start(self) -> None:
         await self.server.start()
-        self.task = asyncio.create_task(self.service.hub.run())
+        self.task = asyncio.create_task(StrictSupervisor().run(self.service.hub.loops()))
 
     async def stop(self) -> None:
         if self.task is None:

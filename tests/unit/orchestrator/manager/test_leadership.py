@@ -6,7 +6,9 @@ import asyncio
 import random
 
 import pytest
+from swarm.clock import SystemClock
 from swarm.errors import Unavailable
+from swarm.supervision import Supervisor
 
 from orchestrator.manager.bootstrap import ClusterLost
 from orchestrator.manager.leadership import LeaderWork
@@ -49,9 +51,8 @@ def work_of(world: World, recorder: Recorder) -> LeaderWork:
     work = LeaderWork(
         world.log.leadership,
         recorder.prepare,
-        [recorder.task],
-        monotonic=asyncio.get_running_loop().time,
-        rng=random.Random(1),
+        {"task": recorder.task},
+        Supervisor("manager", SystemClock(), random.Random(1)),
     )
     world.log.on_leadership(work.leadership_changed)
     return work
@@ -84,11 +85,11 @@ async def test_another_term_of_the_same_leader_starts_over() -> None:
     await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_a_task_that_fails_is_begun_again() -> None:
+async def test_a_task_that_fails_is_begun_again_alone() -> None:
     world, recorder = World(), Recorder()
     recorder.failure = RuntimeError("a defect")
     running = asyncio.create_task(work_of(world, recorder).run())
-    await until(lambda: recorder.events == ["prepare", "begin", "end", "prepare", "begin"])
+    await until(lambda: recorder.events == ["prepare", "begin", "end", "begin"])
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 

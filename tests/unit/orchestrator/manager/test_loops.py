@@ -1,0 +1,61 @@
+"""Each background loop of a real manager fails once."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+
+import pytest
+from swarm.rpc.cancellation import cancelled
+from swarm.rpc.channels import open_local
+from swarm.v1.control_pb2 import CreateNetworkRequest
+from swarm.v1.overview_pb2 import GetStatusRequest
+from swarm.v1.overview_pb2_grpc import OverviewStub
+from swarm.v1.types_pb2 import NetworkSpec
+
+from agent.node.manager_process import ManagerProcess
+from agent.node.options import Options
+from orchestrator.manager.autolock import wait_until_unlocked
+from orchestrator.manager.options import parse
+from orchestrator.manager.process import Manager
+from orchestrator.store import collector
+from tests.support.supervision import FaultySupervisor
+from tests.support.waiting import TIMEOUT, until
+from tests.unit.orchestrator.manager.processes import Host, free_port
+
+
+@pytest.mark.slow
+async def test_each_loop_restarts_alone_and_is_reported(
+    hosts: Callable[[str], Host], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(collector, "exempt_store", lambda: None)  # it would outlast the test
+    host, supervisor = hosts("m1"), FaultySupervisor("manager")
+    host.init()
+    host.run.mkdir(parents=True, exist_ok=True)
+    ports = f"--enrolment-port={host.enrolment}", f"--metrics=127.0.0.1:{free_port()}"
+    options = parse(["run", *host.common, "--listen=127.0.0.1", *ports])
+    keys, _ = await wait_until_unlocked(options.paths, None)
+    manager = Manager(options, keys, supervisor)
+    seen_by_agent = ManagerProcess(Options(state=host.state, run=host.run), list, random.Random(1), program=())
+    running = asyncio.create_task(manager.run())
+    try:
+        await until(lambda: "backups" in supervisor.running and "leader event" not in supervisor.running)
+        names = set(supervisor.running) - {"leadership", "feature level"}
+        assert {"scheduling", "site certificates", "assignments", "metrics"} < names
+        for name in sorted(names):
+            assert await supervisor.fail(name) == {name}
+        await supervisor.fail("leadership")  # it runs the leader's loops
+        await until(lambda: supervisor.running.keys() > names)
+
+        async with open_local(options.paths.control_socket) as channel:
+            status = await OverviewStub(channel).GetStatus(GetStatusRequest(), timeout=TIMEOUT)
+        (found,) = (each for each in status.findings if each.kind == "manager-loop-failed")
+        assert (found.name, found.note) == ("m1", False) and "Input/output error" in found.problem
+        assert [each.kind for each in seen_by_agent.failed_loops()] == [found.kind]
+        async with host.control() as stub:
+            await stub.CreateNetwork(CreateNetworkRequest(spec=NetworkSpec(name="later")), timeout=TIMEOUT)
+        await until(lambda: manager.store.snapshot().networks.by_name("later").subnet)
+    finally:
+        await cancelled(running, grace_period=TIMEOUT)
+    assert not seen_by_agent.failed_loops()
