@@ -55,6 +55,7 @@ from agent.node.membership import Membership
 from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.node.paths import PathProbes
+from agent.node.routing import follow_routes
 from agent.proxy.configuration import CHROOT
 from agent.proxy.proxy import PROXY_DIRECTORY, Proxy
 from agent.proxy.traffic.access_log import AccessLog
@@ -132,6 +133,7 @@ class Daemon:
             use_registry=use_registry,
             supervisor=supervisor,
             peers=peers,
+            follow_routes=follow_routes,
             probes=PathProbes(data_plane.overlays),
             counters=self._metrics.tasks,
             freezer=freezer,

@@ -37,6 +37,7 @@ MARK_MASK = 0xFF000000
 INGRESS_ROUTES = 5353  # routing table inside a container, for replies from published ports
 INGRESS_RULE_PRIORITY = 100
 REMOVAL_GROUP = 0x53574D00  # interface group that the kernel deletes in one step
+ROUTE_PROTOCOL = 0x53  # marks our route to the public address of a host behind 1:1 NAT
 MAX_ZONE = 65535
 
 

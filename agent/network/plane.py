@@ -41,7 +41,7 @@ from agent.network.container.rules import Rules
 from agent.network.container.sandboxes import Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
 from agent.network.dns.records import hosts_file, network_records, resolv_conf, searched_by_resolver
-from agent.network.host import devices, verification
+from agent.network.host import devices, routes, verification
 from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.host.rules import publishers
 from agent.network.interface import ContainerNetwork
@@ -432,7 +432,9 @@ class LinuxDataPlane:
 
     async def used_subnets(self) -> set[str]:
         with as_swarm_error("the routes of this host cannot be listed"):
-            found = await self._threads.run(bridge_devices.used_subnets)
+            found = {str(one.subnet) for one in await self._threads.run(routes.networks)}
+        peers = self._view.peers.values() if self._view is not None else ()
+        found |= {one for peer in peers for one in (peer.address, peer.data_path_address) if one and ":" not in one}
         return found | {overlay.subnet for overlay in self._overlay_plane.overlays.values()}
 
     async def link_mtu(self) -> int:

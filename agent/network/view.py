@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -20,11 +20,18 @@ class OverlayView:
 
     def serving(self) -> dict[str, list[str]]:
         """The addresses of the serving tasks, by service id."""
-        found: dict[str, list[str]] = {}
-        for endpoint in self.endpoints:
-            if endpoint.serving:
-                found.setdefault(endpoint.service_id, []).append(endpoint.address)
-        return found
+        return _by_service(one for one in self.endpoints if one.serving)
+
+    def backends(self) -> dict[str, list[str]]:
+        """Like `serving`, but a service without a serving task has its starting ones."""
+        return _by_service(one for one in self.endpoints if one.starting) | self.serving()
+
+
+def _by_service(endpoints: Iterable[dispatcher.Endpoint]) -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for endpoint in endpoints:
+        found.setdefault(endpoint.service_id, []).append(endpoint.address)
+    return found
 
 
 @dataclass(frozen=True)

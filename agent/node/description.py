@@ -19,6 +19,7 @@ from swarm.specs.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
+from agent.network.host.routes import address_behind
 from agent.network.ipv6 import addresses as ipv6
 
 _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2  # linux/in6.h: prefer a stable address to a temporary one
@@ -156,16 +157,20 @@ def data_path(text: str, advertised_address: str) -> str:
     return address
 
 
-def check_listening(address: str) -> None:
+def check_listening(address: str, advertised_address: str = "") -> None:
     """Raises InvalidArgument if servers cannot listen at `address`. An empty one means all addresses."""
     if not address:
         return
     try:
-        ipaddress.ip_address(address)
+        is_everywhere = ipaddress.ip_address(address).is_unspecified
     except ValueError as error:
         raise InvalidArgument(
             f"the address to listen at, {address!r}, is not an IP address; give one of this host's, without a port"
         ) from error
+    if not is_everywhere and advertised_address and address_behind(advertised_address):
+        raise InvalidArgument(
+            f"{advertised_address} is on no interface, so this host must listen at all addresses; leave out --listen-addr"
+        )
     _check_bindable(address, "listen at", "--listen-addr, or leave it out to listen at all of them")
 
 

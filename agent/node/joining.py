@@ -28,6 +28,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
+from agent.network.host.routes import address_behind, networks
 from agent.node import description
 from agent.node.manager_process import ManagerProcess
 from agent.node.membership import READY_TIMEOUT, Membership, advertised_address
@@ -35,6 +36,7 @@ from agent.node.offline import run_offline
 from agent.node.options import Options
 from agent.node.record import NodeRecord
 from agent.node.role import cluster_address
+from agent.node.routing import reported
 
 _AVAILABILITY = {
     types.AVAILABILITY_PAUSE: "pause",
@@ -46,7 +48,7 @@ async def init(membership: Membership, request: node.InitRequest) -> node.InitRe
     """Creates a swarm with this node as its first manager."""
     membership.refuse_members()
     address = advertised_address(request.advertise_address)
-    description.check_listening(request.listen_address)
+    description.check_listening(request.listen_address, address)
     data_path = description.data_path(request.data_path_address, address)
     needs_mesh = ":" in (data_path or address) and address != "::1"  # plain tunnels have only IPv4
     for_ipv6 = needs_mesh and not (request.spec.encryption.enabled or request.never_encrypt)
@@ -64,6 +66,7 @@ async def init(membership: Membership, request: node.InitRequest) -> node.InitRe
         manager_token=tokens.manager,
         address=join_address(address, ENROLMENT_PORT),
         encrypted_for_ipv6=for_ipv6,
+        local_address=address_behind(address),
     )
 
 
@@ -74,7 +77,8 @@ async def _bootstrap(options: Options, request: node.InitRequest, address: str, 
         spec.flush()
         availability = _AVAILABILITY.get(request.availability, "active")
         arguments = ("--spec", spec.name, "--availability", availability, "--data-path-addr", data_path)
-        made = await run_offline("init", options, address, *arguments)
+        avoided = [f"--host-network={subnet}" for subnet in reported(await asyncio.to_thread(networks))]
+        made = await run_offline("init", options, address, *arguments, *avoided)
     return NodeRecord(
         made["node_id"],
         made["cluster_id"],
@@ -96,9 +100,11 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
     address = advertised_address(
         request.advertise_address or await asyncio.to_thread(description.towards, request.addresses[0])
     )
-    description.check_listening(request.listen_address)
+    description.check_listening(request.listen_address, address)
     if request.behind_nat and request.data_path_address:
         raise InvalidArgument("a host behind NAT has no address for --data-path-addr; leave one of the two flags out")
+    if request.behind_nat:
+        description.check_own(address)
     data_path = description.data_path(request.data_path_address, address)
     async with membership.entering("joining a swarm"):
         async with membership.undone_on_failure():
@@ -128,25 +134,32 @@ async def join(membership: Membership, request: node.LocalJoinRequest) -> node.L
                 "it keeps trying"
             ) from error
     state = membership.local_state()
-    if not request.behind_nat and ipaddress.ip_address(address).is_private:
+    if not request.behind_nat and (ipaddress.ip_address(address).is_private or address_behind(address)):
         source = await joining.source_seen(joined.managers, membership.tls.read())
         state.warning = _nat_warning(address, source)
     return state
 
 
 def _nat_warning(address: str, source: str) -> str:
-    """Empty unless a router has replaced the source of this host's calls. Other nodes may reach the host anyway."""
-    if not source or description.is_own(source):
+    """Empty unless this host's calls reach the managers from another address. Other nodes may reach the host anyway."""
+    if source not in ("", address) and address_behind(address):
+        return (
+            f"this host advertises {address}, which is on none of its interfaces, but its calls reach the managers from "
+            f"{source}; other nodes may refuse them, so run `swarmctl swarm leave` and join with --advertise-addr {source}"
+        )
+    if source in ("", address) or description.is_own(source):
         return ""
     return (
         f"this host advertises {address}, but its calls reach the managers from {source}, so it seems to be behind NAT; "
-        f"unless other nodes can reach {address}, run `swarmctl swarm leave` and join again with --behind-nat"
+        f"unless other nodes can reach {address}, run `swarmctl swarm leave` and join again with --behind-nat, "
+        f"or behind 1:1 NAT with --advertise-addr {source}"
     )
 
 
 async def _enrol(
     membership: Membership, request: node.LocalJoinRequest, address: str, data_path: str
 ) -> joining.Joined:
+    local_address = address_behind(address)
     try:
         return await joining.join(
             request.token,
@@ -158,6 +171,7 @@ async def _enrol(
             availability=request.availability or types.AVAILABILITY_ACTIVE,
             data_path_address=data_path,
             behind_nat=request.behind_nat,
+            local_address=local_address,
         )
     except Unavailable as error:
         cause = error.__cause__  # a firewall drops the packets, or responds with "host unreachable"
@@ -166,6 +180,8 @@ async def _enrol(
         source = await asyncio.to_thread(description.towards, request.addresses[0]) or address
         if request.behind_nat:
             source = "PUBLIC-ADDRESS-OF-THE-ROUTER"
+        elif local_address:
+            source = address
         raise Unavailable(
             f"{error}; if a firewall is in the way, run `swarmctl swarm update --firewall --allow-from {source}` on a "
             "manager and repeat, or add this host with `swarmctl node add`"

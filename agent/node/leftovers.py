@@ -44,8 +44,12 @@ async def wipe(parts: NodeParts) -> None:
     async def image_holds() -> None:
         await parts.images.keep(used=(), published=())
 
+    async def local_route() -> None:
+        await parts.follow_routes("")
+
+    networking = (proxy, parts.data_plane.clear, parts.firewall.clear, local_route)
     runtime = parts.engine.backends.runtime
-    for remove in (proxy, parts.data_plane.clear, parts.firewall.clear, image_holds, root_filesystems, runtime.clear):
+    for remove in (*networking, image_holds, root_filesystems, runtime.clear):
         try:
             await remove()
         except SwarmError as error:

@@ -49,6 +49,7 @@ from agent.node.parts import NodeParts
 from agent.node.paths import PathWatch, Port, neighbour_ports
 from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
 from agent.node.role import NodeRole
+from agent.node.routing import Routing
 from agent.proxy.snapshot import ProxySnapshot
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
@@ -161,6 +162,7 @@ class Member:
         self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
         self._port_conflicts: dict[PortKey, str] = {}
         self._host_problems = HostProblems()
+        self._routing = Routing()
         self._paths = PathWatch(self.session.describe)
         self._repair: types.NetworkRepair | None = None
 
@@ -171,6 +173,7 @@ class Member:
         self._parts.use_registry(self.record.default_registry)  # first: on a full disk the next step waits
         await self._retry_step(self._write_boot, ResourceExhausted)
         self._parts.images.logins.expect()
+        await self._retry_step(self._read_routes, SwarmError)
         server = self._listen(self.record.listen_address)
         hooks = SwarmHooks(
             node_id=self.record.node_id,
@@ -241,6 +244,9 @@ class Member:
         if this is cancelled. Otherwise it could recreate the file after the node has left."""
         await carried_through(asyncio.to_thread(self._file.write, self.record))
 
+    async def _read_routes(self) -> None:
+        self._routing = await self._parts.follow_routes(self.record.address)
+
     async def _recover(self) -> None:
         """Resumes what an earlier agent process left."""
         await self._parts.freezer.thaw_all()
@@ -299,6 +305,7 @@ class Member:
         description.images.extend(self.kept_images.reports)
         description.mesh.SetInParent()  # even an empty one tells the managers that this agent knows encryption
         description.mesh.MergeFrom(self.data_plane.mesh_status())
+        description.host_networks.extend(self._routing.networks)
         description.closed_paths.extend(self._paths.closed.values())
         if self._repair is not None:
             description.last_repair.CopyFrom(self._repair)
@@ -350,6 +357,11 @@ class Member:
         """Opens a new session to report it if the host's problems have changed."""
         seen: object = None
         while True:
+            routing = self._routing
+            await self._read_routes()
+            if routing != self._routing:
+                self.session.describe()
+                self.firewall.changed()
             # Both also change by themselves, after a crash or when their ports are free.
             if seen != (listening := (self.proxy.pid, self.data_plane.ipv6_ports())):
                 seen = listening
@@ -381,7 +393,7 @@ class Member:
     def check_host_health(self) -> list[types.HostProblem]:
         """The host's current problems. Reads files."""
         known = self._host_problems.kinds
-        found = [*disk_problems(self._options.state, known), *memory_problems(known=known)]
+        found = [*disk_problems(self._options.state, known), *memory_problems(known=known), *self._routing.problems]
         found += [*manager_problems(self.role.manager), *self.firewall.problems, *self.versions.problems]
         if self.role.renewal.failed is not None:
             with contextlib.suppress(SwarmError):
@@ -439,6 +451,7 @@ class Member:
             mesh=bool(mirror.meshes),
             plain=not mirror.meshes or not all(network.encrypted for network in mirror.networks.values()),
             behind_nat=record.behind_nat,
+            local_address=self._routing.local_address,
             relayed=self.data_plane.ipv6_ports(),
         )
 

@@ -29,6 +29,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
+from agent.network.host.routes import address_behind
 from agent.node import description, leftovers
 from agent.node.manager_process import ManagerProcess
 from agent.node.member import Member
@@ -276,14 +277,19 @@ def moved(record: NodeRecord, address: str) -> NodeRecord:
     before = record.address
     managers = (cluster_address(address) if each == cluster_address(before) else each for each in record.managers)
     listen = address if record.listen_address == before else record.listen_address
+    if address_behind(address):  # other nodes and the node itself then arrive at different addresses
+        listen = NodeRecord.listen_address
     return replace(record, address=address, listen_address=listen, managers=tuple(managers))
 
 
 def advertised_address(text: str) -> str:
-    """This host's address from IP[:PORT]. Raises InvalidArgument, also if the port is not the enrolment port."""
+    """This host's address from IP[:PORT]: its own, or its public one behind 1:1 NAT.
+
+    Raises InvalidArgument, also if the port is not the enrolment port."""
     host, port = description.split_advertised(text)
     address = description.advertised(host)
-    description.check_own(address)
+    if not address_behind(address):
+        description.check_own(address)
     if port not in (None, ENROLMENT_PORT):
         raise InvalidArgument(f"managers are joined at port {ENROLMENT_PORT}; leave the port out of the address")
     return address

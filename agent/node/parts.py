@@ -18,6 +18,7 @@ from agent.network.firewall.keeper import Firewall
 from agent.network.interface import DataPlane
 from agent.node.options import Options
 from agent.node.paths import PathProbes
+from agent.node.routing import Routing
 from agent.node.versions import Versions
 from agent.proxy.proxy import Proxy
 from agent.session.client import SessionClient
@@ -52,6 +53,7 @@ class NodeParts:
     supervisor: Supervisor
     peers: Peers | None = None  # without it, the node exchanges no images with others
     probes: PathProbes | None = None  # without it, the node does not check the paths to others
+    follow_routes: Callable[[str], Awaitable[Routing]] = lambda _: asyncio.sleep(0, Routing())
     counters: TaskCounters = field(default_factory=TaskCounters)
     versions: Versions = field(default_factory=Versions)
     until_serving: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)  # waits until the services may answer

@@ -63,7 +63,7 @@ async def restore(membership: Membership, request: node.RestoreRequest) -> node.
             await _serves(manager)
         return _restored(result)
     address = advertised_address(request.advertise_address)
-    description.check_listening(request.listen_address)
+    description.check_listening(request.listen_address, address)
     data_path = description.data_path(request.data_path_address, address)
     async with membership.entering("restoring a snapshot"), membership.initializing():
         result = await run_offline("restore", membership.options, address, request.path, "--data-path-addr", data_path)
@@ -86,8 +86,9 @@ async def check_restore(membership: Membership, request: node.RestoreRequest) ->
     """Raises what `restore` would raise for this host and this file, and changes nothing."""
     _check_path(request.path)
     if membership.member is None:
-        description.data_path(request.data_path_address, advertised_address(request.advertise_address))
-        description.check_listening(request.listen_address)
+        address = advertised_address(request.advertise_address)
+        description.data_path(request.data_path_address, address)
+        description.check_listening(request.listen_address, address)
         await inspect_snapshot(request.path)
         return
     member, manager = _manager(membership, request.unlock_key)

@@ -1,4 +1,4 @@
-"""Removes our interfaces, nftables tables and firewall rules, and sets the sysctls back."""
+"""Removes our interfaces, routes, nftables tables and firewall rules, and sets the sysctls back."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarm.host.process import run
 
 from agent.network import layout
 from agent.network.firewall.host import remove_rules
-from agent.network.host import devices
+from agent.network.host import devices, routes
 from agent.network.host.forwarding import Forwarding
 from agent.network.kernel.namespaces import write_sysctl
 from agent.network.kernel.netlink import NetlinkSocket
@@ -31,6 +31,7 @@ async def remove(run_directory: Path) -> list[str]:
 
 
 def _remove_own(run_directory: Path) -> list[str]:
+    routes.keep_local("")
     with NetlinkSocket() as netlink:
         devices.remove_links(netlink, (link.index for link in devices.our_links()))
     with closing(NftContexts()) as contexts:

@@ -263,7 +263,7 @@ class Mirror:
 def _not_serving(endpoint: dispatcher.Endpoint) -> dispatcher.Endpoint:
     changed = dispatcher.Endpoint()
     changed.CopyFrom(endpoint)
-    changed.serving = False
+    changed.serving = changed.starting = False
     return changed
 
 

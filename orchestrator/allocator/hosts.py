@@ -1,19 +1,17 @@
-"""Checks that the subnets of networks do not contain the addresses of hosts.
+"""Checks that the subnets of networks do not hide hosts, or the networks that hosts have or route to.
 
 Every host routes the whole subnet of a network to the network's bridge. So a host whose own address is in this subnet would
-become unreachable. These checks run when a user creates a network, when the allocator chooses a subnet, and when a host joins.
+become unreachable, and hosts would lose any other network there. These checks run when a user creates a network, when the
+allocator chooses a subnet, and when a host joins.
 """
 
 from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable
+from functools import lru_cache
 
 from swarm.v1.types_pb2 import Network, Node
-
-# The hosts of one site usually share the first 16 bits of their addresses. DNS servers, gateways and future hosts are probably
-# in the same range, so the allocator avoids it as long as there is room elsewhere.
-SITE_PREFIX_LENGTH = 16
 
 
 def ipv4(text: str) -> ipaddress.IPv4Address | None:
@@ -34,9 +32,21 @@ def addresses_of(nodes: Iterable[Node]) -> list[ipaddress.IPv4Address]:
     return [address for text in texts if text and (address := ipv4(text)) is not None]
 
 
-def sites_of(hosts: Iterable[ipaddress.IPv4Address]) -> list[ipaddress.IPv4Network]:
-    """The address ranges of the sites in which the hosts probably are."""
-    return sorted({ipaddress.IPv4Network((host, SITE_PREFIX_LENGTH), strict=False) for host in hosts})
+def networks_of(nodes: Iterable[Node]) -> dict[ipaddress.IPv4Network, list[Node]]:
+    """The networks that the hosts have or route to, each with its nodes."""
+    found: dict[ipaddress.IPv4Network, list[Node]] = {}
+    for node in nodes:
+        for network in filter(None, map(_parsed, node.description.host_networks)):
+            found.setdefault(network, []).append(node)
+    return found
+
+
+@lru_cache(maxsize=4096)
+def _parsed(text: str) -> ipaddress.IPv4Network | None:
+    try:
+        return ipaddress.IPv4Network(text)
+    except ValueError:
+        return None
 
 
 def node_within(subnet: ipaddress.IPv4Network, nodes: Iterable[Node]) -> tuple[Node, ipaddress.IPv4Address] | None:

@@ -1,26 +1,26 @@
 """Chooses the VNIs and subnets of networks, and addresses in these subnets.
 
-A subnet is the first free one in the cluster's address pools. It never overlaps with another network or contains the address
-of a node. If possible, it also avoids the address ranges around the nodes (`sites_of`). The gateway is the first address of
-the subnet unless the user chose another one.
+A subnet is the first free one in the cluster's address pools. It never overlaps with another network, the address
+of a node, or a network of a host. If possible, it also avoids the address ranges around these (`site_of`). A part of a summary
+route (`is_summary`) is the last resort. The gateway is the first address of the subnet unless the user chose another one.
 """
 
 from __future__ import annotations
 
 import ipaddress
-from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 
 from swarm.mesh import asks_for_encryption
 from swarm.names import endpoint_mac
+from swarm.subnets import DEFAULT_POOL, SPARE_POOL, Ranges, is_summary, site_of
 from swarm.v1.types_pb2 import Cluster, Network, NetworkAttachment, NetworkSpec
 
-from orchestrator.allocator.hosts import addresses_of, ipv4, sites_of
+from orchestrator.allocator.hosts import addresses_of, ipv4, networks_of
 from orchestrator.allocator.rotation import Rotation
 from orchestrator.store import Snapshot, copy_of, features
 from orchestrator.store.tables import bare_address
 
-DEFAULT_POOLS = ("10.0.0.0/8",)
+DEFAULT_POOLS = (DEFAULT_POOL,)
 DEFAULT_PREFIX_LENGTH = 20
 FIRST_VNI, LAST_VNI = 4096, (1 << 24) - 1  # lower numbers are left for the users' own tunnels
 
@@ -64,26 +64,17 @@ def allocate_network(
 
 
 def _free_subnet(snapshot: Snapshot, used: list[ipaddress.IPv4Network]) -> ipaddress.IPv4Network | None:
-    hosts = addresses_of(snapshot.nodes)
-    sites = sites_of(hosts)
-    # Used ranges do not overlap. So to check a subnet, it is enough to check the last range that begins before its end.
-    ranges = sorted((int(network.network_address), int(network.broadcast_address)) for network in used)
-    firsts = [first for first, _ in ranges]
-    near_hosts: ipaddress.IPv4Network | None = None
-    for subnet in _candidates(snapshot):
-        before = bisect_right(firsts, int(subnet.broadcast_address))
-        if before and ranges[before - 1][1] >= int(subnet.network_address):
-            continue
-        if not any(subnet.overlaps(site) for site in sites):
+    hosts = [*map(ipaddress.IPv4Network, addresses_of(snapshot.nodes)), *networks_of(snapshot.nodes)]
+    for avoided in (map(site_of, hosts), hosts, (one for one in hosts if not is_summary(one))):
+        taken = Ranges([*used, *avoided])
+        if subnet := next((one for one in _candidates(snapshot) if not taken.overlap(one)), None):
             return subnet
-        if near_hosts is None and not any(host in subnet for host in hosts):
-            near_hosts = subnet
-    return near_hosts
+    return None
 
 
 def _candidates(snapshot: Snapshot) -> Iterator[ipaddress.IPv4Network]:
     spec = snapshot.cluster.spec if snapshot.cluster is not None else None
-    pools = (spec.address_pools if spec is not None else None) or DEFAULT_POOLS
+    pools = (spec.address_pools if spec is not None else None) or (*DEFAULT_POOLS, SPARE_POOL)
     length = (spec.subnet_prefix_length if spec is not None else 0) or DEFAULT_PREFIX_LENGTH
     for text in pools:
         pool = ipaddress.IPv4Network(text, strict=False)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from swarm.errors import AlreadyExists, FailedPrecondition, InUse, InvalidArgument
 from swarm.ids import IdSource
 from swarm.names import DEFAULT_NETWORK
+from swarm.subnets import is_summary
 from swarm.v1 import types_pb2
 
-from orchestrator.allocator.hosts import node_within
+from orchestrator.allocator.hosts import networks_of, node_within
 from orchestrator.allocator.networks import is_encrypted
 from orchestrator.api.encryption import check_encrypted_network
 from orchestrator.api.in_use import check_unused
@@ -20,7 +21,7 @@ from orchestrator.validation.networks import overlapping, parse_subnet
 def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSource) -> list[Change]:
     """Expects a valid `spec`. Later, the allocator chooses the missing settings.
 
-    Raises AlreadyExists, FailedPrecondition (encryption), and InvalidArgument if the subnet contains the address of a host."""
+    Raises AlreadyExists, FailedPrecondition (encryption), and InvalidArgument if the subnet would hide a host's network."""
     if snapshot.networks.by_name(spec.name) is not None:
         raise AlreadyExists(f'network "{spec.name}" exists already; choose another name')
     ingress = snapshot.networks.ingress() if spec.ingress else None
@@ -35,6 +36,12 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
                 f'subnet: network "{spec.name}": {spec.subnet} has the address {address} of node '
                 f'"{node_name(node)}" in it, which could not be reached any more; choose another, or none to have one chosen'
             )
+        for hidden, nodes in networks_of(() if spec.internal else snapshot.nodes).items():
+            if hidden.overlaps(subnet) and not is_summary(hidden):
+                raise InvalidArgument(
+                    f'subnet: network "{spec.name}": {spec.subnet} would hide {hidden}, a network of node '
+                    f'"{node_name(nodes[0])}"; choose another, or none to have one chosen'
+                )
         other = overlapping(subnet, snapshot.networks)
         if other is not None:
             raise AlreadyExists(

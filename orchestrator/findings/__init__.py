@@ -19,6 +19,7 @@ from orchestrator.findings.paths import path_findings, reported_paths
 from orchestrator.findings.proxies import proxy_findings
 from orchestrator.findings.services import service_findings
 from orchestrator.findings.sites import site_findings
+from orchestrator.findings.subnets import subnet_findings
 from orchestrator.findings.swarm import swarm_findings
 from orchestrator.findings.traffic import traffic_findings
 from orchestrator.findings.volumes import volume_findings
@@ -41,6 +42,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *image_findings(snapshot, now),
         *volume_findings(snapshot, now),
         *backup_findings(snapshot, now),
+        *subnet_findings(snapshot),
         *swarm_findings(snapshot, observed, now),
     ]
     once = {finding.SerializeToString(): finding for finding in found}  # services may share a volume

@@ -21,6 +21,9 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
         _check_behind_nat(snapshot, request.hostname, split_advertised(address)[0], role)
         return
     check_reachable(snapshot, request.hostname, address)
+    if request.local_address:
+        _check_translated(snapshot, request.hostname, split_advertised(address)[0])
+        _check_router(snapshot, request.hostname, request.local_address)
     if request.data_path_address:
         check_data_path(snapshot, request.hostname, request.data_path_address)
     if request.feature_level < DATA_PATH and any(node.description.data_path_address for node in snapshot.nodes):
@@ -57,6 +60,21 @@ def _check_behind_nat(snapshot: Snapshot, hostname: str, address: str, role: typ
             f'host "{hostname}" can join from behind NAT only if the swarm is encrypted; run `swarmctl swarm update '
             "--encrypted` on a manager and repeat"
         )
+    _check_router(snapshot, hostname, address)
+
+
+def _check_translated(snapshot: Snapshot, hostname: str, address: str) -> None:
+    """A host cannot check an address that is on none of its interfaces."""
+    for node in snapshot.nodes:
+        is_other = node.status.state == types.NODE_STATE_READY and node.description.hostname != hostname
+        if is_other and node.description.address == address:
+            raise FailedPrecondition(
+                f'host "{hostname}" advertises {address}, which node "{node_name(node)}" has; give --advertise-addr the '
+                "host's own public address"
+            )
+
+
+def _check_router(snapshot: Snapshot, hostname: str, address: str) -> None:
     if (network := network_around(address, snapshot.networks)) is not None:
         raise FailedPrecondition(
             f'host "{hostname}" has the address {address}, which is inside {network.subnet or network.spec.subnet}, the '

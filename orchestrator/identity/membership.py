@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import random
+from collections.abc import Sequence
 
 from swarm.addresses import join_address, split_address, with_default_port
 from swarm.errors import FailedPrecondition, InvalidArgument
@@ -187,6 +188,7 @@ def bootstrap_objects(
     availability: types_pb2.Availability.ValueType,
     ids: IdSource,
     data_path_address: str = "",
+    host_networks: Sequence[str] = (),
     rng: random.Random | None = None,
 ) -> list[Change]:
     """The first transaction: the cluster, its first manager (number 1), and the networks `ingress` and `default`.
@@ -217,6 +219,7 @@ def bootstrap_objects(
         availability=availability,
     )
     node.description.data_path_address = data_path_address
+    node.description.host_networks.extend(host_networks)
     ingress = types_pb2.NetworkSpec(name=INGRESS_NETWORK, driver=OVERLAY_DRIVER, ingress=True)
     default = types_pb2.NetworkSpec(name=DEFAULT_NETWORK, driver=OVERLAY_DRIVER, attachable=True)
     changes: list[Change] = [
@@ -236,8 +239,8 @@ def _check_room(changes: list[Change], address: str) -> None:
     if not all(network.subnet for network in allocated.networks):
         raise InvalidArgument(
             f'address_pools: there is no room for the subnets of the networks "{INGRESS_NETWORK}" and "{DEFAULT_NETWORK}" '
-            f"beside this host's own address {address}; give a larger --default-addr-pool, one that the hosts' addresses are "
-            "not in, or a longer --default-addr-pool-mask-length"
+            f"beside this host's own address {address} and its networks; give a larger --default-addr-pool, one that the "
+            "hosts' addresses are not in, or a longer --default-addr-pool-mask-length"
         )
 
 

@@ -62,6 +62,7 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
         availability=types_pb2.Availability.Value(f"AVAILABILITY_{options.availability.upper()}"),
         ids=ids,
         data_path_address=options.data_path_address,
+        host_networks=options.host_networks,
     )
     keys = new_key_and_request(options.hostname)
     chain = authority.issue_node(keys.csr_pem, node_id, types_pb2.NODE_ROLE_MANAGER, now=clock.wall())

@@ -79,6 +79,7 @@ class InitOptions:
     spec: Path | None
     availability: str
     data_path_address: str = ""
+    host_networks: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
@@ -133,6 +134,7 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
             options.spec,
             options.availability,
             options.data_path_addr,
+            tuple(options.host_network),
         )
     if options.command in ("recover", "restore"):
         return OfflineOptions(
@@ -176,6 +178,7 @@ def _add_init(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--spec", type=Path, help="the cluster's spec: a serialized ClusterSpec")
     parser.add_argument("--availability", choices=("active", "pause", "drain"), default="active")
     parser.add_argument("--data-path-addr", default="", metavar="IP")
+    parser.add_argument("--host-network", action="append", default=[], metavar="CIDR", help="overlays avoid it")
 
 
 def _add_offline(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

@@ -15,6 +15,7 @@ from typing import Any
 
 from swarm.errors import FailedPrecondition
 from swarm.names import RUN_DIRECTORY, STATE_DIRECTORY
+from swarm.subnets import SHORTEST_ROUTE
 
 from orchestrator.servers import systems
 from orchestrator.servers.installation import layout
@@ -50,6 +51,8 @@ fact disk df -Pk /usr /var/lib /var/tmp
 fact port ss -Hlntup
 fact address ip -o address show up scope global
 fact route ip -o -4 route show
+fact any-route ip -o -4 route show table all type unicast
+fact host-key cut -d ' ' -f 2 /etc/ssh/ssh_host_ed25519_key.pub
 fact route6 ip -o -6 route show
 fact groups id -Gn "$login"
 fact package dpkg-query -W -f '${{db:Status-Status}} ${{Version}}' swarmctl
@@ -86,7 +89,7 @@ class Address:
     """An IP address of a host."""
 
     ip: IpAddress
-    interface: str
+    interface: str  # empty for the public address behind 1:1 NAT
     networks: tuple[IPv4Network | IPv6Network, ...]  # its subnet, and those with a route through its interface
     default: bool = False  # its interface has the default route
 
@@ -113,6 +116,9 @@ class Facts:
     user_namespace: bool = False  # its root is not the kernel's
     has_universe: bool = False  # apt has that component of Ubuntu, or another source of our dependencies
     cloud_init_runs: bool = False
+    networks: Sequence[IPv4Network] = ()  # that it has or routes to, without overlays
+    host_key: str = ""  # the public Ed25519 key of its sshd
+    login_address: str = ""  # the IPv4 address at which this machine reaches it
     package: str = ""  # the version of the package, if it is completely installed
     program: str = ""  # the version of `swarmctl`, however it was installed
     has_record: bool = False  # of a membership; it is also known while swarmd is stopped
@@ -172,6 +178,8 @@ def parse_facts(text: str, asked: float, answered: float) -> Facts:
         user_namespace=one("users").split() not in ([], _ALL_USERS),
         has_universe="universe" in lines["component"] or "netavark" in lines["available"],
         cloud_init_runs="status: running" in lines["cloud-init"],
+        networks=_networks(lines["any-route"]),
+        host_key=one("host-key"),
         package=one("package").removeprefix("installed ") if one("package").startswith("installed ") else "",
         program=one("program").rpartition(" ")[2],
         has_record=bool(one("record")),
@@ -206,6 +214,12 @@ def _addresses(family: str, lines: Sequence[str], routes: Sequence[str]) -> list
             networks = dict.fromkeys(network for network in (own.network, *routed) if own.ip in network)
             addresses.append(Address(own.ip, name, tuple(networks), "default" in targets[name]))
     return addresses
+
+
+def _networks(routes: Sequence[str]) -> list[IPv4Network]:
+    foreign = (route for route in routes if not re.search(r" dev sw([\da-f]{4,}|mesh)\b", route))
+    found = {IPv4Network(target[1]) for route in foreign if (target := re.match(r"([\d./]+) ", route))}
+    return sorted(network for network in found if network.prefixlen >= SHORTEST_ROUTE)
 
 
 def install(server: Server, package: Path) -> None:

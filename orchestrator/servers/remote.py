@@ -13,6 +13,7 @@ import getpass
 import os
 import re
 import shlex
+import socket
 import subprocess
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -91,6 +92,17 @@ class Server:
         if check and result.code:
             raise FailedPrecondition(result.reason)
         return result
+
+    def login_address(self) -> str:
+        """The IPv4 address of the name that ssh connects to, after the user's configuration. Empty if it has none here."""
+        far = self._destination
+        try:
+            words = ["ssh", "-G", *far.options, "--", far.host]
+            settings = subprocess.run(words, input=b"", capture_output=True, timeout=ssh.TIMEOUT, check=True).stdout
+            found = re.search(rb"^hostname (\S+)", settings, re.MULTILINE)
+            return socket.gethostbyname(found[1].decode()) if found else ""
+        except (OSError, UnicodeError, subprocess.SubprocessError):
+            return ""
 
     def upload(self, path: Path) -> str:
         """Copies a file into a new private directory, which the caller removes. Returns its path on the server."""

@@ -1,4 +1,4 @@
-"""Creates and removes the devices of bridge networks, and finds the addresses that this host uses already.
+"""Creates and removes the devices of bridge networks, and finds the ports that this host uses already.
 
 The functions run on a thread in the host's namespace.
 """
@@ -12,7 +12,6 @@ from swarm import names
 
 from agent.network.host.devices import bridge_works, provide_bridge, remove_links
 from agent.network.host.forwarding import IPV6, Forwarding
-from agent.network.kernel import iproute, rtnetlink
 from agent.network.kernel.listeners import can_listen, find_programs
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.layout import standalone_bridge_name, standalone_network_alias
@@ -57,9 +56,3 @@ def port_users(ports: Iterable[OpenPort]) -> dict[OpenPort, str]:
         except OSError as error:
             found[port] = f"this host cannot use the address: {error.strerror}"
     return found
-
-
-def used_subnets() -> set[str]:
-    """The subnets of this host's interfaces and routes, except the default route."""
-    with NetlinkSocket() as netlink:
-        return {cidr for _, cidr in rtnetlink.list_addresses(netlink)} | iproute.list_routes()

@@ -115,9 +115,9 @@ def balancing(view: NetworkView) -> dict[str, Backends]:
     """The virtual IPs of each network, by network id. All containers on a network share them."""
     found: dict[str, Backends] = {}
     for overlay in view.overlays:
-        serving = overlay.serving()
+        backends = overlay.backends()
         found[overlay.network.id] = {
-            service.virtual_ip: tuple(sorted(serving.get(service.service_id, ())))
+            service.virtual_ip: tuple(sorted(backends.get(service.service_id, ())))
             for service in overlay.services
             if service.virtual_ip
         }

@@ -3,7 +3,7 @@
 Pure. A service's name and aliases resolve to its virtual IP, or to its serving tasks if it has none. `tasks.NAME`
 always resolves to the serving tasks. A container's hostname resolves as soon as the task has an address, because
 members of a cluster must find each other before they are healthy. If a service and a hostname share a name, the service
-wins.
+wins. A name without a serving task resolves to the starting ones.
 """
 
 from __future__ import annotations
@@ -26,19 +26,14 @@ def network_records(view: NetworkView) -> dict[str, Record]:
 def _records(overlay: OverlayView) -> Record:
     hostnames: dict[str, list[str]] = {}
     reverse: dict[str, str] = {}
-    serving = overlay.serving()
     for endpoint in overlay.endpoints:
         if endpoint.hostname:
             hostnames.setdefault(endpoint.hostname.lower(), []).append(endpoint.address)
             reverse[endpoint.address] = endpoint.hostname
-    names: dict[str, list[str]] = {}
-    for service in overlay.services:
-        tasks = sorted(serving.get(service.service_id, ()))
-        for name in dict.fromkeys((service.name.lower(), *(alias.lower() for alias in service.aliases))):
-            names.setdefault(name, []).extend([service.virtual_ip] if service.virtual_ip else tasks)
-            names.setdefault(f"tasks.{name}", []).extend(tasks)
-        if service.virtual_ip:
-            reverse[service.virtual_ip] = service.name
+    reverse.update({service.virtual_ip: service.name for service in overlay.services if service.virtual_ip})
+    names = _service_names(overlay, overlay.serving())
+    if not all(names.values()):  # by name, because services may share an alias
+        names = {name: names[name] or found for name, found in _service_names(overlay, overlay.backends()).items()}
     return {
         "name": overlay.network.spec.name,
         "subnet": overlay.network.subnet,
@@ -46,6 +41,16 @@ def _records(overlay: OverlayView) -> Record:
         "reverse": reverse,
         **(_large_services(overlay) if overlay.large else {}),
     }
+
+
+def _service_names(overlay: OverlayView, tasks_of: dict[str, list[str]]) -> dict[str, list[str]]:
+    names: dict[str, list[str]] = {}
+    for service in overlay.services:
+        tasks = tasks_of.get(service.service_id, [])
+        for name in dict.fromkeys((service.name.lower(), *(alias.lower() for alias in service.aliases))):
+            names.setdefault(name, []).extend([service.virtual_ip] if service.virtual_ip else tasks)
+            names.setdefault(f"tasks.{name}", []).extend(tasks)
+    return names
 
 
 def _large_services(overlay: OverlayView) -> Record:

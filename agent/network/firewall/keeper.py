@@ -51,6 +51,7 @@ class Members:
     mesh: bool = False
     plain: bool = True  # some network is not encrypted
     behind_nat: bool = False
+    local_address: str = ""  # of its interface, if 1:1 NAT translates that to `address`
     relayed: tuple[Listener, ...] = ()  # its published ports on IPv6
 
 
@@ -133,7 +134,7 @@ class Firewall:
         public = access.open_ports, access.relayed, access.has_ipv6
         if public != self._public:
             self._chains = None
-        uplinks = await asyncio.to_thread(devices.uplinks, known.address)
+        uplinks = await asyncio.to_thread(devices.uplinks, known.local_address or known.address)
         repairs = []
         if settings.enabled:
             await self._store(settings)
@@ -166,6 +167,7 @@ class Firewall:
             mesh=known.mesh,
             plain=known.plain,
             behind_nat=known.behind_nat,
+            local_address=known.local_address,
             relayed=tuple(one for one in known.relayed if one.address != LOOPBACK),
         )
 

@@ -1,7 +1,8 @@
 """Our table: decides who reaches the cluster ports, and marks the packets that other firewalls must let pass. Pure.
 
 Members are known by their advertised addresses. A host with several addresses may choose another one as the source of a
-connection, so the table replaces it with the advertised one, as tunnels do.
+connection, so the table replaces it with the advertised one, as tunnels do. Behind 1:1 NAT, it uses the address that
+the provider translates.
 
 Nodes behind NAT have no fixed address. They call agents through the mesh, and managers at a port that is then open to all.
 
@@ -48,6 +49,7 @@ class Access:
     mesh: bool = False
     plain: bool = True  # some network is not encrypted
     behind_nat: bool = False
+    local_address: str = ""  # of its interface, if 1:1 NAT translates that to `address`
     relayed: tuple[Listener, ...] = ()  # published ports on IPv6; they end at a process, unlike those on IPv4
 
     @property
@@ -80,7 +82,8 @@ def firewall_table(access: Access) -> Table:
     members = access.members.changed(added=[access.address])
     family = "ip6" if ":" in access.address else "ip"
     calls = f'oifname != "lo" {family} daddr @members_{family} tcp dport {_listed(CLUSTER_PORTS)}'
-    sources = (f"{calls} {own} snat {family} to {access.address}" for own in ("fib saddr type local", _bridge("iif")))
+    source = access.local_address or access.address
+    sources = (f"{calls} {own} snat {family} to {source}" for own in ("fib saddr type local", _bridge("iif")))
     return Table(
         EMPTY.family,
         EMPTY.name,

@@ -14,10 +14,12 @@ import os
 import socket
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from agent.network.kernel import rtnetlink
 from agent.network.kernel.netlink import GONE, KernelRefused, NetlinkSocket
+
+_LOCAL_TABLE = 255
 
 
 @contextlib.contextmanager
@@ -112,8 +114,8 @@ def set_tunnel_learning(name: str, learning: bool, ageing_seconds: int) -> None:
         iproute.link("set", ifname=name, kind="vxlan", vxlan_learning=int(learning), vxlan_ageing=ageing_seconds)
 
 
-def list_routes() -> set[str]:
-    """The destinations of all IPv4 routes as CIDRs. Leaves out default routes, also those that a VPN splits in parts."""
-    with opened("list the routes") as iproute:
-        routes = iproute.route("dump", family=socket.AF_INET)
-        return {f"{route.get('dst')}/{route['dst_len']}" for route in routes if route["dst_len"] >= 8}
+def change_local_route(command: Literal["replace", "del"], address: str, protocol: int) -> None:
+    """With this route the host receives its own packets to the address, although no interface has it."""
+    with opened(f"change the local route of {address}", ignore={errno.ESRCH}) as iproute:
+        place = {"table": _LOCAL_TABLE, "oif": socket.if_nametoindex("lo")}
+        iproute.route(command, dst=f"{address}/32", type="local", scope="host", proto=protocol, **place)

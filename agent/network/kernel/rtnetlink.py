@@ -84,6 +84,17 @@ class Neighbour:
     state: int
 
 
+@dataclass(frozen=True)
+class Route:
+    destination: ipaddress.IPv4Network
+    index: int  # of its interface; 0 if it has none, or several
+    source: str  # empty: the kernel chooses
+    has_gateway: bool
+    is_unicast: bool
+    in_main_table: bool
+    protocol: int  # says which program added it
+
+
 def mac_bytes(mac: str) -> bytes:
     return bytes.fromhex(mac.replace(":", ""))
 
@@ -267,13 +278,30 @@ def list_addresses(netlink: NetlinkSocket) -> list[tuple[int, str]]:
     return found
 
 
+def list_routes(netlink: NetlinkSocket) -> list[Route]:
+    """The IPv4 routes of all tables. Those to one destination are in the order of their metrics."""
+    found = []
+    for body in netlink.dump(RTM_GETROUTE, _ROUTE.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)):
+        _, length, _, _, table, protocol, _, kind, _ = _ROUTE.unpack_from(body)
+        values = attributes(body[_ROUTE.size :])
+        found.append(
+            Route(
+                destination=ipaddress.IPv4Network((values.get(RTA_DST, 0), length)),
+                index=_number(values.get(RTA_OIF, b"")),
+                source=socket.inet_ntoa(values[RTA_PREFSRC]) if RTA_PREFSRC in values else "",
+                has_gateway=RTA_GATEWAY in values,
+                is_unicast=kind == RTN_UNICAST,
+                in_main_table=table == RT_TABLE_MAIN,
+                protocol=protocol,
+            )
+        )
+    return found
+
+
 def default_route_link(netlink: NetlinkSocket) -> int:
     """The index of the default route's interface; 0 if there is no default route."""
-    for body in netlink.dump(RTM_GETROUTE, _ROUTE.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)):
-        _, length, _, _, table, _, _, kind, _ = _ROUTE.unpack_from(body)
-        if length == 0 and table == RT_TABLE_MAIN and kind == RTN_UNICAST:
-            return _number(attributes(body[_ROUTE.size :]).get(RTA_OIF, b""))
-    return 0
+    routes = (route for route in list_routes(netlink) if route.in_main_table and route.is_unicast)
+    return next((route.index for route in routes if not route.destination.prefixlen), 0)
 
 
 def list_neighbours(netlink: NetlinkSocket, family: int) -> list[Neighbour]:

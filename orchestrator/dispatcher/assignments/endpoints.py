@@ -2,8 +2,11 @@
 
 These are an endpoint for each network of a task, a service's name and virtual IP, and a peer for each end of a tunnel.
 An endpoint exists as long as its task has addresses and a node and has not ended. So other nodes can program it before
-the task starts, and keep it while the task drains. Names and virtual IPs lead to it only while `serving` is set. A stopping
-task does not serve, unless it is the last one of its service and a successor is prepared (`Phase.leaving`).
+the task starts, and keep it while the task drains. Routes and published ports lead to it only while `serving` is set. A
+stopping task does not serve, unless it is the last one of its service and a successor is prepared (`Phase.leaving`).
+
+While no task of a service serves, its names and virtual IP lead to the endpoints that are `starting`. Some programs must reach
+themselves or each other to become healthy.
 
 All functions are pure.
 """
@@ -35,6 +38,7 @@ class Phase(NamedTuple):
 
     placed: bool  # it has not ended, so it uses its networks
     starting: bool  # it should run, but does not serve yet
+    probing: bool  # its container runs, and has not passed its health check yet
     stopping: bool  # it should stop, and its agent has not reported the end yet
     serving: bool  # names and virtual IPs lead to it
     coming: bool  # it is wanted, but does not serve
@@ -63,6 +67,7 @@ def _phase(
     return Phase(
         placed=placed,
         starting=placed and desired == types.TASK_STATE_RUNNING and not states.is_serving(task),
+        probing=health == types.HEALTH_STATE_STARTING,
         stopping=stopping,
         serving=serving,
         coming=states.is_live(task) and not serving,
@@ -70,8 +75,22 @@ def _phase(
     )
 
 
+def awaits_health(phase: Phase, revision: types.ServiceRevision | None) -> bool:
+    """Whether the task has yet to pass its health check.
+
+    A check of the spec counts before the container starts, so that its first call works. Only the agent knows an image's."""
+    test = revision.spec.task.container.health.test[:1] if revision is not None else []
+    return phase.starting and (phase.probing or test not in ([], ["NONE"]))
+
+
 def endpoints_of(
-    task: types.Task, node: types.Node | None, revision: types.ServiceRevision | None, ingress_id: str, *, serving: bool
+    task: types.Task,
+    node: types.Node | None,
+    revision: types.ServiceRevision | None,
+    ingress_id: str,
+    *,
+    serving: bool,
+    starting: bool = False,
 ) -> Iterator[dispatcher.Endpoint]:
     """The task's endpoint on each of its networks."""
     hostname = _hostname(task, node, revision)
@@ -85,6 +104,7 @@ def endpoints_of(
                 address=attachment.address.partition("/")[0],
                 mac=attachment.mac,
                 serving=serving,
+                starting=starting and attachment.network_id != ingress_id,
                 hostname=hostname,
                 slot=task.slot,
                 revision_id=task.revision_id if attachment.network_id == ingress_id else "",

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.assignments import wire
-from orchestrator.dispatcher.assignments.endpoints import Phase, endpoints_of, phase_of
+from orchestrator.dispatcher.assignments.endpoints import Phase, awaits_health, endpoints_of, phase_of
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.assignments.needs import Needs
 from orchestrator.dispatcher.assignments.networks import Contents
@@ -175,7 +175,8 @@ class TaskRecords:
         serving = record.phase.serving or (record.phase.leaving and self._tallies[record.uses.service_id].serve_on)
         node, revision = snapshot.nodes.get(record.node_id), snapshot.revisions.get(task.revision_id)
         named = revision is not None and bool(revision.spec.task.container.hostname)
-        for endpoint in endpoints_of(task, node, revision, self._ingress_id, serving=serving):
+        starting = record.node_id in self._live_nodes and awaits_health(record.phase, revision)
+        for endpoint in endpoints_of(task, node, revision, self._ingress_id, serving=serving, starting=starting):
             self._contents.put_endpoint(endpoint, record.node_id, named=named)
 
     def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: Phase) -> _Uses:

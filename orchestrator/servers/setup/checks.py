@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from swarm.errors import InvalidArgument
 from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, OLDEST_KERNEL, VXLAN_PORT, WIREGUARD_PORTS
+from swarm.subnets import is_public
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers import systems
@@ -33,6 +34,7 @@ class Swarm:
     encrypted: bool = False
     has_mesh: bool = False  # the swarm or some network is encrypted
     firewall: bool = False
+    networks: Sequence[types.Network] = ()
 
 
 def problems(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
@@ -61,6 +63,17 @@ def warnings(host: Facts) -> Iterator[str]:
         yield "cloud-init has not finished, and may still change the host; see `cloud-init status --long` there"
 
 
+def network_warnings(host: Facts, wish: Wish, address: str, swarm: Swarm) -> Iterator[str]:
+    """What the user should know about a host that joins a running swarm at `address`."""
+    managers = [node.description.address for node in swarm.nodes if node.role == types.NODE_ROLE_MANAGER]
+    all_public = managers and all(is_public(ipaddress.ip_address(one)) for one in managers)
+    if all_public and not wish.behind_nat and not is_public(ipaddress.ip_address(address)):
+        yield f"the managers may not reach its private address {address}; give it advertise-addr or behind-nat=true"
+    for network in (one for one in swarm.networks if one.subnet and not one.spec.internal):
+        if hidden := next(filter(ipaddress.IPv4Network(network.subnet).overlaps, host.networks), None):
+            yield f'network "{network.spec.name}" ({network.subnet}) will hide addresses of {hidden} from it'
+
+
 def _of_member(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
     node = next((one for one in swarm.nodes if one.id == host.node_id), None)
     if node is None:
@@ -73,7 +86,7 @@ def _of_member(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
         yield f"it is a member already, with the data path {data_path}; to get another it must leave the swarm first"
     if wish.role not in ("", host.role):
         yield f"it is a {host.role} already; `swarmctl node update --role {wish.role} {host.hostname}` changes that"
-    if wish.advertise_addr and own_address(host, wish.advertise_addr) != host.address:
+    if wish.advertise_addr and advertised_address(host, wish.advertise_addr) != host.address:
         yield f"it is a member already, at {host.address}; to get another address it must leave the swarm first"
 
 
@@ -115,7 +128,10 @@ def _of_newcomer(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
     for node in swarm.nodes:
         if node.description.hostname == host.hostname:
             yield f"a node has its host name {host.hostname}; rename the host, or run `swarmctl node rm {node.id}`"
-    for wanted in (wish.advertise_addr, wish.listen_addr, wish.data_path_addr):
+    is_translated = not wish.behind_nat and translated_address(host, wish.advertise_addr)
+    if is_translated and own_address(host, wish.listen_addr):
+        yield f"{wish.advertise_addr} is on no interface, so it must listen at all addresses; leave out listen-addr"
+    for wanted in ("" if is_translated else wish.advertise_addr, wish.listen_addr, wish.data_path_addr):
         if wanted not in ("", "0.0.0.0", "::") and not own_address(host, wanted):
             own = ", ".join(f"{address.ip} ({address.interface})" for address in host.addresses) or "none"
             yield f"it has no address or interface {wanted}; it has {own}"
@@ -135,3 +151,19 @@ def own_address(host: Facts, wanted: str) -> str:
     with contextlib.suppress(ValueError):  # an interface
         wanted = str(ipaddress.ip_address(wanted.strip("[]")))
     return next((str(one.ip) for one in host.addresses if wanted in (str(one.ip), one.interface)), "")
+
+
+def translated_address(host: Facts, wanted: str) -> str:
+    """The IP address in `wanted`, if it can be the host's public address behind 1:1 NAT. Otherwise empty."""
+    try:
+        ip = ipaddress.IPv4Address(wanted.removesuffix(f":{ENROLMENT_PORT}"))
+    except ValueError:
+        return ""
+    uplinks = [one.ip for one in host.addresses if one.default and one.ip.version == 4]
+    is_near = any(ip in network for one in host.addresses for network in one.networks)
+    return str(ip) if is_public(ip) and not is_near and uplinks and not uplinks[0].is_global else ""
+
+
+def advertised_address(host: Facts, wanted: str) -> str:
+    """Like `own_address`, but it may also be the public address behind 1:1 NAT."""
+    return own_address(host, wanted) or translated_address(host, wanted)

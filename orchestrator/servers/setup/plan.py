@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 
+from swarm.subnets import is_public
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers.hosts import Address, Facts
-from orchestrator.servers.setup.checks import Swarm, own_address, problems
-from orchestrator.servers.setup.choices import choose_addresses, choose_roles
+from orchestrator.servers.setup.checks import Swarm, advertised_address, own_address, problems, translated_address
+from orchestrator.servers.setup.choices import address_choices, choose_roles
 from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish
 
 
@@ -52,15 +53,20 @@ def first_manager(wishes: Sequence[Wish]) -> Wish | None:
     return min((wish for wish in wishes if wish.role != WORKER), key=lambda wish: wish.role != MANAGER, default=None)
 
 
-def plan(hosts: Mapping[Wish, Facts], swarm: Swarm) -> tuple[dict[Wish, Plan], dict[Wish, str]]:
-    """Returns the plans of the hosts that can take part, and the reasons of the others."""
+def plan(
+    hosts: Mapping[Wish, Facts], swarm: Swarm, probe: Callable[[Mapping[Wish, Plan]], dict[Wish, str]] = lambda _: {}
+) -> tuple[dict[Wish, Plan], dict[Wish, str]]:
+    """Returns the plans of the hosts that can take part, and the reasons of the others.
+
+    `probe` says which hosts do not reach the others with these plans, and why. The first addresses that pass are taken."""
     refused = _duplicates(hosts)
     for wish, host in hosts.items():
         if reason := next(problems(host, wish, swarm), ""):
             refused.setdefault(wish, reason)
     able = {wish: host for wish, host in hosts.items() if wish not in refused}
     fixed = {
-        wish: host.address or own_address(host, wish.advertise_addr or wish.listen_addr) for wish, host in able.items()
+        wish: host.address or advertised_address(host, wish.advertise_addr or wish.listen_addr)
+        for wish, host in able.items()
     }
     # The address of a host behind NAT says nothing about the network of the others.
     nat_nodes = {node.id for node in swarm.nodes if node.behind_nat}
@@ -68,24 +74,34 @@ def plan(hosts: Mapping[Wish, Facts], swarm: Swarm) -> tuple[dict[Wish, Plan], d
     of_nodes = (node.description.address for node in swarm.nodes if not node.behind_nat)
     known = filter(None, (*(fixed[wish] for wish in reachable), *of_nodes))
     public = len(reachable) < len(able)
-    chosen = choose_addresses(
+    choices = address_choices(
         {wish.destination: _offered(host, public=public) for wish, host in reachable.items() if not fixed[wish]},
         [ip_address(address) for address in known],
     )
     managers = sum(node.spec.desired_role == types.NODE_ROLE_MANAGER for node in swarm.nodes)
     roles = choose_roles({wish.destination: wish.role for wish, host in able.items() if not host.node_id}, managers)
-    plans = {}
-    for wish, host in able.items():
-        if (address := fixed[wish] or chosen.get(wish.destination, "")) or wish.behind_nat:
-            plans[wish] = Plan(host, wish, host.role or roles[wish.destination], str(address), swarm.version)
-        else:
+    for wish in reachable:
+        if not fixed[wish] and wish.destination not in choices[0]:
             refused[wish] = f"it has no IP address of its own; name one as in {wish.destination},advertise-addr=IP"
-    return plans, refused
+            del able[wish]
+    failures = []
+    for chosen in choices:
+        plans = {}
+        for wish, host in able.items():
+            address = fixed[wish] or str(chosen.get(wish.destination, ""))
+            plans[wish] = Plan(host, wish, host.role or roles[wish.destination], address, swarm.version)
+        if refused or not (unreachable := probe(plans)):
+            return plans, refused
+        failures.append(({wish: one for wish, one in plans.items() if wish not in unreachable}, unreachable))
+    return min(failures, key=lambda failure: len(failure[1]))
 
 
 def _offered(host: Facts, *, public: bool) -> Sequence[Address]:
     """With `public`, only the addresses that hosts behind NAT can reach, if it has any."""
-    return [one for one in host.addresses if public and one.ip.is_global] or host.addresses
+    addresses = list(host.addresses)
+    if translated := translated_address(host, host.login_address):
+        addresses.append(Address(ip_address(translated), "", ()))
+    return [one for one in addresses if public and is_public(one.ip)] or addresses
 
 
 def _duplicates(hosts: Mapping[Wish, Facts]) -> dict[Wish, str]:

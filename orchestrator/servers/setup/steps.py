@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 
 from swarm.errors import FailedPrecondition
 from swarm.names import SOCKET_GROUP
@@ -24,11 +25,14 @@ POLL_INTERVAL = 1.0
 def first_facts(server: Server, say: Callable[[str], None]) -> Facts:
     """Waits a while for cloud-init, which may still change a new host's name, addresses and package sources."""
     found = settled_facts(server)
-    if found.node_id or not found.cloud_init_runs:
+    if found.node_id:
         return found
-    say(f"Waiting up to {CLOUD_INIT_TIMEOUT // 60} minutes for cloud-init on {server.name}…")
-    server.run(f"timeout {CLOUD_INIT_TIMEOUT} cloud-init status --wait", timeout=CLOUD_INIT_TIMEOUT + 60, check=False)
-    return settled_facts(server)
+    if found.cloud_init_runs:
+        say(f"Waiting up to {CLOUD_INIT_TIMEOUT // 60} minutes for cloud-init on {server.name}…")
+        wait = f"timeout {CLOUD_INIT_TIMEOUT} cloud-init status --wait"
+        server.run(wait, timeout=CLOUD_INIT_TIMEOUT + 60, check=False)
+        found = settled_facts(server)
+    return replace(found, login_address=server.login_address())
 
 
 def settled_facts(server: Server, unsettled: Collection[str] = ("pending",)) -> Facts:

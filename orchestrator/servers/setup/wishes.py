@@ -8,7 +8,12 @@ from typing import NamedTuple
 from swarm.errors import InvalidArgument
 
 MANAGER, WORKER = "manager", "worker"
-_WORDS = {"role": (MANAGER, WORKER), "availability": ("active", "pause", "drain"), "behind_nat": ("true", "false")}
+_WORDS = {
+    "role": (MANAGER, WORKER),
+    "availability": ("active", "pause", "drain"),
+    "behind_nat": ("true", "false"),
+    "probe": ("true", "false"),
+}
 
 
 class Wish(NamedTuple):
@@ -22,6 +27,7 @@ class Wish(NamedTuple):
     data_path_addr: str = ""  # an IP address or an interface
     behind_nat: str = ""  # "true"
     outer_addr: str = ""  # of a host behind NAT: the IP address from which the managers see its calls
+    probe: str = ""  # "false": do not try whether it and the other hosts reach each other
 
 
 def parse_wish(text: str, defaults: Wish) -> Wish:

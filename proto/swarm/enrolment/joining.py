@@ -66,6 +66,7 @@ async def join(
     availability: types_pb2.Availability.ValueType = types_pb2.AVAILABILITY_ACTIVE,
     data_path_address: str = "",
     behind_nat: bool = False,
+    local_address: str = "",
     rng: random.Random | None = None,
 ) -> Joined:
     """Joins the cluster that `token` names, and writes key, certificate and CA certificate to `files`.
@@ -89,6 +90,7 @@ async def join(
         feature_level=known_to_nodes(),
         data_path_address=data_path_address,
         behind_nat=behind_nat,
+        local_address=local_address,
     )
     if behind_nat or data_path_address:
         request.address, request.own_address = "", advertise_address

@@ -7,7 +7,8 @@ import shlex
 from pathlib import Path
 
 from tests.support import like_macos
-from tests.support.servers import Host, images, servers
+from tests.support.nat import one_to_one
+from tests.support.servers import Host, Site, images, servers
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
 
@@ -154,25 +155,55 @@ def test_from_bare_servers_to_a_site() -> None:
         assert "my own image" in laptop.run(f"busybox wget -qO- http://{inner.address}/").stdout
 
 
-def test_servers_with_only_ipv6() -> None:
+def test_servers_with_only_ipv6_and_then_at_two_providers() -> None:
     with servers(["bookworm", "trixie"], installed=True) as site:
-        laptop = site.laptop
-        for number, host in enumerate([*site.hosts, laptop], 1):
-            host.run(f"ip -4 address flush dev eth0; ip address add fd00:77::{number}/64 dev eth0 nodad", user="root")
-        laptop.put(".ssh/config", "StrictHostKeyChecking accept-new\n")
-        laptop.swarmctl("swarm", "init", "--ssh", "root@fd00:77::1", timeout=300)
-        laptop.swarmctl("node", "add", "ann@[fd00:77::2]:22", timeout=300)
-        site.hosts[0].run(WEB)
-        laptop.swarmctl("service", "create", "--name=web", "--mode=global", "--publish=8080:80", "web")
-        for number in (1, 2):  # each server also leads to the task on the other one
-            curl = "curl --fail-early -fsS -m 5" + f" 'http://[fd00:77::{number}]:8080/'" * 4
-            eventually(lambda curl=curl: len(set(laptop.run(curl).stdout.split())) == 2, timeout=120, period=0.5)
+        site.laptop.put(".ssh/config", "StrictHostKeyChecking accept-new\nHost aws\nHostName 203.0.113.1\n")
+        set_up_with_only_ipv6(site)
+        check_swarm(site, "[fd00:77::1]", "[fd00:77::2]")
+        for host in reversed(site.hosts):
+            host.swarmctl("swarm", "leave", "--force")
+        set_up_at_two_providers(site)
+        check_swarm(site, "203.0.113.1", "203.0.113.2")
 
-        def is_healthy() -> bool:
-            """Except that these servers have no cgroup controllers."""
-            said = laptop.swarmctl("doctor", check=False).stdout
-            problems = [line for line in said.splitlines() if line.startswith("!")]
-            assert "on server1, server2" in said and all("cgroup controller" in line for line in problems), said
-            return True
 
-        eventually(is_healthy, timeout=120, period=0.5)
+def set_up_with_only_ipv6(site: Site) -> None:
+    for number, host in enumerate([*site.hosts, site.laptop], 1):
+        host.run(f"ip -4 address flush dev eth0; ip address add fd00:77::{number}/64 dev eth0 nodad", user="root")
+    site.laptop.swarmctl("swarm", "init", "--ssh", "root@fd00:77::1", timeout=300)
+    site.laptop.swarmctl("node", "add", "ann@[fd00:77::2]:22", timeout=300)
+
+
+def set_up_at_two_providers(site: Site) -> None:
+    """The first server is behind 1:1 NAT. Both have a private network with the same subnet, and the second has one more."""
+    laptop, (first, second) = site.laptop, site.hosts
+    for number, host in enumerate([*site.hosts, laptop], 1):
+        host.run(f"ip address add 203.0.113.{number}/24 dev eth0", user="root")
+    first.run(f"router=provider; ip netns add $router{one_to_one('203.0.113.1', '172.31.5.5')}")
+    second.run("ip link add private up type bridge; ip address add 172.31.5.5/24 dev private")
+    init = ["swarm", "init", "--ssh", "ann@203.0.113.2,role=worker", "--ssh"]
+    assert "another machine than server1" in refusal(laptop, *init, "root@aws,advertise-addr=eth0")
+    assert "no answer from server1 at 203.0.113.9" in refusal(laptop, *init, "root@aws,advertise-addr=203.0.113.9")
+
+    second.run("ip address flush dev private; ip address add 172.31.5.6/24 dev private")
+    second.run("ip route add 10.0.0.0/16 dev private")
+    shown = laptop.swarmctl(*init, "root@aws", timeout=300).stdout
+    assert ["root@aws", "server1", "203.0.113.1", "manager", "join"] in map(str.split, shown.splitlines())
+    assert "10.64.0.0/20" in laptop.swarmctl("network", "inspect", "ingress", "default").stdout
+
+
+def check_swarm(site: Site, *addresses: str) -> None:
+    laptop = site.laptop
+    site.hosts[0].run(WEB)
+    laptop.swarmctl("service", "create", "--name=web", "--mode=global", "--publish=8080:80", "web")
+    for address in addresses:  # each server also leads to the task on the other one
+        curl = "curl --fail-early -fsS -m 5" + f" 'http://{address}:8080/'" * 4
+        eventually(lambda curl=curl: len(set(laptop.run(curl).stdout.split())) == 2, timeout=120, period=0.5)
+
+    def is_healthy() -> bool:
+        """Except that these servers have no cgroup controllers."""
+        said = laptop.swarmctl("doctor", check=False).stdout
+        problems = [line for line in said.splitlines() if line.startswith("!")]
+        assert "on server1, server2" in said and all("cgroup controller" in line for line in problems), said
+        return True
+
+    eventually(is_healthy, timeout=120, period=0.5)

@@ -73,6 +73,9 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
     with Reminders(output.note, "initializing the swarm"):
         response = session(context).local().call(lambda stub: stub.Init, request, timeout=MEMBERSHIP_TIMEOUT)
     output.line(f"Swarm initialized: this host, {response.node_id}, is now a manager.")
+    if response.local_address:
+        output.note("The advertised address is on no interface of this host.")
+        output.note(f"Other nodes reach it only if 1:1 NAT translates it to {response.local_address}.")
     if response.encrypted_for_ipv6:
         output.line("The swarm is encrypted, because overlay networks need that between hosts with IPv6 addresses.")
     output.line()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import sys
-from collections.abc import Callable, Iterator, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -34,8 +34,10 @@ from orchestrator.servers import hosts
 from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, connected, each, fail
 from orchestrator.servers.setup import steps
-from orchestrator.servers.setup.checks import Swarm, warnings
+from orchestrator.servers.setup.checks import Swarm, network_warnings, warnings
+from orchestrator.servers.setup.choices import choose_pool
 from orchestrator.servers.setup.plan import Plan, first_manager, plan
+from orchestrator.servers.setup.probes import peers_of, probe
 from orchestrator.servers.setup.wishes import MANAGER, Wish, parse_wish
 from orchestrator.validation.clusters import check_cluster_spec
 
@@ -82,7 +84,10 @@ def init(context: typer.Context, options: InitFlags) -> None:
         if swarm.id:
             change_cluster(managers, options)
         else:
-            flags = replace(options, firewall=swarm.firewall, encrypted=swarm.encrypted).words()
+            pools = options.default_addr_pool or setup.address_pools(founder)
+            flags = replace(
+                options, default_addr_pool=pools, firewall=swarm.firewall, encrypted=swarm.encrypted
+            ).words()
             create = partial(steps.create, plan=setup.plans[founder], flags=flags)
             fail(setup.enter([founder], "Creating the swarm…", create), UNFINISHED)
             managers = session(context).control()
@@ -124,8 +129,8 @@ def add(
 ) -> None:
     """Add servers to the swarm over ssh: check them, install the package, and join them.
 
-    A host may have its own role, advertise-addr, listen-addr, data-path-addr, behind-nat, outer-addr and availability. Run the
-    command again to continue after an interruption.
+    A host may have its own role, advertise-addr, listen-addr, data-path-addr, behind-nat, outer-addr, probe and availability.
+    Run the command again to continue after an interruption.
 
     Example: swarmctl node add ann@d ann@e,advertise-addr=eth1 --role worker"""
     defaults = Wish("", role, advertise_addr, "", availability, data_path_addr, str(behind_nat).lower(), outer_addr)
@@ -171,7 +176,8 @@ class _Setup:
 
     def decide(self, swarm: Swarm, *, dry_run: bool) -> bool:
         """Shows the plan, and returns whether to carry it out. Raises SwarmError if a host cannot take part."""
-        plans, reasons = plan({self.wishes[server]: facts for server, facts in self.facts.items()}, swarm)
+        found = {self.wishes[server]: facts for server, facts in self.facts.items()}
+        plans, reasons = plan(found, swarm, partial(self._probe, swarm))
         for server, facts in self.facts.items():
             one = plans.get(self.wishes[server])
             if one is None:
@@ -195,7 +201,9 @@ class _Setup:
         output.table(("HOST", "HOSTNAME", "ADDRESS", "ROLE", "TO DO"), rows, whole=True)
         sys.stdout.flush()  # before the progress, also in a pipe
         for server, one in self.plans.items():
-            for warning in warnings(one.facts) if one.joins else ():
+            for warning in (
+                (*warnings(one.facts), *network_warnings(one.facts, one.wish, one.address, swarm)) if one.joins else ()
+            ):
                 output.note(f"Warning: {server.name}: {warning}")
         if swarm.encrypted or swarm.has_mesh:
             announce_ports()
@@ -203,6 +211,15 @@ class _Setup:
             self.packages.check(one.facts.target for one in self.plans.values() if one.installs)
             output.line("This was a dry run: nothing was changed.")
         return not dry_run
+
+    def _probe(self, swarm: Swarm, plans: Mapping[Wish, Plan]) -> dict[Wish, str]:
+        if self.refused:  # the addresses may change once all hosts take part
+            return {}
+        reasons, failures = each(
+            list(self.facts), lambda one: probe(one, list(peers_of(self.wishes[one], plans, swarm)))
+        )
+        fail(failures, REFUSED)
+        return {self.wishes[server]: reason for server, reason in reasons.items() if reason}
 
     def install(self) -> None:
         files = {}
@@ -226,6 +243,14 @@ class _Setup:
                 self.progress.say(server.name, f"Added {server.user} to the group {SOCKET_GROUP}")
 
         fail(each(list(self.plans), work)[1], UNFINISHED)
+
+    def address_pools(self, founder: Server) -> list[str] | None:
+        """For a new swarm. None if the default will do."""
+        everywhere = [network for facts in self.facts.values() for network in facts.networks]
+        if (pool := choose_pool(self.facts[founder].networks, everywhere)) is None:
+            return None
+        self.progress.say(founder.name, f"The pool {pool} avoids the hosts' networks")
+        return [str(pool)]
 
     def enter(self, servers: Sequence[Server], step: str, work: Callable[[Server], None]) -> dict[Server, SwarmError]:
         """Runs a step that makes the servers members. Returns the failures."""
@@ -302,6 +327,7 @@ def _read_swarm(managers: Managers) -> Swarm:
         encrypted=cluster.spec.encryption.enabled,
         has_mesh=cluster.HasField("mesh"),
         firewall=cluster.spec.firewall,
+        networks=[one for page in listed(managers, lambda stub: stub.ListNetworks) for one in page.networks],
     )
 
 

@@ -10,6 +10,7 @@ from swarm.v1.enrolment_pb2 import JoinRequest
 
 from orchestrator.allocator import Rotation, step
 from orchestrator.api.forwarding.channels import agent_address
+from orchestrator.api.networks import create_network
 from orchestrator.dispatcher.leader.nodes import NodeIntents, Ready
 from orchestrator.identity.joins import check_join
 from orchestrator.identity.membership import check_move, join_changes
@@ -105,3 +106,33 @@ def test_a_data_path_on_ipv6_needs_encryption() -> None:
     check_join(swarm(), request(data_path_address="2001:db8::2"), WORKER)
     with pytest.raises(FailedPrecondition, match="only encrypted tunnels can use IPv6"):
         check_join(swarm(encrypted=False), request(data_path_address="2001:db8::2"), WORKER)
+
+
+@pytest.mark.parametrize(
+    ("networks", "subnets"),
+    [
+        (["10.0.0.0/16", "10.0.0.1/32", "nonsense"], ["10.1.0.0/20", "10.1.16.0/20"]),
+        (["10.0.0.0/9", "10.0.0.0/24", "10.128.7.0/24"], ["10.129.0.0/20", "10.129.16.0/20"]),
+        (["10.0.0.0/8"], ["172.16.0.0/20", "172.16.16.0/20"]),
+        (["10.0.0.0/8", "172.16.0.0/12", "10.0.0.1/32"], ["10.0.16.0/20", "10.0.32.0/20"]),
+    ],
+)
+def test_the_allocator_avoids_the_networks_of_hosts(networks: list[str], subnets: list[str]) -> None:
+    snapshot = allocated(described(swarm(), "m1", host_networks=networks))
+    assert sorted(network.subnet for network in snapshot.networks) == subnets
+
+
+def test_a_user_may_take_a_part_of_a_summary_route_but_no_network_of_a_host() -> None:
+    snapshot = described(swarm(), "m1", host_networks=["10.0.0.0/8", "10.5.0.0/16"])
+    assert create_network(snapshot, types.NetworkSpec(name="a", subnet="10.6.0.0/24"), ids=lambda: "a")
+    with pytest.raises(InvalidArgument, match=r'would hide 10.5.0.0/16, a network of node "m1"'):
+        create_network(snapshot, types.NetworkSpec(name="a", subnet="10.5.3.0/24"), ids=lambda: "a")
+
+
+def test_a_host_behind_one_to_one_nat_needs_its_router_and_an_address_of_its_own() -> None:
+    snapshot = allocated(described(swarm(), "m1"))
+    check_join(snapshot, request("203.0.113.5", local_address="172.31.5.5"), MANAGER)
+    with pytest.raises(FailedPrecondition, match=r"10\.0\.0\.77, which is inside .* its router"):
+        check_join(snapshot, request("203.0.113.5", local_address="10.0.0.77"), MANAGER)
+    with pytest.raises(FailedPrecondition, match='which node "m1" has'):
+        check_join(snapshot, request("192.0.2.1", local_address="172.31.5.5"), WORKER)

@@ -65,7 +65,7 @@ def test_a_cluster_begins_with_a_manager_and_two_networks(snapshot: Snapshot) ->
         ({"address_pools": ["10.9.0.0/24"]}, "there is no room for the subnets"),  # of one network only
         (
             {"address_pools": ["10.1.0.0/24"], "subnet_prefix_length": 25},
-            "beside this host's own address 10.1.0.1; give",
+            "beside this host's own address 10.1.0.1 and its networks",
         ),
     ],
 )

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from agent.network.container.rules import Backends, rebalancing, task_tables
-from agent.network.host import devices, verification
+from agent.network.host import devices, routes, verification
 from agent.network.kernel import iproute, listeners, namespaces
 from agent.network.kernel.netlink import NETLINK_NETFILTER, KernelRefused, transact
 from agent.network.kernel.nft import Nft
@@ -61,7 +61,7 @@ def test_overlay_devices_are_read_back_as_they_were_planned() -> None:
 
 def test_a_bridge_with_ipv6_has_a_route() -> None:
     devices.provide_bridge("br", alias="", mac=MAC, mtu=1500, cidr="172.30.0.1/16", cidr6="fd00:1::1/64")
-    assert "172.30.0.0/16" in iproute.list_routes()
+    assert "172.30.0.0/16" in [str(one.subnet) for one in routes.networks()]
     with socket.socket(socket.AF_INET6) as server:
         server.bind(("fd00:1::1", 0))  # works at once, without duplicate address detection
 

@@ -51,6 +51,8 @@ def wish(text: str) -> Wish:
         ({"has_record": True}, "", "swarmd does not answer"),
         ({"addresses": []}, "", "no IP address"),
         ({}, ",advertise-addr=eth7", "no address or interface eth7; it has 10.0.0.2 (eth0)"),
+        ({}, ",advertise-addr=10.7.0.9", "no address or interface 10.7.0.9"),
+        ({}, ",advertise-addr=8.0.0.2,listen-addr=10.0.0.2", "leave out listen-addr"),
         ({}, ",listen-addr=10.0.0.9", "no address or interface 10.0.0.9"),
         ({**MEMBER, "cluster_id": "theirs"}, "", "another swarm"),
         ({**MEMBER, "state": "error", "message": "why"}, "", "error (why)"),
@@ -195,3 +197,57 @@ def test_the_settings_of_a_host_override_the_flags() -> None:
 def test_hosts_take_ipv6_addresses_only_if_one_of_them_has_no_other(second: str, expected: list[str]) -> None:
     plans, _ = plan({wish("a"): host("a", "eth0=192.0.2.1/24 eth0=2001:db8::1/64"), wish("b"): host("b", second)}, NEW)
     assert [one.address for one in plans.values()] == expected
+
+
+AWS, HOME = "eth0=172.31.5.5/20@8.0.0.1", "eth0=192.168.1.5/24 tailscale0=100.70.0.1/32"
+
+
+def at_providers(*layouts: str) -> dict[Wish, Facts]:
+    """After `@` comes the address at which ssh reaches the host."""
+    parts = {str(number): layout.partition("@") for number, layout in enumerate(layouts)}
+    return {wish(name): host(name, own, login_address=login) for name, (own, _, login) in parts.items()}
+
+
+@pytest.mark.parametrize(
+    ("layouts", "dead", "chosen"),
+    [
+        ([AWS], "", "172.31.5.5"),
+        ([AWS, "eth0=172.31.40.6/20@8.0.0.2"], "", "172.31.5.5 172.31.40.6"),
+        ([AWS, "eth0=10.128.0.2/32@9.0.0.2"], "10.128.0.2", "8.0.0.1 9.0.0.2"),
+        ([AWS, "eth0=9.0.0.2/32"], "", "8.0.0.1 9.0.0.2"),
+        (["eth0=10.0.0.77/24@8.0.0.1", "eth0=9.0.0.2/32 ens10=10.0.0.3/16"], "10.0.0.3", "8.0.0.1 9.0.0.2"),
+        (["eth0=8.0.0.1/20 eth0=10.19.0.5/16", "eth0=9.0.0.2/20 eth0=10.19.0.6/16"], "10.19.0.6", "8.0.0.1 9.0.0.2"),
+        ([HOME], "", "192.168.1.5"),
+        (["eth0=9.0.0.2/32 tailscale0=100.70.0.2/32"], "", "9.0.0.2"),
+        ([HOME, "eth0=192.168.1.6/24 tailscale0=100.90.0.2/32"], "", "192.168.1.5 192.168.1.6"),
+        ([HOME, "eth0=192.168.1.6/24 tailscale0=100.90.0.2/32"], "192.168.1.6", "100.70.0.1 100.90.0.2"),
+        ([HOME, "eth0=192.168.9.6/24 tailscale0=100.90.0.2/32"], "", "100.70.0.1 100.90.0.2"),
+        ([HOME, "eth0=9.0.0.2/32 tailscale0=100.90.0.2/32"], "", "100.70.0.1 100.90.0.2"),
+    ],
+)
+def test_hosts_take_the_best_addresses_that_work(layouts: list[str], dead: str, chosen: str) -> None:
+    plans, _ = plan(
+        at_providers(*layouts), NEW, lambda tried: {one: "no" for one in tried if tried[one].address == dead}
+    )
+    assert [one.address for one in plans.values()] == chosen.split()
+
+
+@pytest.mark.parametrize(
+    ("manager", "layout", "chosen"),
+    [("9.0.0.2", AWS, "8.0.0.1"), ("172.31.40.6", AWS, "172.31.5.5"), ("100.90.0.2", HOME, "100.70.0.1")],
+)
+def test_a_later_host_takes_the_kind_of_address_that_the_nodes_have(manager: str, layout: str, chosen: str) -> None:
+    plans, _ = plan(at_providers(layout), replace(RUNNING, nodes=[types.Node(description={"address": manager})]))
+    assert plans[wish("0")].address == chosen
+
+
+def test_a_host_behind_one_to_one_nat_may_name_its_public_address_in_each_run() -> None:
+    named = wish("a,advertise-addr=8.0.0.1")
+    assert plan({named: host("a")}, NEW)[0][named].address == "8.0.0.1"
+    assert not plan({named: host("a", **MEMBER, address="8.0.0.1")}, RUNNING)[1]
+    assert "no address or interface" in plan({named: host("a", "eth0=9.0.0.2/32")}, NEW)[1][named]
+
+
+def test_two_hosts_that_share_only_tailscale_use_it() -> None:
+    hosts = {wish("a"): host("a", HOME), wish("b"): host("b", "eth0=10.4.0.6/24 tailscale0=100.90.0.2/32")}
+    assert [one.address for one in plan(hosts, NEW)[0].values()] == ["100.70.0.1", "100.90.0.2"]

@@ -1,0 +1,47 @@
+"""Overlay networks that hide a network of a host, because the host or its route came later."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from ipaddress import IPv4Network
+
+from swarm.names import DEFAULT_NETWORK, some_of
+from swarm.subnets import Ranges, is_summary
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.allocator.hosts import networks_of
+from orchestrator.findings.finding import NOTE, WARNING, finding
+from orchestrator.store import Snapshot
+from orchestrator.store.tables import node_name
+
+
+def subnet_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    of_hosts = networks_of(node for node in snapshot.nodes if node.status.state != types.NODE_STATE_DOWN)
+    ranges = Ranges(of_hosts)
+    for network in sorted(snapshot.networks, key=lambda one: one.spec.name):
+        # Hosts have no route to an internal network.
+        if network.subnet and not network.spec.internal and ranges.overlap(subnet := IPv4Network(network.subnet)):
+            yield _overlap(snapshot, network, {one: nodes for one, nodes in of_hosts.items() if one.overlaps(subnet)})
+
+
+def _overlap(snapshot: Snapshot, network: types.Network, hidden: Mapping[IPv4Network, list[types.Node]]) -> Finding:
+    names = {node.id: node_name(node) for nodes in hidden.values() for node in nodes}
+    is_chosen = bool(network.spec.subnet or (snapshot.cluster and snapshot.cluster.spec.address_pools))
+    is_harmless = is_chosen and all(map(is_summary, hidden))
+    if network.spec.ingress:
+        advice = (
+            f"remove all routes and published ports, run `docker network rm {network.spec.name}`, and then: "
+            f"swarmctl network create --driver overlay --ingress {network.spec.name}"
+        )
+    elif network.spec.name == DEFAULT_NETWORK:  # it cannot be removed, but a host sets it up only for its tasks
+        advice = "give the services that run there a network of their own, with --network"
+        is_harmless |= not any(task.node_id in names for task in snapshot.tasks.on_network(network.id))
+    else:
+        advice = "remove the network and create it again; it then gets a free subnet"
+    problem = (
+        f"has the subnet {network.subnet}, which hides addresses of {some_of(list(map(str, sorted(hidden))))} "
+        f"from {some_of(sorted(names.values()))}"
+    )
+    severity = NOTE if is_harmless else WARNING
+    return finding("network", network.spec.name, "hides-host-network", problem, advice, severity=severity)
