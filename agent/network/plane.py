@@ -52,7 +52,7 @@ from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.nft import NftContexts
 from agent.network.kernel.ruleset import Table, removal
-from agent.network.layout import DEFAULT_MTU, TABLE, belongs_to_swarm, subject
+from agent.network.layout import DEFAULT_MTU, STANDALONE_ALIAS, TABLE, belongs_to_swarm, subject
 from agent.network.mesh.plane import MeshPlane
 from agent.network.overlay import traffic
 from agent.network.overlay.plane import OverlayPlane
@@ -432,7 +432,8 @@ class LinuxDataPlane:
 
     async def used_subnets(self) -> set[str]:
         with as_swarm_error("the routes of this host cannot be listed"):
-            found = {str(one.subnet) for one in await self._threads.run(routes.networks)}
+            networks = await self._threads.run(routes.networks)
+        found = {str(one.subnet) for one in networks if not one.alias.startswith(STANDALONE_ALIAS)}
         peers = self._view.peers.values() if self._view is not None else ()
         found |= {one for peer in peers for one in (peer.address, peer.data_path_address) if one and ":" not in one}
         return found | {overlay.subnet for overlay in self._overlay_plane.overlays.values()}

@@ -64,5 +64,5 @@ def _overlapping_bridges(networks: Sequence[HostNetwork]) -> Iterator[HostProble
                     kind=BRIDGE_OVERLAPS,
                     problem=f"has the bridge network {network_id} ({bridge.subnet}), which overlaps with its route "
                     f"to {other.subnet}",
-                    advice="move its containers to a network with another --subnet, and remove it",
+                    advice="create the network again; if it is `bridge`, stop all its containers and start them again",
                 )

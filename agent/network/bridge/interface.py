@@ -28,7 +28,7 @@ class StandalonePlane(Protocol):
     async def remove_bridge_network(self, network_id: str) -> None: ...
 
     async def used_subnets(self) -> Collection[str]:
-        """The subnets of this host's interfaces, routes and overlays."""
+        """The subnets of this host's interfaces, routes and overlays, and the other nodes' addresses. No bridge networks."""
         ...
 
     async def link_mtu(self) -> int:

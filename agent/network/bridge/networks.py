@@ -10,7 +10,9 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from ipaddress import IPv4Network
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
@@ -21,6 +23,7 @@ from swarm.errors import (
     InvalidArgument,
     NotFound,
     PermissionDenied,
+    ResourceExhausted,
 )
 from swarm.ids import is_id
 from swarm.specs.networks import check_bridge_name
@@ -171,6 +174,21 @@ class StandaloneNetworks:
                 raise InternalError(f"network {spec.name} cannot be stored: {error.strerror}") from error
         return self._with_containers(network)
 
+    async def _move_default(self) -> None:
+        """Gives the default network another subnet if it is empty and hides a network of the host.
+
+        Users cannot replace it."""
+        async with self._creating:
+            used = await self._plane.used_subnets()
+            network = self.get(DEFAULT)
+            if network.containers or not any(map(IPv4Network(network.spec.subnet).overlaps, map(IPv4Network, used))):
+                return
+            with suppress(ResourceExhausted, OSError):  # it stays, and `status` reports the overlap
+                subnet = choose_subnet("", used, [other.spec.subnet for other in self._store if other.spec.subnet])
+                network.spec.subnet, network.spec.gateway = str(subnet), str(subnet[1])
+                self._store.put(network)
+                await self._plane.add_bridge_network(self._bridge(network))
+
     async def remove(self, reference: str) -> containers.LocalNetwork:
         async with self._creating:
             network = self._store.find(reference)
@@ -245,6 +263,8 @@ class StandaloneNetworks:
         held = self._held[container_id] = Allocation(name, hostname)
         try:
             for wanted in endpoints:
+                if wanted.network == DEFAULT:
+                    await self._move_default()
                 await self._join(container_id, wanted)
             if any(one.network == HOST for one in held.endpoints.values()):
                 network = await asyncio.to_thread(on_host, hostname, extra_hosts, dns or types.DnsConfig())

@@ -61,3 +61,15 @@ async def test_a_container_gets_its_last_addresses_again(networks: StandaloneNet
     before.endpoints.add(network_id=networks.get("shop").id, address="172.30.0.5", cidr6="fd00::5/64")
     networks.remember(before)
     assert await start(networks, record("a")) == ("172.30.0.5", "fd00::5/64")
+
+
+async def test_the_empty_default_network_leaves_a_subnet_that_the_host_got_later(tmp_path: Path) -> None:
+    plane = AsyncMock(overlays=Mock(return_value=[]), attachments=Mock())
+    plane.used_subnets.return_value, plane.link_mtu.return_value = set(), 1500
+    plane.restore_bridge_networks.return_value = {}
+    networks = StandaloneNetworks(tmp_path, plane, ManualClock(), random.Random(1))
+    await networks.start()
+    plane.used_subnets.return_value = {"172.17.9.0/24"}
+    assert await start(networks, record("a", "bridge")) == ("172.18.0.2", "")
+    plane.used_subnets.return_value = {"172.18.9.0/24"}
+    assert await start(networks, record("b", "bridge")) == ("172.18.0.3", "")
