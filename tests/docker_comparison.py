@@ -44,7 +44,7 @@ _RAFT = "`docker swarm update` sets the interval; `swarm snapshot save` keeps a 
 _ONLY_DOCKER = "works with `docker` on the host's socket"
 # (commands, flags, why we lack them). Without flags, the whole command is missing.
 MISSING = (
-    ("network connect", "--driver-opt --gw-priority", "bridge networks have no such options"),
+    ("network connect", "--driver-opt --gw-priority", "works with `docker` on the host's socket"),
     ("network connect", "--ip6 --link-local-ip", _ONLY_DOCKER),
     ("volume update", "--availability", _CSI),
     ("image history", "", "the build's output shows the steps"),
@@ -57,11 +57,6 @@ MISSING = (
         "the swarm is its own CA; `swarm ca --rotate --ca-cert --ca-key` takes one that you made",
     ),
     ("swarm *", "--max-snapshots --snapshot-interval", _RAFT),
-    (
-        "network create",
-        "--aux-address --ip-range",
-        "the swarm allocates all addresses of a subnet; choose a free `--subnet`",
-    ),
     ("network create", "--config-from --config-only", "for networks of one host"),
     ("network create", "--ipam-driver --ipam-opt", "the managers allocate the addresses"),
     (

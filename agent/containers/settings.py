@@ -194,10 +194,11 @@ def mounts_of(
             propagation = mount.propagation or BindMount.propagation
             mounts.append(BindMount(Path(mount.source), mount.target, mount.read_only, propagation=propagation))
         elif mount.type == types.MOUNT_TYPE_TMPFS:
+            mode = 0 if mount.tmpfs_mode_is_zero else mount.tmpfs_mode or TmpfsMount.mode
             mounts.append(
                 TmpfsMount(
-                    mount.target, mount.tmpfs_size_bytes, mount.tmpfs_mode or 0o1777, mount.read_only,
-                    mount.tmpfs_uid, mount.tmpfs_gid, mount.tmpfs_exec,
+                    mount.target, mount.tmpfs_size_bytes, mode, mount.read_only,
+                    mount.tmpfs_uid, mount.tmpfs_gid, mount.tmpfs_exec, tuple(mount.tmpfs_atime),
                 )
             )  # fmt: skip
     for volume in volumes_of(container_id, container, image):

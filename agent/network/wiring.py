@@ -1,7 +1,7 @@
 """The network interfaces of one container and the properties that follow from them. Saved as JSON.
 
-The first interface on a network that is not internal carries the default route. The ingress interface comes last, so
-that eth0 is a network that the service asked for.
+The first interface on a network that is not internal carries the default route, unless another has a higher gateway
+priority. The ingress interface comes last, so that eth0 is a network that the service asked for.
 """
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ import itertools
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 
 from swarm import names
 from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.specs.network_options import BridgeOptions
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 
@@ -23,7 +24,8 @@ from agent.network.layout import port_name, standalone_bridge_name
 from agent.network.overlay_plan import Overlay
 
 _FULL_ID = re.compile("[0-9a-f]{64}")  # too long for a DNS label, so the resolver knows only its short form
-_LISTS = ("names", "links", "link_local")  # optional fields of an interface
+_LISTS = ("names", "links", "link_local", "sysctls")  # optional fields of an interface
+_OPTIONS = ("gateway_priority", "sysctls")  # of an interface; saved apart, because earlier releases refuse them there
 
 
 @dataclass(frozen=True)
@@ -41,6 +43,7 @@ class BridgeNetwork:
     ingress: bool = False
     subnet6: str = ""  # empty without IPv6
     host6: str = ""
+    options: BridgeOptions = field(default_factory=BridgeOptions)
 
     @property
     def bridge(self) -> str:
@@ -50,6 +53,10 @@ class BridgeNetwork:
     def gateway(self) -> str:
         """Empty if the network has no way out."""
         return "" if self.internal else self.host
+
+    @property
+    def masquerades(self) -> bool:
+        return self.options.masquerade and not self.internal
 
 
 Networks = Mapping[str, Overlay | BridgeNetwork]  # by id
@@ -93,6 +100,8 @@ class Interface:
     link_local: tuple[str, ...] = ()  # CIDRs
     cidr6: str = ""
     gateway6: str = ""
+    gateway_priority: int = 0
+    sysctls: tuple[str, ...] = ()  # see `endpoint_sysctls`
 
     @property
     def address(self) -> str:
@@ -130,7 +139,7 @@ class Wiring:
         replies from published ports before their mark can reroute them.
         """
         leading = [interface for interface in self.interfaces if interface.gateway]
-        return next((interface for interface in leading if not interface.ingress), leading[0] if leading else None)
+        return max(leading, key=lambda interface: (not interface.ingress, interface.gateway_priority), default=None)
 
     def with_mtus(self, mtus: Mapping[str, int]) -> Wiring:
         """`mtus`: by network id. Returns this wiring itself if it has them."""
@@ -170,7 +179,7 @@ class Wiring:
         return replace(self, interfaces=tuple(interfaces))
 
     def completed(self, endpoints: Iterable[LocalEndpoint]) -> Wiring:
-        """Adds the links and further addresses that a standalone container has in these networks."""
+        """Adds the links, options and further addresses that a standalone container has in these networks."""
         interfaces = list(self.interfaces)
         for endpoint, (number, one) in itertools.product(endpoints, enumerate(self.interfaces)):
             if endpoint.network_id == one.network_id:
@@ -180,6 +189,8 @@ class Wiring:
                     link_local=tuple(endpoint.link_local),
                     cidr6=endpoint.cidr6,
                     gateway6=endpoint.gateway6,
+                    gateway_priority=endpoint.gateway_priority,
+                    sysctls=tuple(endpoint.sysctls),
                 )
         return replace(self, interfaces=tuple(interfaces))
 
@@ -200,8 +211,10 @@ class Wiring:
         # Earlier releases would write an IPv6 address into their IPv4 rules, so these ports get a key that they skip.
         fields["ipv6_ports"] = [port for port in fields["ports"] if ":" in port["address"]]
         fields["ports"] = [port for port in fields["ports"] if ":" not in port["address"]]
+        options = {one["name"]: {name: one.pop(name) for name in _OPTIONS} for one in fields["interfaces"]}
+        fields["options"] = {name: values for name, values in options.items() if any(values.values())}
         for optional in (fields, *fields["interfaces"]):
-            for name in ("ports", "ipv6_ports", "search", "cidr6", "gateway6", *_LISTS):
+            for name in ("ports", "ipv6_ports", "options", "search", "cidr6", "gateway6", *_LISTS):
                 if not optional.get(name, True):
                     del optional[name]
         return json.dumps(fields)
@@ -210,6 +223,8 @@ class Wiring:
     def from_json(text: str, owner: Owner = Owner.TASK) -> Wiring:
         """Raises ValueError, KeyError or TypeError if the text is not a wiring."""
         fields = json.loads(text)
+        for interface in fields["interfaces"]:
+            interface.update(fields.get("options", {}).get(interface["name"], {}))
         interfaces = tuple(
             Interface(**(interface | {name: tuple(interface.get(name, ())) for name in _LISTS}))
             for interface in fields["interfaces"]

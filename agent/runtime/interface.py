@@ -34,6 +34,7 @@ class TmpfsMount:
     uid: int = 0
     gid: int = 0
     executable: bool = False
+    atime: tuple[str, ...] = ()  # mount options, such as noatime
 
 
 def oci(path: str, default: Any) -> Any:
@@ -191,6 +192,10 @@ class Runtime(Protocol):
         """Creates the container without executing its command. A failure leaves nothing behind.
 
         Returns what this host cannot give it as it was asked for, for example a resource limit."""
+        ...
+
+    def notices(self, settings: ContainerSettings) -> tuple[str, ...]:
+        """Returns what `create` would return, and changes nothing. Raises InvalidArgument if no host could create it."""
         ...
 
     async def start(self, container_id: str) -> ContainerState: ...

@@ -51,6 +51,7 @@ from agent.runtime.release import made_by_crun, release
 from agent.runtime.spec.access import Peer, grant_all, peers_of, updated_limits, with_access
 from agent.runtime.spec.compiled_filters import CompiledFilters
 from agent.runtime.spec.document import HostFacts, Specification, exec_process, specification
+from agent.runtime.spec.dry_run import dry_run
 from agent.runtime.spec.users import Identity, identity
 
 log = logging.getLogger(__name__)
@@ -107,6 +108,10 @@ class OciRuntime(Observation):
             raise
         self._filters.learn(spec.document, self._runtime_state(settings.id))
         return spec.warnings
+
+    def notices(self, settings: ContainerSettings) -> tuple[str, ...]:
+        """See `Runtime`."""
+        return dry_run(settings, host.facts() if self._found is None else self._found[2]).warnings
 
     def _prepare(self, settings: ContainerSettings, files: MonitorFiles) -> tuple[list[str], Specification]:
         """Writes the bundle. Returns the command line of the monitor, and the specification."""

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.specs.network_options import endpoint_sysctls
 from swarm.specs.restart_rules import check_restart_rule
 from swarm.v1 import containers_pb2 as containers
 
@@ -53,9 +54,10 @@ async def update(controller: StandaloneController, spec: containers.LocalContain
     check_restart_rule(changed)
     container, launch = controller.container, controller.launch(candidate)
     wanted = await launch.settings_for(launch.image)
-    check_startable(changed, wanted)
+    notices = check_startable(changed, wanted, controller.backends.runtime)
     try:
-        notices = await container.update(wanted) if container.is_running else ()
+        if container.is_running:
+            notices = await container.update(wanted)
     except SwarmError:
         with suppress(SwarmError):  # the runtime may have set some limits before it failed or was killed
             await container.update(await controller.launch().settings_for(launch.image))
@@ -142,6 +144,7 @@ async def connect(controller: StandaloneController, endpoint: containers.LocalEn
     wanted = wanted_endpoints(record.spec)
     if any(one.network in (network_id, name) for one in wanted):
         raise PermissionDenied(f"endpoint with name {record.name} already exists in network {name}")
+    endpoint_sysctls(endpoint.driver_options)  # a stopped container would fail only at its start
     # docker-compose 1 disconnects a new container and connects it again, without the address.
     endpoint.mac = check_mac(endpoint.mac or _own_mac(record.spec, (network_id, name)))
     if controller.container.is_running:

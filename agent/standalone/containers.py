@@ -37,7 +37,7 @@ from agent.standalone import links, names
 from agent.standalone.controller import ANONYMOUS, StandaloneController
 from agent.standalone.launch import SHARED, StandaloneLaunch
 from agent.standalone.records import Records
-from agent.standalone.validation import check_size, check_startable
+from agent.standalone.validation import check_size, check_startable, network_warnings
 
 log = logging.getLogger(__name__)
 
@@ -184,7 +184,7 @@ class StandaloneContainers:
         try:
             await self.networks()
             async with self._backends.images.holding():
-                record = await self._new_record(name, request)
+                record, notices = await self._new_record(name, request)
                 self._records.reserve(record.id)  # first, so that the next process finds what a killed one leaves
                 try:
                     record.rootfs = str((await self._launch(record).provide_files()).rootfs)
@@ -195,7 +195,8 @@ class StandaloneContainers:
         finally:
             self._creating.discard(name)
         self._add(record).container.publish(record)
-        return containers.CreateContainerResponse(id=record.id)
+        warnings = (*notices, *network_warnings(record.spec, self._networks))
+        return containers.CreateContainerResponse(id=record.id, warnings=warnings)
 
     def _launch(self, record: LocalContainer) -> StandaloneLaunch:
         return StandaloneLaunch(record, self._backends, self._networks)
@@ -218,8 +219,12 @@ class StandaloneContainers:
         self._backends.events.emit("volume", "create", wanted.name, {"driver": wanted.driver or "local"})
         return made
 
-    async def _new_record(self, name: str, request: containers.CreateContainerRequest) -> LocalContainer:
-        """Raises NotFound if the image is not here, and InvalidArgument."""
+    async def _new_record(
+        self, name: str, request: containers.CreateContainerRequest
+    ) -> tuple[LocalContainer, tuple[str, ...]]:
+        """Also returns what this host cannot give the container.
+
+        Raises NotFound if the image is not here, and InvalidArgument."""
         check_restart_rule(request.spec)
         check_cpus(request.spec.host)
         reference = request.spec.task.container.image
@@ -241,7 +246,7 @@ class StandaloneContainers:
         self._complete_mounts(spec, settings.image_config(record))
         launch = self._launch(record)
         made = await launch.settings_for(launch.image)
-        check_startable(spec, made)
+        notices = check_startable(spec, made, self._backends.runtime)
         record.mounts.extend(settings.mount_points(container, launch.paths.volumes))
         record.command.extend(made.arguments)
         record.environment.extend(made.environment)
@@ -252,7 +257,7 @@ class StandaloneContainers:
         record.hostname_path, record.hosts_path, record.resolv_conf_path = (
             str(etc / file) for file in settings.ETC_FILES
         )
-        return record
+        return record, notices
 
     def _resolve_modes(self, spec: containers.LocalContainerSpec) -> None:
         """Replaces the names of containers whose namespaces are shared by their ids."""

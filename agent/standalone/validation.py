@@ -1,55 +1,56 @@
-"""Refuses a container at its creation if it could never start.
+"""Refuses a container at its creation if it could never start, and warns of the settings that it will not get.
 
-It builds the OCI specification once, for a host that offers everything. So the rules are those of the start. Whatever may
+The runtime builds the OCI specification once, so the rules are those of the start. Whatever may
 still change before the start is checked only then: binaries of the host, networks, other containers, the files and their users.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from swarm.errors import InvalidArgument
-from swarm.names import ALL_CAPABILITIES, HOST_NETWORK
+from swarm.names import HOST_NETWORK, PREDEFINED_NETWORKS
+from swarm.specs.network_options import endpoint_sysctls, endpoint_warnings
 from swarm.v1.containers_pb2 import LocalContainer, LocalContainerSpec
 
 from agent.network.bridge.allocation import check_mac, check_ports
-from agent.runtime.interface import ContainerSettings
-from agent.runtime.spec.access import Peer, peers_of, with_access
-from agent.runtime.spec.document import HostFacts, specification
-from agent.runtime.spec.users import Identity
+from agent.network.bridge.networks import StandaloneNetworks
+from agent.runtime.interface import ContainerSettings, Runtime
+from agent.runtime.spec.dry_run import SOMEWHERE
 
 MAX_RECORD_BYTES = 2 << 20  # half of a gRPC message
 SYSCTLS = Path("/proc/sys")
 _FIXED_GROUPS = ("net.core", "net.ipv4", "fs.mqueue", "kernel")  # no interface or module of a container adds to them
 _NUMBERS = re.compile(r"[0-9\s-]+")
 _NUMBERS_OR_RANGES = re.compile(r"\s*(-?[0-9][0-9a-fA-FxX\s,-]*)?")
-_SOMEWHERE = Path("/")
-_ANY_HOST = HostFacts(
-    cgroup_version_2=True,
-    may_raise_limits=True,
-    capabilities=frozenset(ALL_CAPABILITIES),
-    init_program=_SOMEWHERE,
-    apparmor_profile="any",
-    gpu_hook=_SOMEWHERE / "hook",
-)
 
 
-def check_startable(spec: LocalContainerSpec, settings: ContainerSettings) -> None:
-    """`settings` are those of `spec`. Raises InvalidArgument."""
+def check_startable(spec: LocalContainerSpec, settings: ContainerSettings, runtime: Runtime) -> tuple[str, ...]:
+    """`settings` are those of `spec`. Returns what this host cannot give the container. Raises InvalidArgument."""
     on_host = spec.network_mode == HOST_NETWORK
-    settings = replace(settings, network_namespace=None if on_host else _SOMEWHERE)
-    built = specification(settings, Identity(uid=0, gid=0, groups=(), home="/"), _ANY_HOST, "/")
-    with_access(built, spec.host, _ANY_HOST, dict.fromkeys(peers_of(spec.host), Peer(1, _SOMEWHERE)))
+    notices = runtime.notices(replace(settings, network_namespace=None if on_host else SOMEWHERE))
     check_known_sysctls(settings.sysctls)
     if not on_host:
         list(check_ports(spec.ports))
     for endpoint in spec.endpoints:
         check_mac(endpoint.mac)
+        endpoint_sysctls(endpoint.driver_options)
     if spec.host.shm_bytes < 0:
         raise InvalidArgument("the size of /dev/shm cannot be less than 0")
+    return notices
+
+
+def network_warnings(spec: LocalContainerSpec, networks: StandaloneNetworks) -> Iterator[str]:
+    """One for each setting that has no effect in the container's networks."""
+    if spec.network_mode in PREDEFINED_NETWORKS and (spec.ports or spec.publish_all):
+        yield f"published ports have no effect in the network {spec.network_mode}"
+    for endpoint in spec.endpoints:
+        yield from endpoint_warnings(endpoint.driver_options)
+        if endpoint.mac and not networks.is_local(endpoint.network):
+            yield f"the MAC address has no effect in the network {endpoint.network}, which is no bridge of this host"
 
 
 def check_size(record: LocalContainer) -> None:

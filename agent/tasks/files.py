@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from swarm.errors import InternalError, InvalidArgument, ResourceExhausted, is_disk_full
-from swarm.specs.file_paths import DEFAULT_MODE, files_of
+from swarm.specs.file_paths import files_of, mode_of
 from swarm.specs.templates import Values, expanded_file
 from swarm.v1 import types_pb2 as types
 
@@ -74,7 +74,7 @@ def _write(directory: Path, contents: list[bytes], references: list[types.FileRe
             path.touch(mode=0o600)
             path.write_bytes(content)
             os.chown(path, reference.uid, reference.gid)
-            path.chmod(reference.mode or DEFAULT_MODE)
+            path.chmod(mode_of(reference))
     except OSError as error:
         if is_disk_full(error):
             raise ResourceExhausted("this node has no memory left for the service's secrets and configs") from error

@@ -89,7 +89,8 @@ class AddressPool:
         self._held = snapshot.tasks.addresses(network.id)
         self._rotation = rotation
         self._subnet = ipaddress.IPv4Network(network.subnet)
-        self._taken = {network.gateway}
+        self._range = ipaddress.IPv4Network(network.spec.ip_range or network.subnet)
+        self._taken = {network.gateway, *network.spec.aux_addresses.values()}
         self._services = snapshot.services
         for node in snapshot.nodes.with_attachments():
             given = (result.attachment for result in node.attachments)
@@ -98,9 +99,9 @@ class AddressPool:
         rotation.begin_after_newest(snapshot, network.id)
 
     def take(self) -> str | None:
-        """Takes the next free address, without prefix length. None if the subnet is full."""
-        first = int(self._subnet.network_address) + 1
-        last = int(self._subnet.broadcast_address) - 1
+        """Takes the next free address of the network's range, without prefix length. None if the range is full."""
+        first = max(int(self._range.network_address), int(self._subnet.network_address) + 1)
+        last = min(int(self._range.broadcast_address), int(self._subnet.broadcast_address) - 1)
         if self._full or len(self._held) >= last - first + 1:
             return None
         number = self._rotation.next(self.network.id, first, last, self._is_taken)

@@ -20,32 +20,39 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import mount_syntax
 from orchestrator.docker.loose import Loose, parse, put, taken
-from orchestrator.docker.parts import Json, is_set, parsing, refuse_unknown
+from orchestrator.docker.parts import LIST, Json, ignored, is_set, parsing, refuse_unknown
 from orchestrator.docker.table import CONTAINER_FIELDS, assign
 
 BRIDGE = "bridge"
 NO_NEW_PRIVILEGES = ("no-new-privileges", "no-new-privileges:true", "no-new-privileges=true")
 UNCONFINED_PATHS = "systempaths=unconfined"
-# Fields without effect, by their paths in lower case. Clients always send some of them.
+# Fields that clients act on themselves, or that only Windows needs, by their paths in lower case.
 _IGNORED = (
-    *("attachstdin", "attachstdout", "attachstderr", "argsescaped", "onbuild", "shell"),
+    *("attachstdin", "attachstdout", "attachstderr", "argsescaped"),
     *("name", "platform"),  # dockerode repeats the query in the body
-    *(f"hostconfig.{name}" for name in ("containeridfile", "consolesize", "annotations")),
+    *(f"hostconfig.{name}" for name in ("containeridfile", "consolesize")),
 )
+_ENDPOINT_SETTINGS = ("Aliases", "Links", "IPAMConfig", "MacAddress", "GwPriority", "DriverOpts")
 _READ_ONLY_ENDPOINT_FIELDS = (  # clients return what they have read
     *("networkid", "endpointid", "gateway", "ipaddress", "ipprefixlen", "ipv6gateway", "globalipv6address"),
-    *("globalipv6prefixlen", "dnsnames", "gwpriority"),
+    *("globalipv6prefixlen", "dnsnames"),
 )
 _DEFAULTS = {  # values that equal an unset field
     "UsernsMode": ("host",),
     "Runtime": ("runc", "io.containerd.runc.v2"),
     "Isolation": ("default",),
 }
-# Limits that this engine does not set. Docker warns, too, if a kernel does not know a limit.
+# Fields that get a warning: those of the body, and those of `HostConfig`. Docker warns, too, if a kernel lacks a limit.
+_DISCARDED_CONFIG = ("OnBuild", "Shell")
 _DISCARDED = (
     *("BlkioWeight", "BlkioWeightDevice", "BlkioDeviceReadBps", "BlkioDeviceWriteBps", "BlkioDeviceReadIOps"),
     *("BlkioDeviceWriteIOps", "CpuRealtimePeriod", "CpuRealtimeRuntime", "KernelMemory", "KernelMemoryTCP"),
     *("CpuCount", "CpuPercent", "IOMaximumIOps", "IOMaximumBandwidth"),  # only for Windows
+    "Annotations",
+)
+_UPDATABLE = (  # the fields of `HostConfig` that `docker update` changes, in lower case
+    *("memory", "memoryswap", "memoryreservation", "memoryswappiness", "oomkilldisable", "pidslimit", "restartpolicy"),
+    *("nanocpus", "cpushares", "cpuperiod", "cpuquota", "cpusetcpus", "cpusetmems"),
 )
 
 
@@ -79,6 +86,8 @@ def read_container(document: Loose) -> containers.LocalContainerSpec:
         _read_swap(spec, host.pop("MemorySwap") or 0, host.pop("MemorySwappiness"))
     with parsing("HostConfig.SecurityOpt"):
         _read_security(spec, host)
+    with parsing("HostConfig.MaskedPaths or ReadonlyPaths"):
+        _read_paths(spec.host, host.pop("MaskedPaths"), host.pop("ReadonlyPaths"))
     with parsing("the networks"):
         _read_networks(spec, host, rest)
     _check(spec)
@@ -104,12 +113,24 @@ def _normalize(body: Loose) -> None:
             host.pop(key)
     for key in _DISCARDED:
         host.pop(key)
+    for key in _DISCARDED_CONFIG:
+        body.pop(key)
 
 
 def discarded(document: Loose) -> list[str]:
-    """A warning for each requested limit that is not applied."""
+    """A warning for each field of a create request that `read_container` drops."""
     host = document.get("HostConfig") or Loose()
-    return [f"{key} is not supported and was ignored" for key in _DISCARDED if host.get(key)]
+    warnings = ignored([*filter(document.get, _DISCARDED_CONFIG), *filter(host.get, _DISCARDED)])
+    if not _has_endpoints(mode := str(host.get("NetworkMode"))):
+        endpoints = (document.get("NetworkingConfig") or {}).get("EndpointsConfig") or {}
+        places = [one for one in (document, *endpoints.values()) if isinstance(one, dict)]
+        given = (key for key in _ENDPOINT_SETTINGS if any(one.get(key) for one in places))
+        warnings += [f"{key} has no effect in the network {mode}" for key in given]
+    return warnings
+
+
+def _has_endpoints(mode: str) -> bool:
+    return mode not in PREDEFINED_NETWORKS and not mode.startswith("container:")
 
 
 def _read_swap(spec: containers.LocalContainerSpec, total: int, swappiness: int | None) -> None:
@@ -133,10 +154,16 @@ def _read_security(spec: containers.LocalContainerSpec, host: Loose) -> None:
             spec.task.container.no_new_privileges = True
         elif option not in ("no-new-privileges:false", "no-new-privileges=false"):
             spec.host.security_options.append(option)
-    hidden = [host.pop(key) for key in ("MaskedPaths", "ReadonlyPaths")]
-    # Docker's CLI sends that option as empty lists.
-    if [] in hidden and UNCONFINED_PATHS not in spec.host.security_options:
-        spec.host.security_options.append(UNCONFINED_PATHS)
+
+
+def _read_paths(access: containers.HostAccess, masked: list[str] | None, read_only: list[str] | None) -> None:
+    if masked == read_only == []:  # Docker's CLI sends that option in this way
+        if UNCONFINED_PATHS not in access.security_options:
+            access.security_options.append(UNCONFINED_PATHS)
+        return
+    for paths, field in ((masked, access.masked_paths), (read_only, access.read_only_paths)):
+        if paths is not None:
+            field.CopyFrom(containers.PathList(paths=LIST.read(paths)))
 
 
 def _read_networks(spec: containers.LocalContainerSpec, host: Loose, rest: Loose) -> None:
@@ -151,7 +178,7 @@ def _read_networks(spec: containers.LocalContainerSpec, host: Loose, rest: Loose
     if mode == "default":
         mode = BRIDGE if BRIDGE in wanted else next(iter(wanted), BRIDGE)
     spec.network_mode = mode
-    if mode in PREDEFINED_NETWORKS or mode.startswith("container:"):
+    if not _has_endpoints(mode):
         if host.pop("Links"):
             raise InvalidArgument("conflicting options: links need a network of the container's own")
         if spec.ports and mode not in PREDEFINED_NETWORKS:
@@ -181,8 +208,9 @@ def read_endpoint(network: str, settings: Loose) -> containers.LocalEndpointSpec
             address6=taken(rest, "IPAMConfig.IPv6Address") or "",
             link_local=taken(rest, "IPAMConfig.LinkLocalIPs") or (),
             mac=rest.pop("MacAddress") or "",
+            gateway_priority=rest.pop("GwPriority") or 0,
+            driver_options=rest.pop("DriverOpts") or {},
         )
-        rest.pop("DriverOpts")  # there are no options that the driver would know
         refuse_unknown(rest, _READ_ONLY_ENDPOINT_FIELDS)
     return made
 
@@ -238,6 +266,10 @@ def shown_container(spec: containers.LocalContainerSpec) -> Json:
     security = [*(NO_NEW_PRIVILEGES[:1] if spec.task.container.no_new_privileges else ()), *spec.host.security_options]
     if security:
         host["SecurityOpt"] = security
+    if spec.host.HasField("masked_paths"):
+        host["MaskedPaths"] = list(spec.host.masked_paths.paths)
+    if spec.host.HasField("read_only_paths"):
+        host["ReadonlyPaths"] = list(spec.host.read_only_paths.paths)
     if spec.endpoints:
         found["NetworkingConfig"] = {"EndpointsConfig": dict(_endpoints(spec))}
     return found
@@ -248,7 +280,12 @@ def _endpoints(spec: containers.LocalContainerSpec) -> Iterator[tuple[str, Json]
         settings: dict[str, Any] = {"Aliases": list(one.aliases), "Links": list(one.links), "MacAddress": one.mac}
         if addresses := asked_addresses(one):
             settings["IPAMConfig"] = addresses
-        yield one.network, settings
+        yield one.network, settings | endpoint_options(one)
+
+
+def endpoint_options(one: containers.LocalEndpointSpec) -> Json:
+    found = {"GwPriority": one.gateway_priority, "DriverOpts": dict(one.driver_options)}
+    return {key: value for key, value in found.items() if value}
 
 
 def asked_addresses(one: containers.LocalEndpointSpec) -> Json:
@@ -263,7 +300,13 @@ def changed_container(spec: containers.LocalContainerSpec, changes: Loose) -> co
     host = document.get("HostConfig") or Loose()
     spelled = {key.lower(): key for key in host}
     for key, value in changes.items():
-        if is_set(value) and value != 0 and not (key.lower() == "restartpolicy" and not value.get("Name")):
+        if value and key.lower() in _UPDATABLE and not (key.lower() == "restartpolicy" and not value.get("Name")):
             host[key if key in host else spelled.get(key.lower(), key)] = value
     document[document.key("HostConfig")] = host
     return read_container(document)
+
+
+def discarded_changes(changes: Loose) -> list[str]:
+    """A warning for each field that `changed_container` drops."""
+    dropped = (key for key, value in changes.items() if value and key.lower() not in _UPDATABLE)
+    return [f"{key[:80]} cannot be updated and was ignored" for key in dropped]

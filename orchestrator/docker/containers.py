@@ -23,7 +23,7 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import mount_syntax
-from orchestrator.docker.container_spec import BRIDGE, asked_addresses, sent_document
+from orchestrator.docker.container_spec import BRIDGE, asked_addresses, endpoint_options, sent_document
 from orchestrator.docker.images import as_typed
 from orchestrator.docker.loose import Loose, taken
 from orchestrator.docker.parts import Json, parsing
@@ -400,10 +400,8 @@ def _networks(each: containers.LocalContainer) -> Json:
     pending = [containers.LocalEndpoint(network=name) for name in dict.fromkeys(wanted) if name not in known]
     sent = taken(sent_document(each.spec), "NetworkingConfig.EndpointsConfig") or {}
     return {
-        one.network: _endpoint(
-            one, asked.get(one.network) or asked.get(one.network_id) or containers.LocalEndpointSpec()
-        )
-        | {"DriverOpts": (sent.get(one.network) or Loose()).get("DriverOpts")}
+        one.network: {"DriverOpts": (sent.get(one.network) or Loose()).get("DriverOpts")}
+        | _endpoint(one, asked.get(one.network) or asked.get(one.network_id) or containers.LocalEndpointSpec())
         for one in (*each.endpoints, *pending)
     }
 
@@ -425,6 +423,7 @@ def _endpoint(one: containers.LocalEndpoint, asked: containers.LocalEndpointSpec
         "GlobalIPv6Address": address6,
         "GlobalIPv6PrefixLen": int(length6 or 0),
         "DNSNames": list(one.names) or None,
+        **endpoint_options(asked),
     }
 
 

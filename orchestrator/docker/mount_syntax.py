@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 
 from swarm.errors import InvalidArgument
+from swarm.specs.containers import ATIME_OPTIONS
 from swarm.specs.quantities import byte_count
 from swarm.v1 import types_pb2 as types
 
@@ -13,17 +14,7 @@ from orchestrator.docker.parts import Json, propagation
 
 _PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 _WITHOUT_EFFECT = ("rw", "z", "Z", "cached", "delegated", "consistent", "default")  # there are no SELinux labels
-_IGNORED_TMPFS_OPTIONS = (
-    "rw",
-    "noexec",
-    "nosuid",
-    "nodev",
-    "async",
-    "relatime",
-    "noatime",
-    "nodiratime",
-    "strictatime",
-)
+_TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev", "async", "relatime")
 
 
 def bind(text: str) -> types.Mount:
@@ -61,13 +52,16 @@ def tmpfs(target: str, options: str) -> types.Mount:
             made.tmpfs_size_bytes = byte_count(value, f"size of the tmpfs {target}")
         elif name == "mode" and re.fullmatch("[0-7]{1,5}", value):
             made.tmpfs_mode = int(value, 8)
+            made.tmpfs_mode_is_zero = made.tmpfs_mode == 0
         elif name in ("uid", "gid") and re.fullmatch("[0-9]{1,9}", value):
             setattr(made, f"tmpfs_{name}", int(value))
         elif option == "exec":
             made.tmpfs_exec = True
         elif option == "ro":
             made.read_only = True
-        elif option not in _IGNORED_TMPFS_OPTIONS:
+        elif option in ATIME_OPTIONS:
+            made.tmpfs_atime.append(option)
+        elif option not in _TMPFS_DEFAULTS:
             raise InvalidArgument(f"the tmpfs {target[:200]}: the option {option[:80]!r} is not known")
     return made
 

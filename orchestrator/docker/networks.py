@@ -9,11 +9,12 @@ from collections.abc import Mapping
 from swarm.errors import InvalidArgument
 from swarm.filters import Filters, has_name, is_true, matches
 from swarm.names import INGRESS_NETWORK
+from swarm.specs.network_options import bridge_warnings
 from swarm.specs.networks import BUILTIN, mtu_of
 from swarm.v1 import containers_pb2 as containers
 
-from orchestrator.docker.loose import Loose, taken
-from orchestrator.docker.parts import Json, parsing, refuse_unknown
+from orchestrator.docker.loose import Loose, parse, taken
+from orchestrator.docker.parts import Json, ignored, parsing, refuse_unknown
 from orchestrator.docker.times import moment, when
 
 FILTERS = ("name", "id", "label", "driver", "scope", "type", "dangling")
@@ -25,8 +26,9 @@ def read_network(document: Loose) -> containers.LocalNetworkSpec:
     """Raises InvalidArgument."""
     with parsing("the network"):
         rest = copy.deepcopy(document)
+        check_ipv4(rest)
         ranges = taken(rest, "IPAM.Config") or ()
-        ipv6 = [one for one in ranges if ":" in (one.get("Subnet") or "")]
+        ipv6 = list(filter(_is_ipv6, ranges))
         ipv4 = [one for one in ranges if one not in ipv6]
         options = rest.pop("Options") or {}
         spec = containers.LocalNetworkSpec(
@@ -44,11 +46,31 @@ def read_network(document: Loose) -> containers.LocalNetworkSpec:
             spec.ipv6.CopyFrom(containers.AddressPool(**_read_pool(ipv6)))
         if taken(rest, "IPAM.Driver") not in (None, "", "default"):
             raise InvalidArgument("addresses are managed by the driver default")
-        taken(rest, "IPAM.Options")  # the default driver has none, and ignores them in Docker too
+        taken(rest, "IPAM.Options")  # see `network_warnings`
         refuse_unknown(rest, _IGNORED)
     if not spec.name:
         raise InvalidArgument("a network needs a name")
     return spec
+
+
+def check_ipv4(document: Json) -> None:
+    """Raises InvalidArgument. With only a warning, containers would be reachable in a way that the user ruled out."""
+    if document.get("EnableIPv4") is False:
+        raise InvalidArgument("IPv4 cannot be turned off; leave out --ipv4=false")
+
+
+def network_warnings(spec: containers.LocalNetworkSpec) -> list[str]:
+    """One for each setting of a bridge that has no effect."""
+    document = parse(spec.document.encode() or b"{}")
+    fields = [path for path in ("Ingress", "ConfigOnly", "IPAM.Options") if taken(document, path)]
+    warnings = [*ignored(fields), *bridge_warnings(spec.options)]
+    if not spec.HasField("ipv6") and any(map(_is_ipv6, taken(document, "IPAM.Config") or ())):
+        warnings.append("the IPv6 subnet has no effect without --ipv6")
+    return warnings
+
+
+def _is_ipv6(pool: Loose) -> bool:
+    return ":" in (pool.get("Subnet") or "")
 
 
 def _read_pool(ranges: list[Loose]) -> Json:

@@ -10,6 +10,8 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from swarm.errors import InvalidArgument
 from swarm.names import some_of
+from swarm.specs.containers import ATIME_OPTIONS
+from swarm.specs.file_paths import mode_of
 from swarm.specs.networks import attachment_to, target_of
 from swarm.specs.values import Choice
 from swarm.v1 import types_pb2 as types
@@ -117,7 +119,7 @@ def file_reference(kind: str, directory: str) -> Codec:
             "Name": used.target or used.name,
             "UID": str(used.uid),
             "GID": str(used.gid),
-            "Mode": used.mode or 0o444,
+            "Mode": mode_of(used),
         }
         return {"File": file, f"{kind}ID": used.id, f"{kind}Name": used.name}
 
@@ -131,6 +133,7 @@ def file_reference(kind: str, directory: str) -> Codec:
             uid=int(file.get("UID") or 0),
             gid=int(file.get("GID") or 0),
             mode=file.get("Mode", 0),
+            mode_is_zero=file.get("Mode") == 0,
         )
 
     return messages(show, read)
@@ -145,7 +148,9 @@ def _mount(mount: types.Mount) -> Json:
         shown["BindOptions"] = {key: value for key, value in options.items() if value}
     if mount.type == types.MOUNT_TYPE_TMPFS:
         owner = [[name, str(id_)] for name, id_ in (("uid", mount.tmpfs_uid), ("gid", mount.tmpfs_gid)) if id_]
-        flags = [*owner, *([["exec"]] if mount.tmpfs_exec else [])]
+        flags = [*owner, *([["exec"]] if mount.tmpfs_exec else []), *([name] for name in mount.tmpfs_atime)]
+        if mount.tmpfs_mode_is_zero:  # in Docker's API, a `Mode` of 0 means the default
+            flags.append(["mode", "0"])
         if flags or mount.tmpfs_size_bytes or mount.tmpfs_mode:
             shown["TmpfsOptions"] = {"SizeBytes": mount.tmpfs_size_bytes, "Mode": mount.tmpfs_mode}
         if flags:
@@ -176,6 +181,10 @@ def _read_mount(mount: Json) -> types.Mount:
             setattr(made, f"tmpfs_{name}", int(value[0]))
         elif name == "exec":
             made.tmpfs_exec = True
+        elif name in ATIME_OPTIONS:
+            made.tmpfs_atime.append(name)
+        elif (name, value) == ("mode", ["0"]):
+            made.tmpfs_mode_is_zero = True
         elif name != "noexec":
             raise InvalidArgument(f"the swarm does not know the option {name!r} of a tmpfs")
     if volume:
@@ -264,6 +273,11 @@ def _leaves(document: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, 
             yield from _leaves(value, here)
         elif is_set(value) and value != 0:
             yield here, value
+
+
+def ignored(paths: Iterable[str]) -> list[str]:
+    """A warning for each of these fields."""
+    return [f"{path} is not supported and was ignored" for path in paths]
 
 
 def refuse_unknown(document: Json, known: Collection[str] = ()) -> None:

@@ -149,7 +149,9 @@ def _read_mode(spec: types.ServiceSpec, mode: Loose) -> None:
 
 
 def ignored_settings(spec: types.ServiceSpec) -> Iterator[str]:
-    """Warns of settings that Docker accepts and ignores. They may be typos."""
+    """Warns of settings without effect. Some may be typos."""
+    if f"{CONTAINER_SPEC}.OpenStdin" in spec.without_effect:
+        yield "OpenStdin has no effect: services have no standard input"
     for key in spec.task.placement.spread:
         try:
             check_key(key)

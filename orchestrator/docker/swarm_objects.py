@@ -12,7 +12,7 @@ from swarm.specs.wording import enum_word
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.docker.parts import PORTS, Json, generic_resource
+from orchestrator.docker.parts import PORTS, Json, generic_resource, ignored
 from orchestrator.docker.service_spec import shown_spec
 from orchestrator.docker.times import when
 
@@ -25,6 +25,7 @@ RAFT = {  # Docker's names for the fields of RaftSettings
     "ElectionTick": "election_tick",
     "HeartbeatTick": "heartbeat_tick",
 }
+_ONLY_STORED = ("KeepOldSnapshots", "ElectionTick", "HeartbeatTick")
 Networks = Mapping[str, types.Network]  # by id
 
 
@@ -181,7 +182,8 @@ def _task_state(state: types.TaskState.ValueType) -> str:
 
 
 def network(each: types.Network) -> Json:
-    addresses = {"Subnet": each.subnet, "Gateway": each.gateway}
+    optional = {"IPRange": each.spec.ip_range, "AuxiliaryAddresses": dict(each.spec.aux_addresses)}
+    addresses = {"Subnet": each.subnet, "Gateway": each.gateway, **{key: one for key, one in optional.items() if one}}
     return {
         "Name": each.spec.name,
         "Id": each.id,
@@ -282,7 +284,7 @@ def described(info: control.GetInfoResponse, cluster: types.Cluster, nodes: Iter
             "Log": [],
         },
         "RegistryConfig": {"IndexConfigs": {}, "InsecureRegistryCIDRs": [], "Mirrors": []},
-        "Warnings": [],
+        "Warnings": _warnings(cluster.spec),
         "Swarm": {
             "NodeID": info.node_id,
             "NodeAddr": here.address,
@@ -295,6 +297,12 @@ def described(info: control.GetInfoResponse, cluster: types.Cluster, nodes: Iter
             "Cluster": swarm(cluster),
         },
     }
+
+
+def _warnings(spec: types.ClusterSpec) -> list[str]:
+    """The responses to `docker swarm init` and `update` have no place for them."""
+    stored = (f"Raft.{key}" for key in _ONLY_STORED if getattr(spec.raft, RAFT[key]))
+    return [f"WARNING: the swarm's {warning}" for warning in ignored([*spec.without_effect, *stored])]
 
 
 def swarm(cluster: types.Cluster) -> Json:

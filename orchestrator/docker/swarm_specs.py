@@ -16,6 +16,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import swarm_objects
+from orchestrator.docker.networks import check_ipv4
 from orchestrator.docker.parts import SPAN, Json, choice_of, parsing
 
 _DOCKERS_PREFIX_LENGTH = 24
@@ -32,14 +33,22 @@ def _enum(enum: Any, body: Json, key: str) -> Any:
 def apply_cluster_spec(spec: types.ClusterSpec, body: Json) -> None:
     """Changes the settings that the body has. A client sends back defaults, which must stay unset."""
     current = swarm_objects.swarm(types.Cluster(spec=spec))["Spec"]
+    if (body.get("CAConfig") or {}).get("ExternalCAs"):  # ignoring it would leave the signing key on the managers
+        raise InvalidArgument("external CAs are not supported; leave out --external-ca")
     if "Labels" in body:
         spec.labels.clear()
         spec.labels.update(body["Labels"] or {})
     limit = (body.get("Orchestration") or {}).get("TaskHistoryRetentionLimit")
     if limit is not None and limit != current["Orchestration"]["TaskHistoryRetentionLimit"]:
         spec.task_history_limit = limit
+    dropped = {
+        "Name": body.get("Name") not in (None, "", "default", spec.name),
+        "TaskDefaults.LogDriver": any(((body.get("TaskDefaults") or {}).get("LogDriver") or {}).values()),
+        "Orchestration.TaskHistoryRetentionLimit=0": limit == 0,
+    }
+    spec.without_effect[:] = filter(dropped.get, dropped)
     period = (body.get("Dispatcher") or {}).get("HeartbeatPeriod")
-    if period and period not in (current["Dispatcher"]["HeartbeatPeriod"], _DOCKERS_PERIOD):
+    if period and period != current["Dispatcher"]["HeartbeatPeriod"]:
         spec.heartbeat_period.CopyFrom(SPAN.read(period))
     expiry = (body.get("CAConfig") or {}).get("NodeCertExpiry")
     if expiry and expiry != current["CAConfig"]["NodeCertExpiry"]:
@@ -61,7 +70,14 @@ def read_init(body: Json) -> node.InitRequest:
             subnet_prefix_length=body.get("SubnetSize") or _DOCKERS_PREFIX_LENGTH,
             data_path_port=body.get("DataPathPort") or 0,
         )
-        apply_cluster_spec(spec, body.get("Spec") or {})
+        settings = body.get("Spec") or {}
+        if any(map((settings.get("CAConfig") or {}).get, ("SigningCACert", "SigningCAKey"))):
+            raise InvalidArgument(
+                "a new swarm creates its own CA; replace it afterwards with `docker swarm ca --rotate`"
+            )
+        apply_cluster_spec(spec, settings)
+        if spec.heartbeat_period.ToNanoseconds() == _DOCKERS_PERIOD:
+            spec.ClearField("heartbeat_period")
         spec.autolock = spec.autolock or bool(body.get("AutoLockManagers"))
         return node.InitRequest(
             advertise_address=body.get("AdvertiseAddr") or "",
@@ -103,22 +119,35 @@ def read_node(body: Json, current_name: str) -> types.NodeSpec:
 
 
 def read_overlay(body: Json) -> types.NetworkSpec:
-    driver, ranges = body.get("Driver") or "overlay", (body.get("IPAM") or {}).get("Config") or [{}]
+    ipam = body.get("IPAM") or {}
+    driver, ranges = body.get("Driver") or "overlay", ipam.get("Config") or [{}]
     if driver != "overlay":
         raise InvalidArgument(f"driver {driver}: the swarm has overlay networks only; say --driver overlay")
     if len(ranges) > 1:
         raise InvalidArgument("a network has one subnet")
     if body.get("EnableIPv6"):
         raise InvalidArgument("overlay networks have addresses of IPv4 only")
+    check_ipv4(body)
+    if (body.get("ConfigFrom") or {}).get("Network"):  # its options may ask for isolation
+        raise InvalidArgument("--config-from is not supported; give the subnet and the options themselves")
+    dropped = {
+        "IPAM.Driver": ipam.get("Driver") not in (None, "", "default"),
+        "IPAM.Options": ipam.get("Options"),
+        "ConfigOnly": body.get("ConfigOnly"),
+        "Scope": body.get("Scope") not in (None, "", "swarm"),
+    }
     spec = types.NetworkSpec(
         name=body.get("Name", ""),
         labels=body.get("Labels") or {},
         driver=driver,
         subnet=ranges[0].get("Subnet", ""),
         gateway=ranges[0].get("Gateway", ""),
+        ip_range=ranges[0].get("IPRange", ""),
+        aux_addresses=ranges[0].get("AuxiliaryAddresses") or {},
         internal=body.get("Internal", False),
         attachable=body.get("Attachable", False),
         ingress=body.get("Ingress", False),
+        without_effect=filter(dropped.get, dropped),
     )
     set_options(spec, body.get("Options") or {})
     return spec

@@ -26,6 +26,7 @@ from orchestrator.docker_api.router import Routes, frame, raw_stream
 
 MAX_KNOWN = 1000  # commands; the oldest are dropped
 KEYS = "ctrl-p,ctrl-q"
+_STREAMS = {"AttachStdout": 1, "AttachStderr": 2}
 CANNOT_START = 126  # Docker's exit code for a command that could not start
 
 
@@ -36,6 +37,7 @@ class Command:
     opening: inside.Opening  # its reference is the container
     keys: bytes
     container_id: str  # as clients see it
+    unwanted: frozenset[int]  # the streams that the client does not attach
     session: CommandSession | None = None  # once it was started
     exit_code: int | None = None
 
@@ -49,12 +51,13 @@ class Command:
 class _Client:
     """A client behind an HTTP connection. Without a terminal, output comes in frames."""
 
-    def __init__(self, stream: RawStream, *, terminal: bool) -> None:
-        self._stream, self._terminal = stream, terminal
+    def __init__(self, stream: RawStream, unwanted: frozenset[int], *, terminal: bool) -> None:
+        self._stream, self._unwanted, self._terminal = stream, unwanted, terminal
         self.read = stream.read
 
     async def write(self, stream: int, data: bytes) -> None:
-        await self._stream.write(data if self._terminal else frame(stream, data))
+        if stream not in self._unwanted:
+            await self._stream.write(data if self._terminal else frame(stream, data))
 
 
 class _DetachedClient:
@@ -94,7 +97,8 @@ def exec_routes(
         while len(known) >= MAX_KNOWN:
             del known[next(iter(known))]
         id_ = secrets.token_hex(32)
-        known[id_] = Command(opening, keys, docker_id(container))
+        unwanted = frozenset(stream for key, stream in _STREAMS.items() if body.get(key) is False)
+        known[id_] = Command(opening, keys, docker_id(container), unwanted)
         return {"Id": id_}
 
     @routes.add("POST", "/exec/{name}/start")
@@ -116,7 +120,7 @@ def exec_routes(
         is_raw = bool(body.get("Tty"))  # the client chooses the framing, whether or not the command has a terminal
 
         async def carry(stream: RawStream) -> None:
-            client, code = _Client(stream, terminal=is_raw), CANNOT_START
+            client, code = _Client(stream, command.unwanted, terminal=is_raw), CANNOT_START
             try:
                 code = await session.run(client)
             except SwarmError as error:

@@ -18,7 +18,7 @@ from orchestrator.docker.containers import counted
 from orchestrator.docker.credentials import read_credentials
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
-from orchestrator.docker_api.node import host_info
+from orchestrator.docker_api.node import dropped_warnings, host_info
 from orchestrator.docker_api.node.lookup import all_containers
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import ENGINE_VERSION, Routes, error_response
@@ -78,16 +78,19 @@ async def info(call: Call) -> Json:
         "RemoteManagers": [{"NodeID": "", "Addr": swarm_objects.joined_at(address)} for address in state.managers]
         or None,
     }
+    counts = await _counts(call)
     if state.control_socket:
         try:
-            membership = (await _from_managers(call))["Swarm"]
+            described = await _from_managers(call)
+            membership = described["Swarm"]
+            counts["Warnings"] += described["Warnings"]
         except ManagerLocked:
             membership |= {"LocalNodeState": "locked", "ControlAvailable": False}
         except SwarmError as error:
             membership["Error"] = str(error)
     name = call.node.hostname
     host = {"ID": state.node_id or name, "Name": name, "Swarm": membership}
-    return {**host_info.described(time.time()), **await _counts(call), **host}
+    return {**host_info.described(time.time()), **counts, **host}
 
 
 async def _counts(call: Call) -> Json:
@@ -97,7 +100,7 @@ async def _counts(call: Call) -> Json:
         containers = await all_containers(call)
     except SwarmError as error:
         return {**counted(()), "Images": 0, "Warnings": [str(error)]}
-    return {**counted(containers), "Images": len(images)}
+    return {**counted(containers), "Images": len(images), "Warnings": dropped_warnings.of_endpoints(containers)}
 
 
 async def _from_managers(call: Call) -> Json:

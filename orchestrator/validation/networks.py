@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from swarm.mesh import ENCRYPTED_OPTION
 from swarm.names import PREDEFINED_NETWORKS
 from swarm.specs.checks import check_labels, check_name, check_range, refuse
+from swarm.specs.network_options import check_overlay_options
 from swarm.v1 import types_pb2
 
 DRIVERS = ("overlay",)
@@ -37,6 +38,7 @@ def check_network_spec(spec: types_pb2.NetworkSpec) -> None:
     for name in spec.options:  # other unknown options get a warning, but this one would leave the traffic readable
         if name != ENCRYPTED_OPTION and difflib.get_close_matches(name.lower(), [ENCRYPTED_OPTION], cutoff=0.7):
             raise refuse(f"option {name}", f"it is not known; did you mean {ENCRYPTED_OPTION}?")
+    check_overlay_options(spec.options, internal=spec.internal)
     if spec.driver and spec.driver not in DRIVERS:
         raise refuse("driver", f"{spec.driver!r} is not known; networks of a swarm have the driver {DRIVERS[0]}")
     if spec.mtu:
@@ -46,6 +48,10 @@ def check_network_spec(spec: types_pb2.NetworkSpec) -> None:
     subnet = parse_subnet("subnet", spec.subnet) if spec.subnet else None
     if spec.gateway:
         _check_gateway(spec.gateway, subnet)
+    if spec.ip_range or spec.aux_addresses:
+        if subnet is None:
+            raise refuse("subnet", "an IP range or an auxiliary address needs one; give a subnet too")
+        _check_addresses(spec, subnet)
 
 
 def parse_subnet(field: str, text: str) -> ipaddress.IPv4Network:
@@ -67,14 +73,38 @@ def parse_subnet(field: str, text: str) -> ipaddress.IPv4Network:
 
 
 def _check_gateway(gateway: str, subnet: ipaddress.IPv4Network | None) -> None:
-    try:
-        address = ipaddress.IPv4Address(gateway)
-    except ValueError:
-        raise refuse("gateway", f"{gateway!r} is not an IPv4 address") from None
     if subnet is None:
         raise refuse("gateway", "a gateway can be given together with a subnet only")
+    _host_address("gateway", gateway, subnet)
+
+
+def _host_address(field: str, text: str, subnet: ipaddress.IPv4Network) -> ipaddress.IPv4Address:
+    try:
+        address = ipaddress.IPv4Address(text)
+    except ValueError:
+        raise refuse(field, f"{text[:80]!r} is not an IPv4 address") from None
     if address not in subnet or address in (subnet.network_address, subnet.broadcast_address):
-        raise refuse("gateway", f"{gateway} is not a host address of {subnet}")
+        raise refuse(field, f"{text} is not a host address of {subnet}")
+    return address
+
+
+def _check_addresses(spec: types_pb2.NetworkSpec, subnet: ipaddress.IPv4Network) -> None:
+    check_labels("aux_addresses", spec.aux_addresses)
+    gateway = ipaddress.IPv4Address(spec.gateway or subnet[1])
+    unusable = {subnet.network_address, subnet.broadcast_address, gateway}
+    for text in spec.aux_addresses.values():
+        address = _host_address("aux_addresses", text, subnet)
+        if address == gateway:
+            raise refuse("aux_addresses", f"{text} is the network's gateway; choose another gateway")
+        unusable.add(address)
+    try:
+        part = ipaddress.IPv4Network(spec.ip_range or subnet)
+    except ValueError:
+        raise refuse("ip_range", f"{spec.ip_range[:80]!r} is not an IPv4 network as 10.5.0.128/25") from None
+    if not part.subnet_of(subnet):
+        raise refuse("ip_range", f"{part} is not in the subnet {subnet}; give a part of it")
+    if all(address in unusable for address in part):
+        raise refuse("ip_range", f"{part} has no free address for containers; give a larger range")
 
 
 def overlapping(subnet: ipaddress.IPv4Network, networks: Iterable[types_pb2.Network]) -> types_pb2.Network | None:

@@ -11,6 +11,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 
 from swarm.addresses import join_address
 from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted
+from swarm.specs.network_options import check_bridge_options
 from swarm.specs.ports import host_ip
 from swarm.v1 import containers_pb2 as containers
 
@@ -43,6 +44,7 @@ def check_spec(spec: containers.LocalNetworkSpec) -> None:
     smallest = SMALLEST_MTUS[6 if spec.HasField("ipv6") else 4]
     if 0 < spec.mtu < smallest:
         raise InvalidArgument(f"invalid mtu {spec.mtu}: this network needs at least {smallest}")
+    check_bridge_options(spec.options, internal=spec.internal)
     _check_pool(spec, 4)
     _check_pool(spec.ipv6, 6)
 
@@ -171,7 +173,7 @@ def check_mac(text: str) -> str:
     return mac
 
 
-def check_ports(ports: Iterable[containers.LocalPort]) -> Iterator[OpenPort]:
+def check_ports(ports: Iterable[containers.LocalPort], default_ip: str = "") -> Iterator[OpenPort]:
     """The requested ports; the number is 0 if the agent must choose one. Raises InvalidArgument."""
     for port in ports:
         if port.protocol not in ("", "tcp", "udp"):
@@ -182,7 +184,9 @@ def check_ports(ports: Iterable[containers.LocalPort]) -> Iterator[OpenPort]:
             raise InvalidArgument(f"invalid port: {port.host_port}:{port.container_port}")
         if port.last_host_port and not 0 < port.host_port <= port.last_host_port < 1 << 16:
             raise InvalidArgument(f"invalid range of ports: {port.host_port}-{port.last_host_port}")
-        yield OpenPort(port.protocol or "tcp", port.host_port, port.container_port, _host_address(port.host_ip))
+        yield OpenPort(
+            port.protocol or "tcp", port.host_port, port.container_port, _host_address(port.host_ip or default_ip)
+        )
 
 
 def _host_address(text: str) -> str:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from swarm import names
 from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied
+from swarm.specs.network_options import endpoint_sysctls
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.allocation import check_mac, choose_address, link_local
@@ -90,6 +91,8 @@ class Allocations:
             endpoint.gateway = "" if spec.internal else spec.gateway
             endpoint.mac = check_mac(wanted.mac) or names.endpoint_mac(endpoint.address)
             endpoint.aliases.extend(wanted.aliases)
+            endpoint.gateway_priority = wanted.gateway_priority
+            endpoint.sysctls.extend(endpoint_sysctls(wanted.driver_options))
             if spec.name != DEFAULT:
                 endpoint.names.extend(names_of(container_id, held, wanted))
                 endpoint.links.extend(wanted.links)

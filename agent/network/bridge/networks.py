@@ -26,6 +26,7 @@ from swarm.errors import (
     ResourceExhausted,
 )
 from swarm.ids import is_id
+from swarm.specs.network_options import bridge_options, endpoint_sysctls
 from swarm.specs.networks import check_bridge_name
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -99,6 +100,7 @@ class StandaloneNetworks:
             mtu,
             internal=spec.internal,
             named=named,
+            options=bridge_options(spec.options),
             subnet6=spec.ipv6.subnet,
             host6=spec.ipv6.subnet and f"{spec.ipv6.gateway}/{spec.ipv6.subnet.partition('/')[2]}",
         )
@@ -120,6 +122,14 @@ class StandaloneNetworks:
             if overlay is None:
                 raise
             return self._with_containers(_overlay_message(overlay))
+
+    def is_local(self, reference: str) -> bool:
+        """Whether `reference` names one network of this host."""
+        try:
+            self._store.find(reference)
+        except (NotFound, InvalidArgument):
+            return False
+        return True
 
     def _overlay(self, reference: str) -> Overlay | None:
         return next((one for one in self._plane.overlays() if reference in (one.network_id, one.name)), None)
@@ -271,7 +281,7 @@ class StandaloneNetworks:
                 return StandaloneAttachment(network, tuple(held.endpoints.values()))
             await self._plane.start()
             if any(one.gateway for one in held.endpoints.values()):  # else no response could reach the outside
-                await self._ports.hold(held, ports)
+                await self._ports.hold(held, ports, self._host_binding(held))
             network = await self._plane.attach(
                 container_id,
                 tuple(_attachment(one, name) for one in held.endpoints.values() if one.address),
@@ -287,6 +297,11 @@ class StandaloneNetworks:
             self._free(container_id)
             raise
         return StandaloneAttachment(network, tuple(held.endpoints.values()), tuple(map(_port_message, held.ports)))
+
+    def _host_binding(self, held: Allocation) -> str:
+        """The default address of the container's ports: that of its first network which has one."""
+        bindings = {network.id: bridge_options(network.spec.options).host_binding for network in self._store}
+        return next(filter(None, map(bindings.get, held.endpoints)), "")
 
     def _merged(
         self, endpoints: Iterable[containers.LocalEndpointSpec], before: Sequence[containers.LocalEndpoint]
@@ -376,6 +391,8 @@ class StandaloneNetworks:
                 names=known,
                 asked_address=wanted.address,
                 links=wanted.links,
+                gateway_priority=wanted.gateway_priority,
+                sysctls=endpoint_sysctls(wanted.driver_options),
             )
             held.endpoints[overlay.network_id] = endpoint
             return endpoint

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from swarm.specs.ports import PortKey
 
 from agent.network.bridge import devices
-from agent.network.bridge.rules import bridge_records, bridge_table, bridge_table6
+from agent.network.bridge.rules import bridge_records, bridge_table, bridge_table6, icc_table
 from agent.network.container.interfaces import Tools
 from agent.network.container.sandboxes import Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
@@ -62,7 +62,8 @@ class BridgePlane:
             wirings = self._containers.standalone_wirings().values()
             self._has_tables = True
             rewritten = not self._tables.known
-            tables = bridge_table(self.networks.values(), wirings), bridge_table6(self.networks.values())
+            networks = self.networks.values()
+            tables = bridge_table(networks, wirings), bridge_table6(networks), icc_table(networks, wirings)
             with as_swarm_error("the bridge networks of this host cannot be programmed"):
                 await self._tables.program(*filter(None, tables))
             published = {port: wiring.host_port_address for wiring in wirings for port in wiring.ports}

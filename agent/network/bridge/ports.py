@@ -44,9 +44,11 @@ class HostPorts:
         self._users = users
         self._next = 0  # position in EPHEMERAL_PORTS
 
-    async def hold(self, held: Allocation, asked: Sequence[containers.LocalPort]) -> None:
-        """Adds the ports to `held`. Raises InvalidArgument, InUse, ResourceExhausted."""
-        each = dict.fromkeys(zip(check_ports(asked), (port.last_host_port for port in asked), strict=True))
+    async def hold(self, held: Allocation, asked: Sequence[containers.LocalPort], default_ip: str = "") -> None:
+        """Adds the ports to `held`. `default_ip` is for those without an address.
+
+        Raises InvalidArgument, InUse, ResourceExhausted."""
+        each = dict.fromkeys(zip(check_ports(asked, default_ip), (port.last_host_port for port in asked), strict=True))
         # `0.0.0.0:80:80` and `[::]:80:80` together are one port here.
         wanted = [
             (port, last)

@@ -2,19 +2,19 @@
 
 Pure. Containers reach the outside with the host's address, unless their network is internal. Others reach them only
 through published ports; containers of the same network reach each other directly. `host.rules` says the same for
-overlays, in a table of its own.
+overlays, in a table of its own. A network's `BridgeOptions` restrict this further.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from swarm import names
 
 from agent.network.host.rules import PublishedPort, bridge_sets, openings
 from agent.network.ipv6.listeners import ipv4_side
-from agent.network.kernel.ruleset import Chain, Table
+from agent.network.kernel.ruleset import Chain, ElementSet, Table
 from agent.network.layout import STANDALONE_TABLE
 from agent.network.wiring import BridgeNetwork, Wiring
 
@@ -38,7 +38,7 @@ def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -
         STANDALONE_TABLE,
         sets={
             "ports": opened.ports,
-            **bridge_sets(bridges),
+            **_sets(bridges),
         },
         chains={
             **opened.chains,
@@ -52,6 +52,7 @@ def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -
             ),
             "forwarding": _forwarding("icmp"),
             "source_nat": _source_nat(bridges),
+            **_host_isolation(bridges, 4),
         },
     )
 
@@ -59,9 +60,37 @@ def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -
 def bridge_table6(networks: Iterable[BridgeNetwork]) -> Table | None:
     """The same for IPv6, but without published ports. None if no network has IPv6."""
     bridges = sorted((one for one in networks if one.subnet6), key=lambda network: network.bridge)
-    outside = tuple(_masquerade(one, f"ip6 saddr {one.subnet6}") for one in bridges if one.gateway)
-    chains = {"forwarding": _forwarding("icmpv6"), "source_nat": Chain(outside, _POSTROUTING)}
-    return Table("ip6", STANDALONE_TABLE, sets=bridge_sets(bridges), chains=chains) if bridges else None
+    outside = tuple(_masquerade(one, f"ip6 saddr {one.subnet6}") for one in bridges if one.masquerades)
+    chains = {
+        "forwarding": _forwarding("icmpv6"),
+        "source_nat": Chain(outside, _POSTROUTING),
+        **_host_isolation(bridges, 6),
+    }
+    return Table("ip6", STANDALONE_TABLE, sets=_sets(bridges), chains=chains) if bridges else None
+
+
+def icc_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -> Table | None:
+    """Drops all frames between the containers of networks with `enable_icc=false`. None if these have no containers.
+
+    The IP tables do not see such frames. The rules name ports, because many kernels cannot match a port's bridge."""
+    separated = {network.network_id for network in networks if not network.options.icc}
+    ports = {f'"{one.port}"': "" for wiring in wirings for one in wiring.interfaces if one.network_id in separated}
+    if not ports:
+        return None
+    chain = Chain(("iifname @ports drop", "oifname @ports drop"), "type filter hook forward priority 0; policy accept;")
+    return Table("bridge", STANDALONE_TABLE, {"ports": ElementSet("set", "ifname", ports)}, {"forwarding": chain})
+
+
+def _sets(networks: Sequence[BridgeNetwork]) -> dict[str, ElementSet]:
+    """With `enable_icc=false`, the host must not route between the containers either."""
+    passable = [network for network in networks if network.options.icc]
+    return {**bridge_sets(networks), "passages": bridge_sets(passable)["passages"]}
+
+
+def _host_isolation(networks: Iterable[BridgeNetwork], version: int) -> dict[str, Chain]:
+    """Names still resolve, because the resolver's sockets are inside the containers."""
+    rules = tuple(f'iifname "{one.bridge}" drop' for one in networks if version in one.options.isolated)
+    return {"local_input": Chain(rules, "type filter hook input priority 0; policy accept;")} if rules else {}
 
 
 def _forwarding(icmp: str) -> Chain:
@@ -80,7 +109,7 @@ def _forwarding(icmp: str) -> Chain:
 def _source_nat(networks: Iterable[BridgeNetwork]) -> Chain:
     subnets = [network.subnet for network in networks]
     rules = [f"oifname @bridges ct status dnat ip saddr {{ {', '.join(['127.0.0.0/8', *subnets])} }} masquerade"]
-    rules += [_masquerade(network, f"ip saddr {network.subnet}") for network in networks if network.gateway]
+    rules += [_masquerade(network, f"ip saddr {network.subnet}") for network in networks if network.masquerades]
     return Chain(tuple(rules), _POSTROUTING)
 
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import InvalidArgument
+from swarm.specs.network_options import INTERFACE
 
 from agent.network.host.devices import enable_ipv6, remove_links, set_where_present
 from agent.network.kernel import iproute, namespaces, rtnetlink
@@ -45,6 +46,7 @@ NAMESPACE_SYSCTLS = {
 }
 _SYSCTL_NAME = re.compile(r"net\.[a-z0-9_.-]+")
 LAST_RESORT_PRIORITY = 4096  # metric of a default route through the ingress network
+_MAX_GATEWAY_PRIORITY = 1000  # for IPv6 routes; higher ones count as this, so that the metric fits 32 bits
 
 
 @dataclass(frozen=True)
@@ -88,6 +90,7 @@ def build(tools: Tools, path: Path, wiring: Wiring, sysctls: Mapping[str, str], 
             links = {link.name: link.index for link in rtnetlink.list_links(inner)}
             inner.execute(_inner_requests(wiring, links))
             nft.run(rules)
+        _set_interface_sysctls(tools, path, wiring.interfaces)
         if sysctls:
             with tools.threads.inside(path):
                 for name, value in sysctls.items():
@@ -96,6 +99,14 @@ def build(tools: Tools, path: Path, wiring: Wiring, sysctls: Mapping[str, str], 
         tools.threads.leave()
         tear_down(path, [interface.port for interface in wiring.interfaces])
         raise
+
+
+def _set_interface_sysctls(tools: Tools, path: Path, interfaces: Iterable[Interface]) -> None:
+    for interface in interfaces:
+        for sysctl in interface.sysctls:
+            name, _, value = sysctl.partition("=")
+            with tools.threads.inside(path):
+                _set_user_sysctl(name.replace(INTERFACE, interface.name), value)
 
 
 def _set_user_sysctl(name: str, value: str) -> None:
@@ -166,11 +177,11 @@ def rewire(tools: Tools, path: Path, old: Wiring, new: Wiring) -> None:
         try:
             _join(tools, path, added, port_alias(new.task_id, new.owner))
             links = {link.name: link.index for link in rtnetlink.list_links(inner)}
-            requests = [request for one in added for request in _address_requests(one, links[one.name])]
+            inner.execute([request for one in added for request in _address_requests(one, links[one.name])])
+            _set_interface_sysctls(tools, path, added)  # may fail, so it comes before the default route moves
             leading, earlier = new.default_route, old.default_route
             if leading is not None and (earlier is None or earlier.port != leading.port):
-                requests.append(rtnetlink.add_route("", gateway=leading.gateway, index=links[leading.name]))
-            inner.execute(requests)
+                inner.execute([rtnetlink.add_route("", gateway=leading.gateway, index=links[leading.name])])
         except BaseException:
             remove_ports(one.port for one in added)
             raise
@@ -189,6 +200,7 @@ def reconnect(tools: Tools, path: Path, wiring: Wiring) -> None:
             try:
                 _join(tools, path, gone, port_alias(wiring.task_id, wiring.owner))
                 inner.execute(_inner_requests(wiring, {link.name: link.index for link in rtnetlink.list_links(inner)}))
+                _set_interface_sysctls(tools, path, gone)
             except BaseException:
                 remove_ports(one.port for one in gone)
                 raise
@@ -198,8 +210,9 @@ def _address_requests(interface: Interface, index: int) -> Iterable[Request]:
     yield rtnetlink.set_up(index, interface.name)
     for cidr in filter(None, (interface.cidr, interface.cidr6, *interface.link_local)):
         yield rtnetlink.add_address(index, cidr, interface.name)
-    if interface.gateway6:  # each network has a default route, and the oldest interface wins
-        yield rtnetlink.add_route("", gateway=interface.gateway6, index=index, priority=index)
+    if interface.gateway6:  # each network has a default route; the highest priority wins, then the oldest interface
+        rank = min(max(_MAX_GATEWAY_PRIORITY - interface.gateway_priority, 0), 2 * _MAX_GATEWAY_PRIORITY)
+        yield rtnetlink.add_route("", gateway=interface.gateway6, index=index, priority=(rank << 16) + index)
 
 
 def program(tools: Tools, path: Path, commands: str) -> None:

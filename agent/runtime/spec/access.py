@@ -6,7 +6,7 @@ It changes an OCI specification that `document` has built. It does no I/O. The r
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -52,7 +52,7 @@ def with_access(
 
     Raises InvalidArgument for malformed settings, and FailedPrecondition if this host or a peer cannot give something.
     """
-    document, warnings = built.document, list(built.warnings)
+    document, warnings = built.document, [*built.warnings, *_without_effect(access)]
     linux, resources = document["linux"], document["linux"]["resources"]
     _join(document, access, peers)
     _share_memory(document, access, peers, shared_memory)
@@ -70,9 +70,31 @@ def with_access(
         for mount in document["mounts"]:
             if mount["type"] in ("sysfs", "cgroup"):
                 mount["options"].remove("ro")
+    _restrict_paths(linux, access)
     if access.device_requests:
         _add_gpus(document, access.device_requests, host)
     return Specification(document, tuple(warnings))
+
+
+def _without_effect(access: HostAccess) -> Iterator[str]:
+    if access.cgroup_parent:
+        yield "--cgroup-parent has no effect: all containers are below the daemon's cgroup"
+    if access.storage_bytes:
+        yield "--storage-opt size has no effect: root file systems have no size limit"
+    for option in access.security_options:
+        if option.startswith("label") and option not in ("label=disable", "label:disable"):
+            yield f"--security-opt {option[:80]!r} has no effect: containers have no SELinux labels"
+
+
+def _restrict_paths(linux: dict[str, Any], access: HostAccess) -> None:
+    """Each list that is given replaces its default, also in a privileged container."""
+    if access.HasField("masked_paths"):
+        linux["maskedPaths"] = list(access.masked_paths.paths)
+    if access.HasField("read_only_paths"):
+        linux["readonlyPaths"] = list(access.read_only_paths.paths)
+    for path in (*access.masked_paths.paths, *access.read_only_paths.paths):
+        if not path.startswith("/") or "\0" in path:
+            raise InvalidArgument(f"{path[:80]!r} cannot be masked or read-only; give an absolute path")
 
 
 def grant_all(process: dict[str, Any], host: HostFacts) -> None:
@@ -149,8 +171,6 @@ def _limit(resources: dict[str, Any], access: HostAccess, host: HostFacts, warni
             warnings.append("this host cannot keep the kernel from killing processes (cgroup v2)")
         else:
             resources.setdefault("memory", {})["disableOOMKiller"] = True
-    if access.cgroup_parent:
-        warnings.append("a cgroup cannot be chosen; the container has one below the engine's")
 
 
 def updated_limits(settings: ContainerSettings, host: HostFacts, warnings: list[str]) -> dict[str, Any]:

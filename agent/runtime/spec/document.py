@@ -345,5 +345,5 @@ def _root_propagation(settings: ContainerSettings) -> dict[str, str]:
 def _tmpfs(wanted: TmpfsMount, target: str) -> dict[str, Any]:
     size = (f"size={wanted.size_bytes}",) if wanted.size_bytes else ()
     owner = (f"uid={wanted.uid}", f"gid={wanted.gid}") if wanted.uid or wanted.gid else ()
-    flags = ("exec" if wanted.executable else "noexec", "ro" if wanted.read_only else "rw")
+    flags = ("exec" if wanted.executable else "noexec", "ro" if wanted.read_only else "rw", *wanted.atime)
     return _mount("tmpfs", target, "nosuid", "nodev", *flags, f"mode={wanted.mode:o}", *owner, *size)

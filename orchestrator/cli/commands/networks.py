@@ -10,8 +10,9 @@ from typing import Annotated, Any, TypeVar
 import typer
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, Unavailable
 from swarm.mesh import ENCRYPTED_OPTION
-from swarm.specs.fields import labels
-from swarm.specs.networks import option_warnings, set_options
+from swarm.specs.fields import assignments, labels
+from swarm.specs.network_options import bridge_warnings, overlay_warnings
+from swarm.specs.networks import set_options
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -65,6 +66,13 @@ class NetworkFlags:
     gateway: Annotated[
         list[str] | None, typer.Option("--gateway", metavar="ADDRESS", help="Default: the subnet's first address")
     ] = None
+    ip_range: Annotated[
+        list[str] | None,
+        typer.Option("--ip-range", metavar="CIDR", help="Allocate addresses from this part of the subnet"),
+    ] = None
+    aux_address: Annotated[
+        list[str] | None, typer.Option("--aux-address", metavar="NAME=ADDRESS", help="Never allocate this address")
+    ] = None
     internal: Annotated[bool, typer.Option("--internal", help="No access to external networks")] = False
     attachable: Annotated[bool, typer.Option("--attachable", help="Let standalone containers attach")] = False
     ingress: Annotated[bool, typer.Option("--ingress", help="Create the ingress network for published ports")] = False
@@ -89,17 +97,21 @@ def create(
             raise InvalidArgument(f"--opt {ENCRYPTED_OPTION} is for overlay networks; a bridge stays on one host")
         host = ContainerHost(session(context), options.node)
         output.line(bridges.create(host, new_spec(name, replace(options, opt=None)), given))
-        show_warnings(option_warnings(given, bridge=True))
+        show_warnings(bridge_warnings(given))
         return
     request = control.CreateNetworkRequest(spec=new_spec(name, options))
     response = session(context).control().call(lambda stub: stub.CreateNetwork, request)
     output.line(response.network.id)
-    show_warnings(option_warnings(request.spec.options))
+    show_warnings(overlay_warnings(request.spec.options))
 
 
 def new_spec(name: str, options: NetworkFlags) -> types.NetworkSpec:
     """The spec that the flags describe. Raises InvalidArgument."""
-    for flag, values in (("--subnet", options.subnet), ("--gateway", options.gateway)):
+    for flag, values in (
+        ("--subnet", options.subnet),
+        ("--gateway", options.gateway),
+        ("--ip-range", options.ip_range),
+    ):
         if len(values or ()) > 1:
             raise InvalidArgument(f"{flag} was given {len(values or ())} times: a network has one subnet; give it once")
     if options.scope != "swarm":
@@ -110,6 +122,8 @@ def new_spec(name: str, options: NetworkFlags) -> types.NetworkSpec:
         driver=options.driver,
         subnet=(options.subnet or [""])[0],
         gateway=(options.gateway or [""])[0],
+        ip_range=(options.ip_range or [""])[0],
+        aux_addresses=assignments(options.aux_address or (), "--aux-address"),
         internal=options.internal,
         attachable=options.attachable,
         ingress=options.ingress,

@@ -165,6 +165,10 @@ def network_lines(response: control.GetNetworkResponse) -> Iterator[str]:
     yield field_line("Driver", network.spec.driver or "overlay")
     yield field_line("Subnet", network.subnet)
     yield field_line("Gateway", network.gateway)
+    if network.spec.ip_range:
+        yield field_line("IP range", network.spec.ip_range)
+    if network.spec.aux_addresses:
+        yield field_line("Reserved", ", ".join(sorted(network.spec.aux_addresses.values())))
     yield field_line("VXLAN id", str(network.vni))
     yield field_line("Encrypted", "yes" if network.encrypted else "no")
     flags = [name for name in ("internal", "attachable", "ingress") if getattr(network.spec, name)]

@@ -12,14 +12,14 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.client.aio import resumed
-from orchestrator.docker.container_spec import changed_container, discarded, read_container
+from orchestrator.docker.container_spec import changed_container, discarded, discarded_changes, read_container
 from orchestrator.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
 from orchestrator.docker.images import as_typed, line_of
 from orchestrator.docker.loose import Loose
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec import exec_routes
-from orchestrator.docker_api.node import lookup
+from orchestrator.docker_api.node import dropped_warnings, lookup
 from orchestrator.docker_api.router import Routes, error_response, streamed
 
 routes = Routes()
@@ -62,7 +62,8 @@ async def create(call: Call) -> Json:
         raise
     except NotFound as error:
         raise NotFound(f"No such image: {spec.task.container.image}") from error  # clients pull then
-    return {"Id": made.id, "Warnings": [*made.warnings, *discarded(document)]}
+    repeated = await dropped_warnings.of_networks(call, spec)
+    return {"Id": made.id, "Warnings": [*made.warnings, *discarded(document), *repeated]}
 
 
 @routes.add("GET", "/containers/{name}/json")
@@ -141,7 +142,8 @@ async def update(call: Call) -> Json:
     changes = await call.json()
     with parsing("the changes"):
         request = containers.UpdateContainerRequest(reference=before.id, spec=changed_container(before.spec, changes))
-    return {"Warnings": list((await call.node.containers.Update(request)).warnings) or None}
+    response = await call.node.containers.Update(request)
+    return {"Warnings": [*response.warnings, *discarded_changes(changes)] or None}
 
 
 @routes.add("DELETE", "/containers/{image}", status=204)  # names of links have slashes, too

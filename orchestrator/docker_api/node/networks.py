@@ -17,14 +17,14 @@ from swarm.errors import (
 )
 from swarm.http.messages import sent
 from swarm.names import DEFAULT_NETWORK, INGRESS_NETWORK
-from swarm.specs.networks import BUILTIN, check_bridge_name, option_warnings
+from swarm.specs.networks import BUILTIN, check_bridge_name
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.control_pb2 import RemoveRequest
 
 from orchestrator.docker.container_spec import read_endpoint
 from orchestrator.docker.containers import is_up
 from orchestrator.docker.loose import Loose, read_body
-from orchestrator.docker.networks import FILTERS, is_wanted, read_network, shown_network
+from orchestrator.docker.networks import FILTERS, is_wanted, network_warnings, read_network, shown_network
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node.lookup import all_containers
@@ -98,7 +98,7 @@ async def create(call: Call) -> Json:
     made = await call.node.containers.CreateNetwork(
         containers.CreateLocalNetworkRequest(spec=spec), timeout=CHANGE_TIMEOUT
     )
-    return {"Id": made.id, "Warning": "\n".join(option_warnings(spec.options, bridge=True))}
+    return {"Id": made.id, "Warning": "\n".join(network_warnings(spec))}
 
 
 async def _names_in_swarm(call: Call) -> list[str]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 from swarm.errors import FailedPrecondition, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -31,7 +33,7 @@ async def swarm(call: Call) -> Json:
 async def update(call: Call) -> None:
     managers, body = call.managers.control, await call.json()
     cluster = (await managers.GetCluster(control.GetClusterRequest())).cluster
-    before, counted = swarm_objects.swarm(cluster)["Spec"], cluster.spec.force_rotate
+    before = deepcopy(cluster.spec)
     with parsing("the swarm"):
         swarm_specs.apply_cluster_spec(cluster.spec, body)
         authority = body.get("CAConfig") or {}
@@ -39,14 +41,17 @@ async def update(call: Call) -> None:
             certificate_pem=(authority.get("SigningCACert") or "").encode(),
             private_key_pem=(authority.get("SigningCAKey") or "").encode(),
         )
-    if swarm_objects.swarm(cluster)["Spec"] != before:  # first, because each rotation changes the version
+    if cluster.spec != before:  # first, because each rotation changes the version
         await in_sequence(managers.UpdateCluster(control.UpdateClusterRequest(spec=cluster.spec, version=index(call))))
     for key, role in (("rotateWorkerToken", types.NODE_ROLE_WORKER), ("rotateManagerToken", types.NODE_ROLE_MANAGER)):
         if call.flag(key):
             await managers.RotateJoinToken(control.RotateJoinTokenRequest(role=role))
     if call.flag("rotateManagerUnlockKey"):
         await managers.RotateUnlockKey(control.RotateUnlockKeyRequest())
-    if cluster.spec.force_rotate != counted or rotation.certificate_pem.strip() not in cluster.ca.certificate_pem:
+    if (
+        cluster.spec.force_rotate != before.force_rotate
+        or rotation.certificate_pem.strip() not in cluster.ca.certificate_pem
+    ):
         await managers.RotateAuthority(rotation)
 
 

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from swarm.specs.networks import option_warnings
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+
+from swarm.errors import SwarmError
+from swarm.specs.network_options import overlay_warnings
 from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import swarm_objects, swarm_specs
-from orchestrator.docker.parts import Json, parsing
+from orchestrator.docker.parts import Json, ignored, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import retry_while_removing
 
 routes = Routes()
+WARNINGS_TIMEOUT = 10.0  # seconds
 
 
 @routes.add("GET", "/networks")
@@ -30,7 +37,24 @@ async def create(call: Call) -> Json:
     with parsing("the network"):
         spec = swarm_specs.read_overlay(await call.json())
     made = (await call.managers.control.CreateNetwork(control.CreateNetworkRequest(spec=spec))).network
-    return {"Id": made.id, "Warning": "\n".join(option_warnings(spec.options))}
+    return {"Id": made.id, "Warning": "\n".join(_warnings(spec))}
+
+
+def _warnings(spec: types.NetworkSpec) -> list[str]:
+    return [*ignored(spec.without_effect), *overlay_warnings(spec.options)]
+
+
+async def repeated_warnings(call: Call, references: Iterable[str]) -> list[str]:
+    """`docker network create` drops its warnings, so containers and services get those of their networks.
+
+    Empty if no manager responds: the request itself has succeeded."""
+    found = []
+    with suppress(SwarmError, TimeoutError):
+        async with asyncio.timeout(WARNINGS_TIMEOUT):
+            for reference in references:
+                spec = (await lookup.network(call.managers, reference)).spec
+                found += [f"network {spec.name}: {warning}" for warning in _warnings(spec)]
+    return found
 
 
 @routes.add("DELETE", "/networks/{name}", status=204)

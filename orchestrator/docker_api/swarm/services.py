@@ -28,6 +28,7 @@ from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import Routes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT, in_sequence, index, retry_while_removing
+from orchestrator.docker_api.swarm.networks import repeated_warnings
 
 routes = Routes()
 
@@ -67,7 +68,7 @@ async def create(call: Call) -> Json:
         lambda: _allowing_local_image(call.managers.control.CreateService, request),
         lambda: lookup.is_removing(call.managers, spec.name),
     )
-    return {"ID": response.service.id, "Warnings": [*response.warnings, *ignored_settings(spec)]}
+    return {"ID": response.service.id, "Warnings": [*response.warnings, *await _warnings(call, spec)]}
 
 
 @routes.add("POST", "/services/{name}/update")
@@ -83,7 +84,11 @@ async def update(call: Call) -> Json:
         if login is not None:  # otherwise the service keeps its credentials, whatever `registryAuthFrom` says
             request.login.CopyFrom(login)
     response = await in_sequence(_allowing_local_image(call.managers.control.UpdateService, request))
-    return {"Warnings": [*response.warnings, *ignored_settings(request.spec)]}
+    return {"Warnings": [*response.warnings, *await _warnings(call, request.spec)]}
+
+
+async def _warnings(call: Call, spec: types.ServiceSpec) -> list[str]:
+    return [*ignored_settings(spec), *await repeated_warnings(call, (one.network for one in spec.task.networks))]
 
 
 async def _allowing_local_image(

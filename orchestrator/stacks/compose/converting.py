@@ -12,7 +12,8 @@ from swarm.errors import InvalidArgument
 from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.backups import set_keep
 from swarm.specs.checks import InvalidField
-from swarm.specs.networks import option_warnings, set_options
+from swarm.specs.network_options import overlay_warnings
+from swarm.specs.networks import set_options
 from swarm.specs.quantities import duration
 from swarm.specs.routes import LABEL, is_route_label, route_secrets, show_route
 from swarm.specs.services import changed_spec, check_service_spec, new_spec, settings
@@ -127,11 +128,13 @@ def _network(entry: Node, stack: str, problems: Problems) -> types.NetworkSpec:
         labels={**(entry.get("labels") or {}), STACK_LABEL: stack},
         subnet=ranges[0].get("subnet", ""),
         gateway=ranges[0].get("gateway", ""),
+        ip_range=ranges[0].get("ip_range", ""),
+        aux_addresses={name: address or "" for name, address in (ranges[0].get("aux_addresses") or {}).items()},
         internal=bool(entry.get("internal")),
         attachable=bool(entry.get("attachable")),
     )
     set_options(spec, entry.get("driver_opts") or {})
-    for warning in option_warnings(spec.options):
+    for warning in overlay_warnings(spec.options):
         problems.warn(entry.value["driver_opts"], warning)
     return spec
 

@@ -223,10 +223,19 @@ class _Writer:
 
 def _network(network: Spec) -> Spec:
     options = {key: value for key, value in (network.get("Options") or {}).items() if not key.endswith("vxlanid_list")}
-    subnets = [_filled({"subnet": one.get("Subnet")}) for one in (network.get("IPAM") or {}).get("Config") or ()]
+    subnets = [
+        _filled(
+            {
+                "subnet": one.get("Subnet"),
+                "ip_range": one.get("IPRange"),
+                "aux_addresses": one.get("AuxiliaryAddresses"),
+            }
+        )
+        for one in (network.get("IPAM") or {}).get("Config") or ()
+    ]
     # Docker hands out 10.0.0.0/24, 10.0.1.0/24 and so on. After 256 networks it continues with 10.1.0.0/24, which users may
     # also have chosen: those subnets stay, and `declare` says so.
-    chosen = [one for one in subnets if not one["subnet"].startswith("10.0.")]
+    chosen = [one for one in subnets if len(one) > 1 or not one["subnet"].startswith("10.0.")]
     fields = {
         "driver_opts": options,
         "internal": network.get("Internal"),

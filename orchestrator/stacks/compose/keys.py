@@ -349,8 +349,8 @@ NETWORK = syntaxes.Declaration(
                         {
                             "subnet": Text(),
                             "gateway": Text(),
-                            "ip_range": Text().refused("the swarm uses the whole subnet"),
-                            "aux_addresses": Pairs().refused("the swarm uses the whole subnet"),
+                            "ip_range": Text(),
+                            "aux_addresses": Pairs(),
                         }
                     ),
                     lambda node: node.get("subnet"),

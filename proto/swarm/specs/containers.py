@@ -31,6 +31,7 @@ from swarm.specs.values import MAX_TEXT, MAX_UINT32, Count, Number, Span, Text, 
 from swarm.specs.volumes import check_volume_mount
 from swarm.v1 import types_pb2 as types
 
+ATIME_OPTIONS = ("noatime", "nodiratime", "strictatime")  # of a tmpfs; the default is relatime
 MAX_TMPFS_MODE = 0o7777
 MAX_USER = 256  # characters of a user's or group's name
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
@@ -141,10 +142,14 @@ def check_mount(field: str, mount: types.Mount) -> None:
         raise refuse(f"{field}.type", "use bind, volume or tmpfs")
     if mount.type != types.MOUNT_TYPE_VOLUME and mount.HasField("volume"):
         raise refuse(f"{field}.volume", "options of volumes are for mounts of type volume only")
-    if mount.type != types.MOUNT_TYPE_TMPFS and (
-        mount.tmpfs_size_bytes or mount.tmpfs_mode or mount.tmpfs_uid or mount.tmpfs_gid or mount.tmpfs_exec
-    ):
+    _check_tmpfs_options(field, mount)
+
+
+def _check_tmpfs_options(field: str, mount: types.Mount) -> None:
+    if mount.type != types.MOUNT_TYPE_TMPFS and any(each.name.startswith("tmpfs_") for each, _ in mount.ListFields()):
         raise refuse(field, "size, mode, uid, gid and exec are for tmpfs mounts only")
+    if not set(mount.tmpfs_atime) <= set(ATIME_OPTIONS):
+        raise refuse(f"{field}.tmpfs_atime", f"use {', '.join(ATIME_OPTIONS)}")
     if mount.tmpfs_size_bytes < 0:
         raise refuse(f"{field}.tmpfs_size_bytes", "must not be negative")
     if mount.tmpfs_mode > MAX_TMPFS_MODE:
@@ -158,12 +163,13 @@ def show_mount(mount: types.Mount) -> str:
         parts.append("ro")
     if mount.tmpfs_size_bytes:
         parts.append(f"size {wording.memory(mount.tmpfs_size_bytes)}")
-    if mount.tmpfs_mode:
+    if mount.tmpfs_mode or mount.tmpfs_mode_is_zero:
         parts.append(f"mode {mount.tmpfs_mode:04o}")
     if mount.tmpfs_uid or mount.tmpfs_gid:
         parts.append(f"owner {mount.tmpfs_uid}:{mount.tmpfs_gid}")
     if mount.tmpfs_exec:
         parts.append("exec")
+    parts += mount.tmpfs_atime
     if mount.volume.subpath:
         parts.append(f"subpath {mount.volume.subpath}")
     if mount.volume.no_copy:

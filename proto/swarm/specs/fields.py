@@ -127,13 +127,15 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
         raise InvalidArgument(f"{where} {text!r}: a tmpfs has no source; leave it out")
     if kind != "tmpfs" and not given.keys().isdisjoint(_TMPFS_KEYS):
         raise InvalidArgument(f"{where} {text!r}: {', '.join(_TMPFS_KEYS)} belong to type=tmpfs")
+    mode = octal(given["tmpfs-mode"], text, where) if "tmpfs-mode" in given else None
     made = types.Mount(
         type=_MOUNT_TYPES[kind],
         source=source,
         target=target,
         read_only=truth(given.get("readonly", "false"), f"{where} {text!r}:"),
         tmpfs_size_bytes=byte_count(given["tmpfs-size"], where) if "tmpfs-size" in given else 0,
-        tmpfs_mode=octal(given["tmpfs-mode"], text, where) if "tmpfs-mode" in given else 0,
+        tmpfs_mode=mode,
+        tmpfs_mode_is_zero=mode == 0,
         tmpfs_uid=count(given.get("tmpfs-uid", "0"), where, MAX_UINT32),
         tmpfs_gid=count(given.get("tmpfs-gid", "0"), where, MAX_UINT32),
         tmpfs_exec=truth(given.get("tmpfs-exec", "false"), f"{where} {text!r}:"),

@@ -17,3 +17,7 @@ def files_of(container: types.ContainerSpec) -> list[tuple[str, types.FileRefere
         for directory, references in ((SECRETS, container.secrets), (CONFIGS, container.configs))
         for reference in references
     ]
+
+
+def mode_of(reference: types.FileReference) -> int:
+    return 0 if reference.mode_is_zero else reference.mode or DEFAULT_MODE

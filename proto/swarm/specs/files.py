@@ -29,12 +29,14 @@ def file_reference(text: str, where: str) -> types.FileReference:
     given = pairs(text, where, _KEYS, {"src": "source"}) if "=" in text else {"source": text.strip()}
     if not given.get("source"):
         raise InvalidArgument(f"{where} {text!r} names nothing; write NAME, or source=NAME,target=PATH")
+    mode = octal(given["mode"], text, where) if "mode" in given else None
     return types.FileReference(
         name=given["source"],
         target=given.get("target", ""),
         uid=count(given.get("uid", "0"), where, MAX_UINT32),
         gid=count(given.get("gid", "0"), where, MAX_UINT32),
-        mode=octal(given["mode"], text, where) if "mode" in given else 0,
+        mode=mode,
+        mode_is_zero=mode == 0,
     )
 
 
@@ -54,7 +56,7 @@ def show_reference(reference: types.FileReference) -> str:
     version = f" ({reference.id[:SHORT_ID]})" if reference.id else ""
     target = f" on {reference.target}" if reference.target else ""
     owner = f" owner {reference.uid}:{reference.gid}" if reference.uid or reference.gid else ""
-    mode = f" mode {reference.mode:04o}" if reference.mode else ""
+    mode = f" mode {reference.mode:04o}" if reference.mode or reference.mode_is_zero else ""
     return f"{reference.name}{version}{target}{owner}{mode}"
 
 

@@ -1,11 +1,10 @@
-"""The driver options of networks, and how services name a network."""
+"""The MTU of networks, and how services name a network."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
 from swarm.errors import AlreadyExists, InvalidArgument
-from swarm.mesh import ENCRYPTED_OPTION
 from swarm.names import NO_NETWORK
 from swarm.specs import quantities
 from swarm.v1.types_pb2 import NetworkAttachmentConfig, NetworkSpec, TaskSpec
@@ -46,16 +45,6 @@ def mtu_of(options: Mapping[str, str]) -> int:
     """0 if the options have none. Raises InvalidArgument."""
     given = [quantities.count(value, f"option {key}", MAX_MTU) for key, value in options.items() if key in MTU_OPTIONS]
     return given[-1] if given else 0
-
-
-def option_warnings(options: Iterable[str], *, bridge: bool = False) -> list[str]:
-    """One for each driver option without effect. Docker accepts any option, and so did earlier releases."""
-    known = ("mtu",) if bridge else ("mtu", ENCRYPTED_OPTION)
-    return [
-        f"the option {key!r} has no effect; {'bridge' if bridge else 'overlay'} networks have only {' and '.join(known)}"
-        for key in sorted(options)
-        if key not in (*MTU_OPTIONS, *known)
-    ]
 
 
 def check_bridge_name(name: str, overlays: Collection[str]) -> None:

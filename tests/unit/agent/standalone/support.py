@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from swarm.errors import NotFound
+from swarm.names import ALL_CAPABILITIES
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
@@ -19,6 +20,8 @@ from agent.images.interface import ImageDetails
 from agent.network.bridge.networks import StandaloneAttachment
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings, ContainerState, Streams
+from agent.runtime.spec.document import HostFacts
+from agent.runtime.spec.dry_run import dry_run
 from agent.services.containers import NodeContainersService
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
@@ -26,11 +29,22 @@ from agent.volumes.store import VolumeStore
 from tests.support.clock import ManualClock
 from tests.unit.agent.fakes import FakeDataPlane, FakeImages, FakeRuntime
 
+FACTS = HostFacts(
+    cgroup_version_2=False,
+    may_raise_limits=False,
+    capabilities=frozenset(ALL_CAPABILITIES),
+    hard_limits={"nofile": 20_000},
+    counts_swap=True,
+)
+
 
 class Runtime(FakeRuntime):
     def __init__(self) -> None:
         super().__init__()
         self.paused: set[str] = set()
+
+    def notices(self, settings: ContainerSettings) -> tuple[str, ...]:
+        return dry_run(settings, FACTS).warnings
 
     async def signal(self, container_id: str, signal_number: int) -> None:
         assert container_id not in self.paused or signal_number == 9, "a frozen process handles no signal"
@@ -108,6 +122,9 @@ class Networks:
         self.attached[container_id].remove(network)
 
     async def rename(self, container_id: str, name: str) -> None: ...
+
+    def is_local(self, reference: str) -> bool:
+        return reference != "overlay"
 
     def identify(self, reference: str) -> tuple[str, str]:
         return reference, reference

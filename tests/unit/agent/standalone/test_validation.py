@@ -40,6 +40,7 @@ def box(**settings: Any) -> dict[str, Any]:
         ({"host": {"security_options": ["no-new-privileges=maybe"]}}, "is unknown"),
         ({"host": {"security_options": ["seccomp={"]}}, "cannot be understood"),
         ({"host": {"security_options": ['seccomp={"defaultAction": "NAP"}']}}, "unknown action"),
+        ({"host": {"masked_paths": {"paths": ["etc"]}}}, "give an absolute path"),
         ({"host": {"pid_mode": "mine"}}, "is unknown"),
         ({"host": {"device_rules": ["all"]}}, "not a device rule"),
         ({"host": {"device_requests": [{"count": 2**31 - 1}]}}, "at most 1,024 GPUs"),
@@ -131,3 +132,21 @@ async def test_a_container_keeps_its_mac_address_when_it_is_connected_again(host
 async def test_an_unknown_volume_driver_is_not_found(host: Host) -> None:
     with pytest.raises(NotFound, match="volume driver 'other'"):
         await (await host.agent()).create_volume(VolumeSpec(name="data", driver="other"))
+
+
+@pytest.mark.parametrize(
+    ("spec", "sentence"),
+    [
+        (box(ulimits=[{"name": "nofile", "soft": 1, "hard": 1 << 20}]), "ulimit nofile is 20000 instead of 1048576"),
+        ({"host": {"cgroup_parent": "mine"}}, "--cgroup-parent has no effect"),
+        ({"endpoints": [{"network": "overlay", "mac": "02:00:00:00:00:09"}]}, "the MAC address has no effect"),
+        ({"endpoints": [{"network": "a", "driver_options": {"b": "c"}}]}, "option 'b' has no effect"),
+        ({"network_mode": "host", "publish_all": True}, "published ports have no effect"),
+    ],
+)
+async def test_a_setting_that_the_container_will_not_get_is_reported(
+    host: Host, spec: dict[str, Any], sentence: str
+) -> None:
+    agent = await host.agent()
+    (warning,) = (await agent.create(request(**spec))).warnings
+    assert sentence in warning

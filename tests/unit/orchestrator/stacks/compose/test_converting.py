@@ -330,6 +330,18 @@ def test_a_bridge_of_one_machine_becomes_an_overlay() -> None:
     assert [network.driver for network in found.networks] == ["overlay"]
 
 
+def test_a_network_may_have_a_range_and_auxiliary_addresses() -> None:
+    pool = "{subnet: 10.8.0.0/16, ip_range: 10.8.1.0/24, aux_addresses: {a: 10.8.1.5}}"
+    found = stack("services: {web: {image: x, networks: [b]}}\nnetworks: {b: {ipam: {config: [" + pool + "]}}}")
+    assert [(one.ip_range, dict(one.aux_addresses)) for one in found.networks] == [("10.8.1.0/24", {"a": "10.8.1.5"})]
+
+
+def test_a_mode_of_zero_is_not_the_default() -> None:
+    web = "{image: x, tmpfs: ['/t:mode=0'], secrets: [{source: a, mode: 0000}]}"
+    (spec,) = stack("services: {web: " + web + "}\nsecrets: {a: {external: true}}").services
+    assert spec.task.container.mounts[0].tmpfs_mode_is_zero and spec.task.container.secrets[0].mode_is_zero
+
+
 def test_a_tmpfs_may_have_an_owner_and_run_programs() -> None:
     (mount,) = service("tmpfs: ['/t:mode=750,uid=33,gid=34,exec,ro']").task.container.mounts
     assert (mount.tmpfs_mode, mount.tmpfs_uid, mount.tmpfs_gid) == (0o750, 33, 34)
