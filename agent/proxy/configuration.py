@@ -19,12 +19,12 @@ balancers for all sites. No guard depends on the TLS name.
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from swarm.clock import seconds_of
-from swarm.specs.proxies import PROXY_PORTS
+from swarm.specs.proxies import CHALLENGE_PATH, PROXY_PORTS
 from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, ProxySpec, Route
 
 from agent.proxy.sites import Site, Sites
@@ -39,10 +39,13 @@ HEALTH_PATH = "/.well-known/swarm/health"
 PLACEHOLDER = "wait"  # a server that refuses connections, so that requests are retried until a task serves
 
 _CANARY_CHOICES = 16  # requests that ask for the canary are spread over at most this many of its tasks
-_CHALLENGES = "/.well-known/acme-challenge/"
+_HAS_TOKEN = "{ var(txn.token) -m found }"  # the request may be a challenge for an order of the swarm
+_HOST = "'^[A-Za-z0-9._-]+(:[0-9]*)?$'"  # a task could read another name in `a,b` or `a:1@b`
+_DOMAIN_OF_HOST = "field(1,:),lower,rtrim(.)"
 _TRUSTED = "{ src -f trusted.list }"
 _TRUSTED_HOPS = 3  # outer load balancers in a row
 _UNAVAILABLE = "The service is not available. Try again later."
+_FLEXIBLE = "Cloudflare reaches this site without TLS. Set its SSL/TLS mode to Full (strict)."
 
 _GLOBAL = (
     f"chroot {CHROOT}",
@@ -52,6 +55,8 @@ _GLOBAL = (
     "ssl-load-extra-files none",  # or the certificate of `a.test.ocsp` would be read as a part of that of `a.test`
     "ssl-default-bind-options ssl-min-ver TLSv1.2",
     "ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
+    f"tune.h2.initial-window-size {4 << 20}",  # bytes of an upload for each round trip; as Linux's largest send buffer
+    f"tune.bufsize {40 << 10}",  # all headers must fit: 32 KiB of the client, our own, and HAProxy's reserve
 )
 _DEFAULTS = (
     "mode http",
@@ -68,6 +73,7 @@ _DEFAULTS = (
     "timeout connect 1s",
     "retries 10",
     "option redispatch 1",
+    "timeout check 1s",  # without it, a check waits for its connection as long as `inter`
     # A task's node may die without closing its connections.
     "option srvtcpka",
     "srvtcpka-idle 10s",
@@ -131,6 +137,14 @@ class Configuration:
         return replace(self, servers=servers, maps={**self.maps, "tasks.map": newer.maps["tasks.map"]})
 
 
+@dataclass
+class _Paths:
+    """What a route must know about the other routes of its domain."""
+
+    exist: bool = False  # some route has a path
+    guards: Counter[str] = field(default_factory=Counter)  # the number of guarded routes, by `_plain_prefix`
+
+
 def certificate_file(domain: str) -> str:
     """It has no suffix, because a domain may be almost as long as the name of a file."""
     return f"certificates/{domain.replace('*', '_')}"
@@ -138,9 +152,11 @@ def certificate_file(domain: str) -> str:
 
 def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration:
     routes = [site for _, site in sorted(sites.routes.items())]
-    by_domain = defaultdict(list)
+    by_domain: dict[str, _Paths] = defaultdict(_Paths)
     for site in routes:
-        by_domain[site.route.domain].append(site)
+        by_domain[site.route.domain].exist |= bool(site.route.path)
+        if site.is_guarded:
+            by_domain[site.route.domain].guards[_plain_prefix(site)] += 1
     main = [
         _section("global", *_GLOBAL, f"uid {host.uid}", f"gid {host.gid}"),
         _section("defaults", *_DEFAULTS),
@@ -163,13 +179,25 @@ def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration
             "trusted.list": "".join(f"{subnet}\n" for subnet in sites.trusted),
             "domains.map": "".join(f"{domain} {domain}\n" for domain in by_domain),
             "routes.map": "".join(f"{site.route.domain}{site.route.path}/ {site.backend}\n" for site in routes),
+            "guards.map": "".join(
+                f"{domain}{prefix} {len(prefix)}\n" for domain, paths in by_domain.items() for prefix in paths.guards
+            ),
+            "overriding.list": "".join(
+                f"{site.backend}\n" for site in routes if site.route.path == HEALTH_PATH or _takes_challenges(site)
+            ),
         },
         backends={
-            site.backend: _section(f"backend {site.backend}", *_backend(site, by_domain[site.route.domain]))
+            site.backend: _section(
+                f"backend {site.backend}", *_backend(site, by_domain[site.route.domain], sites.thumbprint)
+            )
             for site in routes
         },
         servers={f"{site.backend}/{name}": server for site in routes for name, server in _servers(site, host)},
-        maps={"certified.map": certified, "tasks.map": dict(entry for site in routes for entry in _choices(site))},
+        maps={
+            "certified.map": certified,
+            "unchallenged.map": dict.fromkeys(sorted(sites.unchallenged), "yes"),
+            "tasks.map": dict(entry for site in routes for entry in _choices(site)),
+        },
         certificates=sites.certificates,
     )
 
@@ -199,26 +227,42 @@ def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: Host) -> Iterato
     yield "http-request allow if { stopping }"  # skips all rules, so the request has no route
     if spec.access_log:
         yield from access_log.RULES
-    yield f"acl health path {HEALTH_PATH}"
-    yield f"{_answer(503, 'shutting down')} if health {{ var({CLOSING}) -m bool }}"
-    yield f"{_answer(200, 'ok')} if health"
-    if sites.thumbprint and not secure:
-        yield (
-            f'http-request return status 200 content-type text/plain lf-string "%[path,field(-1,/)].{sites.thumbprint}"'
-            f" if {{ path_reg '^{re.escape(_CHALLENGES)}[A-Za-z0-9_-]+$' }}"
-        )
+    yield from _routing(wildcards=any(name.startswith("*") for name in sites.routes))
+    yield from _built_in_paths(sites.thumbprint)
     # In a tunnel to a task, a client could send requests that no rule sees.
     yield f"{_answer(405, 'CONNECT is not allowed.')} if METH_CONNECT"
     yield "http-request del-header upgrade if { req.hdr(upgrade) -i -m beg h2 }"
     yield from _client(scheme, trusting=bool(sites.trusted))
-    yield from _routing(wildcards=any(name.startswith("*") for name in sites.routes))
+    yield f"{_answer(404, 'No site has this address.')} unless {{ var(txn.route) -m found }}"
     if not secure:
         plain = "{ req.hdr(x-forwarded-proto) -m str http }"
         waiting = _answer(503, "This site has no certificate yet. Try again later.")
         yield f"{waiting} if {plain} !{{ var(txn.domain),map_str(certified.map) -m found }}"
+        yield f"{_answer(403, _FLEXIBLE)} if {plain} {{ req.fhdr(cf-visitor) -m sub https }}"  # a redirect would loop
         yield f"http-request redirect prefix https://%[var(txn.host)] code 308 if {plain}"
     yield "use_backend %[var(txn.route)]"
     yield f"default_backend next-{scheme}"
+
+
+def _built_in_paths(thumbprint: str) -> Iterator[str]:
+    """Answers health checks and challenges, unless a route names their path. Load balancers may send them with TLS."""
+    yield "acl overridden var(txn.route) -m str -f overriding.list"
+    yield f"acl health path {HEALTH_PATH}"
+    yield f"{_answer(503, 'shutting down')} if health !overridden {{ var({CLOSING}) -m bool }}"
+    yield f"{_answer(200, 'ok')} if health !overridden"
+    yield f"acl challenge path_reg '^{re.escape(CHALLENGE_PATH)}/[A-Za-z0-9_-]+$'"
+    yield "acl unchallenged var(txn.domain),map_str(unchallenged.map) -m found"
+    yield "http-request set-var(txn.token) path,field(-1,/) if challenge !unchallenged"
+    if thumbprint:
+        yield f"http-request {_proof(thumbprint)} if {_HAS_TOKEN} !overridden"
+
+
+def _proof(thumbprint: str) -> str:
+    return f'return status 200 content-type text/plain lf-string "%[var(txn.token)].{thumbprint}"'
+
+
+def _takes_challenges(site: Site) -> bool:
+    return f"{site.route.path}/".startswith(f"{CHALLENGE_PATH}/")
 
 
 def _client(scheme: str, *, trusting: bool) -> Iterator[str]:
@@ -239,20 +283,27 @@ def _client(scheme: str, *, trusting: bool) -> Iterator[str]:
     yield f"http-request add-header x-forwarded-proto {scheme}"
     if trusting:
         yield "http-request set-header x-forwarded-proto https if { var(txn.proto) -m str https }"
-        yield "http-request set-header x-forwarded-host %[var(txn.outer_host)] if { var(txn.outer_host) -m found }"
+        yield from _outer_host()
+
+
+def _outer_host() -> Iterator[str]:
+    """Most load balancers pass on the client's X-Forwarded-Host. So it counts only if it leads to the same service."""
+    service = "field(1,.)"  # of a backend's name
+    outer = f"var(txn.outer_host),{_DOMAIN_OF_HOST},concat(,txn.path,/),map_beg(routes.map),{service}"
+    yield f"http-request set-var(txn.outer_service) {outer} if {{ var(txn.outer_host) -m reg {_HOST} }}"
+    same = f"{{ var(txn.route),{service},strcmp(txn.outer_service) eq 0 }}"
+    yield f"http-request set-header x-forwarded-host %[var(txn.outer_host)] if {same}"
 
 
 def _routing(*, wildcards: bool) -> Iterator[str]:
-    """Sets `txn.route`. A Host like `a,b` or `a:1@b` gets no route, because a task could read another name in it."""
-    well_formed = "{ req.fhdr(host) -m reg '^[A-Za-z0-9._-]+(:[0-9]*)?$' }"
-    yield f"http-request set-var(txn.host) req.hdr(host),field(1,:),lower,rtrim(.) if {well_formed}"
+    """Sets `txn.route`, if the request has one."""
+    yield f"http-request set-var(txn.host) req.hdr(host),{_DOMAIN_OF_HOST} if {{ req.fhdr(host) -m reg {_HOST} }}"
     yield "http-request set-var(txn.domain) var(txn.host),map_str(domains.map)"
     if wildcards:
         wildcard = "var(txn.host),regsub('^[a-z0-9_-]+[.]','*.'),map_str(domains.map)"
         yield f'http-request set-var(txn.domain) "{wildcard}" unless {{ var(txn.domain) -m found }}'
     yield "http-request set-var(txn.path) path"
     yield "http-request set-var(txn.route) var(txn.domain),concat(,txn.path,/),map_beg(routes.map)"
-    yield f"{_answer(404, 'No site has this address.')} unless {{ var(txn.route) -m found }}"
 
 
 def _successor(scheme: str) -> Iterator[str]:
@@ -269,24 +320,31 @@ def _users(site: Site) -> Iterator[str]:
     return (f"user '{name}' password '{hashed}'" for name, hashed in sorted(site.users.items()))
 
 
-def _backend(site: Site, of_domain: Sequence[Site]) -> Iterator[str]:
+def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:
     route = site.route
     yield from counters.RULES
     if site.closed:
         return
-    if any(other.route.path for other in of_domain):
-        yield from _unambiguous_path(site, of_domain)
+    if paths.exist:
+        yield from _unambiguous_path(site, paths)
     if route.redirect:
         yield "http-request set-var(txn.port) req.hdr(host),field(2,:),add(0) if { req.hdr(host) -m reg ':[0-9]+$' }"
         yield f"http-request redirect prefix https://{route.redirect} code 308 unless {{ var(txn.port) -m found }}"
         yield f"http-request redirect prefix https://{route.redirect}:%[var(txn.port)] code 308"
         return
+    if thumbprint and _takes_challenges(site):  # a token that no task knows may be the swarm's
+        yield f"http-request {_proof(thumbprint)} if {_HAS_TOKEN} {{ nbsrv eq 0 }}"
+        yield f"http-response {_proof(thumbprint)} if {_HAS_TOKEN} !{{ status 200 }}"
     yield from _limits(route)
     if site.users:
         yield f"http-request auth realm {route.domain} unless {{ http_auth({site.backend}) }}"
+    if route.strip_auth:
+        yield "http-request del-header authorization"
     if route.strip_path:
         yield f"http-request replace-path '^.{{{len(route.path)}}}/?(.*)' '/\\1'"
         yield f"http-request add-header x-forwarded-prefix {route.path}"
+    if route.protocol == ROUTE_PROTOCOL_H2C:  # Kestrel refuses the scheme `https` on a connection without TLS
+        yield "http-request set-uri http://%[req.hdr(host)]%[pathq]"
     if route.timeout.ByteSize():
         yield f"timeout server {round(seconds_of(route.timeout) * 1000)}ms"
     yield from _task_choice(site)
@@ -294,7 +352,7 @@ def _backend(site: Site, of_domain: Sequence[Site]) -> Iterator[str]:
     yield "tcp-check connect linger"  # many servers log a connection that is reset
 
 
-def _unambiguous_path(site: Site, of_domain: Sequence[Site]) -> Iterator[str]:
+def _unambiguous_path(site: Site, paths: _Paths) -> Iterator[str]:
     """Refuses paths that a task could read as those of another route, as in `/a/../admin`, `//admin` or `/%41dmin`.
 
     Other paths reach the task unchanged."""
@@ -302,12 +360,16 @@ def _unambiguous_path(site: Site, of_domain: Sequence[Site]) -> Iterator[str]:
     separators = r"regsub('[;#?][^/\x5c]*','',g),regsub('[/\x5c]+','/',g)".replace("\\", "\\\\")
     yield f'http-request set-var(txn.plain) "path,url_dec,lower,concat(/),{separators}"'
     yield f"{refuse} if !{{ var(txn.plain) -m found }} || {{ var(txn.plain) -m sub /../ /./ }} || {{ path_sub %00 }}"
-    guarded = [f"{other.route.path.lower()}/" for other in of_domain if other.is_guarded and other is not site]
-    if guarded:
+    prefix = _plain_prefix(site)
+    has_guarded_twin = paths.guards[prefix] > site.is_guarded  # its path differs only in case
+    if has_guarded_twin or len(paths.guards) > site.is_guarded:
         yield f"{refuse} if {{ path_reg '^/[/\\x5c]' }}"  # URL parsers read `//x/admin` as a host and `/admin`
-    for prefix in guarded:
-        if prefix.startswith(f"{site.route.path.lower()}/"):
-            yield f"{refuse} if {{ var(txn.plain) -m beg {prefix} }}"
+        longest_guard = "var(txn.domain),concat(,txn.plain),map_beg_int(guards.map,0)"
+        yield f"{refuse} if {{ {longest_guard} {'ge' if has_guarded_twin else 'gt'} {len(prefix)} }}"
+
+
+def _plain_prefix(site: Site) -> str:
+    return f"{site.route.path.lower()}/"
 
 
 def _limits(route: Route) -> Iterator[str]:
@@ -356,6 +418,7 @@ def _choices(site: Site) -> Iterator[tuple[str, str]]:
 
 def _servers(site: Site, host: Host) -> Iterator[tuple[str, Server]]:
     protocol = " proto h2" if site.route.protocol == ROUTE_PROTOCOL_H2C else ""
-    yield PLACEHOLDER, Server(f"127.0.0.1:{host.closed_port} backup", enabled=site.has_tasks)
+    waits = site.has_tasks and not _takes_challenges(site)  # an authority would not wait that long
+    yield PLACEHOLDER, Server(f"127.0.0.1:{host.closed_port} backup", enabled=waits)
     for target in site.targets:
         yield target.task_id, Server(f"{target.address}{protocol} {_SERVER}", target.weight)

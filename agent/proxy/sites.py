@@ -15,7 +15,8 @@ from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 
 from swarm.errors import InvalidArgument
-from swarm.specs.domains import check_stored, parse_domain, parse_subnet
+from swarm.specs.domains import WILDCARD, check_stored, parse_domain, parse_subnet
+from swarm.specs.proxies import INTERNAL_ISSUER
 from swarm.specs.route_secrets import users_of
 from swarm.specs.routes import check_route, route_name
 from swarm.v1.dispatcher_pb2 import Endpoint
@@ -66,6 +67,7 @@ class Sites:
     certificates: dict[str, str] = field(default_factory=dict, repr=False)  # chain and key as PEM, by domain
     trusted: list[str] = field(default_factory=list)
     thumbprint: str = ""
+    unchallenged: set[str] = field(default_factory=set)  # domains for which the swarm never uses HTTP-01
     problems: list[str] = field(default_factory=list)
 
     @contextmanager
@@ -90,6 +92,8 @@ def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sit
         domain = certificate.spec.name
         with sites.checking(f"the certificate of {domain!r}"):
             check_stored(domain, parse_domain(domain))
+            if certificate.wanted_issuer == INTERNAL_ISSUER:
+                sites.unchallenged.add(domain)
             if certificate.chain_pem:
                 sites.certificates[domain] = usable_pem(certificate.chain_pem + b"\n" + certificate.private_key_pem)
     endpoints = defaultdict(list)
@@ -102,6 +106,8 @@ def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sit
                 bare = Route(domain=route.domain, path=route.path)
                 _check(bare.SerializeToString())
                 sites.routes[name] = Site(_word(service.id), bare, closed=True)
+                if route.certificate.name or route.domain.startswith(WILDCARD):
+                    sites.unchallenged.add(route.domain)
                 _check(route.SerializeToString())
                 users = users_of(_data(snapshot, route.basic_auth)) if route.basic_auth.name else {}
                 tasks = endpoints[service.id]

@@ -20,7 +20,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
-from tests.bench import builds, dashboard, engine, failover, https, images, raft, stack, volumes
+from tests.bench import builds, dashboard, engine, failover, https, images, raft, stack, uploads, volumes
 from tests.bench.docker_swarm import DockerSwarm
 from tests.bench.ours import Ours, usable
 from tests.bench.scale import table as scale
@@ -63,8 +63,11 @@ def main() -> None:
     parser.add_argument("--images", action="store_true", help="only a large image, from peers and from a registry")
     parser.add_argument("--megabytes", type=int, default=500, help="with --images")
     parser.add_argument("--https", action="store_true", help="only the proxy, beside HAProxy and Traefik")
+    parser.add_argument("--uploads", action="store_true", help="only the first part of --https: a distant upload")
     options = parser.parse_args()
-    if options.https:
+    if options.uploads:
+        uploads.main(options.runs)
+    elif options.https:
         https.main(options.runs)
     elif options.images:
         images.main(options.megabytes, options.runs)

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from agent.proxy import process
+from tests.bench import uploads
 from tests.bench.ours import usable
 from tests.support.https.lab import host_programs
 from tests.support.https.site import Site
@@ -70,6 +71,7 @@ class Figures(NamedTuple):
 
 def main(runs: int) -> None:
     usable()
+    uploads.main(runs)
     with temporary_lab(1, 0, with_registry=False) as lab, tempfile.TemporaryDirectory(prefix="swarm-bench-") as name:
         directory = Path(name)
         lab.build_web()

@@ -149,5 +149,6 @@ def _for_proxies(certificate: SiteCertificate) -> SiteCertificate:
         chain_pem=certificate.chain_pem,
         private_key_pem=certificate.private_key_pem,
         issuer=certificate.issuer,
+        wanted_issuer=certificate.wanted_issuer,
         expires_at=certificate.expires_at,
     )

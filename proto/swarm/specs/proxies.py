@@ -12,6 +12,8 @@ from swarm.v1.routes_pb2 import ProxySpec
 from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, PUBLISH_MODE_HOST, Node, ServiceSpec
 
 PROXY_PORTS = (80, 443)  # TCP
+CHALLENGE_PATH = "/.well-known/acme-challenge"  # of HTTP-01; a slash and the token follow
+INTERNAL_ISSUER = "internal"  # in a `SiteCertificate`: the internal CA
 DEFAULT_CONSTRAINTS = ("node.role==manager",)
 
 

@@ -164,6 +164,7 @@ _OPTIONS = {
     "issuer": _Option("issuer", _Word("auto", "internal", routes_pb2.ROUTE_ISSUER_INTERNAL), needs_tasks=False),
     "certificate": _Option("certificate", _Secret(""), needs_tasks=False),
     "basic-auth": _Option("basic_auth", _Secret("")),
+    "strip-auth": _Option("strip_auth", _Truth("")),
     "allow": _Option("allow", _Stored(parse_subnet)),
     "sticky": _Option("sticky", _Truth("")),
     "max-body": _Option("max_body_bytes", _Size()),
@@ -194,7 +195,7 @@ def _parsed(text: str) -> Route:
     allowed: list[str] = []
     named = text if re.match(r'"?[\w -]+=', text) else f"name={text}"
     try:
-        given = pairs(named, "", ("name", "path", *_OPTIONS), {"domain": "name"}, ("strip-path", "sticky"),
+        given = pairs(named, "", ("name", "path", *_OPTIONS), {"domain": "name"}, ("strip-path", "strip-auth", "sticky"),
                       lists={"allow": allowed}, once=True)  # fmt: skip
     except InvalidArgument as error:  # the caller quotes the text
         raise InvalidArgument(str(error).removeprefix(f" {named!r}").lstrip(": ")) from None
@@ -252,6 +253,8 @@ def _check_options(route: Route) -> None:
         raise InvalidArgument("it would redirect to itself; name another domain")
     if route.strip_path and not route.path:
         raise InvalidArgument("strip-path needs a path, as in shop.example.com/api,strip-path")
+    if route.strip_auth and not route.basic_auth.name:
+        raise InvalidArgument("strip-auth needs basic-auth, as in shop.example.com,basic-auth=SECRET,strip-auth")
     if route.issuer and route.certificate.name:
         raise InvalidArgument("issuer and certificate exclude each other; leave one out")
 

@@ -7,6 +7,7 @@ import http.client
 import json
 import socket
 import ssl
+import subprocess
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -61,6 +62,17 @@ class Site:
             connection.request("GET" if body is None else "POST", path, body, headers or {})
             response = connection.getresponse()
             return Response(response.status, response.headers, response.read())
+
+    def curl(self, version: str, *options: str, path: str = "/") -> str:
+        """What curl prints for a successful request by HTTP "1.1" or "2". Any certificate will do."""
+        command = [
+            "curl", "--silent", "--show-error", "--fail", "--insecure", "--noproxy", "*", f"--http{version}",
+            "--header", "Expect:", "--write-out", "%{stderr}%{http_version}",
+            "--connect-to", f"::{self.address}:{self.port}", *options, f"https://{self.domain}{path}",
+        ]  # fmt: skip
+        done = subprocess.run(command, capture_output=True, text=True, timeout=4 * self.timeout, check=False)
+        assert (done.returncode, done.stderr) == (0, version), done.stderr
+        return done.stdout
 
     def certificate(self) -> bytes:
         """The certificate that the proxy presents now, as DER."""

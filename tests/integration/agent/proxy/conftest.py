@@ -3,16 +3,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.agent.proxy.support import Node, reserved_port, running_application
+from tests.integration.agent.proxy.support import Node, balancer_before, running_application, running_node
+from tests.support.https.balancer import Balancer
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
     """The path of its directory is longer than that of a socket may be, and has a space."""
-    with reserved_port() as http, reserved_port() as https, reserved_port() as closed:
-        made = Node(tmp_path / f"run {'x' * 100}" / "proxy", (http, https), closed)
+    with running_node(tmp_path / f"run {'x' * 100}" / "proxy") as made:
         yield made
-        made.close()
+
+
+@pytest.fixture
+def balancer(node: Node, tmp_path: Path) -> Iterator[Balancer]:
+    with balancer_before(node, tmp_path) as made:
+        yield made
 
 
 @pytest.fixture(scope="package")

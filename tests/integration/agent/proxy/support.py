@@ -30,6 +30,7 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 from agent.proxy.proxy import Proxy, this_host
 from agent.proxy.snapshot import ProxySnapshot
 from tests.support.https import application
+from tests.support.https.balancer import Balancer, running_balancer
 from tests.support.https.site import TIMEOUT, Response, Site
 
 # The password is "secret".
@@ -174,3 +175,22 @@ class Node:
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
             self._loop.close()
+
+
+@contextlib.contextmanager
+def running_node(directory: Path) -> Iterator[Node]:
+    with (
+        reserved_port() as http,
+        reserved_port() as https,
+        reserved_port() as closed,
+        contextlib.closing(Node(directory, (http, https), closed)) as node,
+    ):
+        yield node
+
+
+@contextlib.contextmanager
+def balancer_before(node: Node, directory: Path) -> Iterator[Balancer]:
+    shown, pem = certificate("balancer.test"), directory / "balancer.pem"
+    pem.write_bytes(shown.chain_pem + shown.private_key_pem)
+    with running_balancer(node.host.ports, pem) as balancer:
+        yield balancer

@@ -1,5 +1,6 @@
 """The configuration is a pure function, and no text of a user can add to it or make HAProxy refuse it."""
 
+import cProfile
 import random
 import socket
 import subprocess
@@ -86,6 +87,17 @@ def test_haproxy_accepts_every_configuration(seed: int, tmp_path: Path) -> None:
             command, cwd=tmp_path, pass_fds=[api.fileno()], capture_output=True, text=True, check=False
         )
     assert checked.returncode == 0, checked.stderr
+
+
+def test_the_work_grows_linearly_with_the_guarded_paths_of_a_domain() -> None:
+    def calls(paths: int) -> int:
+        wanted = snapshot([service("a", "shop.test", *(f"shop.test/p{number},rate=1" for number in range(paths)))])
+        sites = sites_of(wanted, usable_pem)
+        with cProfile.Profile() as profile:
+            configuration_of(sites, wanted.settings.spec, Host(1, 1)).files()
+        return sum(entry.callcount for entry in profile.getstats())
+
+    assert calls(400) < 6 * calls(100)
 
 
 def test_the_order_of_the_assignments_does_not_matter() -> None:

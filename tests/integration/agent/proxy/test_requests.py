@@ -133,7 +133,7 @@ def test_port_80_and_names_without_a_site(node: Node) -> None:
 
 
 def test_only_trusted_sources_name_the_client(node: Node, one: int) -> None:
-    services = [service("a", "shop.test", "inner.test,allow=192.0.2.7,allow=2001:db8:7::/48")]
+    services = [service("a", "shop.test", "outer.test", "inner.test,allow=192.0.2.7,allow=2001:db8:7::/48")]
     tasks = [task("a", "a1", one)]
     shop, inner = {"Host": "shop.test", **FORGED}, {"Host": "inner.test", **FORGED}
     for trusted in ([], ["127.0.0.2", "10.0.0.0/8"]):
@@ -170,6 +170,7 @@ def test_no_spelling_of_a_path_avoids_its_guard(node: Node, one: int) -> None:
         "shop.test",
         "shop.test/admin,basic-auth=users",
         "shop.test/admin/open",
+        "shop.test/ADMIN",
         "shop.test/a/b,allow=192.0.2.0/24",
         "shop.test/login,rate=1",
         "shop.test/upload,max-body=1k",

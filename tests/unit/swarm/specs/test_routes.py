@@ -81,6 +81,7 @@ def test_each_route_has_one_stored_form(text: str, stored: str) -> None:
         ("a.test,prot=h2c", "'prot' is not known"),
         ("a.test,protocol=tcp", "write http or h2c"),
         ("a.test,strip-path", "needs a path"),
+        ("a.test,strip-auth", "needs basic-auth"),
         ("a.test,redirect=a.test", "to itself"),
         ("a.test,redirect=b.test/c", "keeps the path"),
         ("a.test,redirect=b.test,basic-auth=users", "basic-auth has no effect"),

@@ -1,0 +1,139 @@
+"""The real HAProxy with distant clients, large headers, outer load balancers, and tasks that have needs of their own."""
+
+import json
+import socket
+import subprocess
+from collections.abc import Iterator
+from copy import deepcopy
+from pathlib import Path
+
+import pytest
+
+from agent.proxy.configuration import HEALTH_PATH
+from tests.integration.agent.proxy.support import Node, certificate, reserved_port, service, snapshot, task
+from tests.support.https.balancer import FLEXIBLE, Balancer
+from tests.support.https.site import Site
+from tests.support.slow_link import slow_link
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.root
+
+CHALLENGES = "/.well-known/acme-challenge"
+MIRROR = f"""global
+  tune.bufsize 131072
+  maxconn 50
+frontend task
+  mode http
+  timeout client 60s
+  bind fd@0
+  http-request return status 404 if {{ path {CHALLENGES}/unknown }}
+  http-request return status 200 content-type text/plain lf-string %[url] hdr set-cookie a%[req.fhdr(cookie)]
+"""
+
+
+@pytest.fixture
+def mirror(tmp_path: Path) -> Iterator[int]:
+    """The port of a task that speaks HTTP/1.1 and h2c. It responds with the URL and the cookie that it got."""
+    (tmp_path / "mirror.cfg").write_text(MIRROR)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        subprocess.Popen(["haproxy", "-f", tmp_path / "mirror.cfg"], stdin=listener) as process,
+    ):
+        yield listener.getsockname()[1]
+        process.kill()
+
+
+@pytest.mark.slow
+def test_a_distant_upload_is_not_held_to_the_default_window_of_http2(node: Node, one: int, tmp_path: Path) -> None:
+    node.apply(snapshot([service("a", "shop.test")], [task("a", "a1", one)]))
+    (tmp_path / "file").write_bytes(bytes(4 << 20))
+    with slow_link("127.0.0.1", node.host.ports[1]) as link:
+        answer = Site("shop.test", "127.0.0.1", port=link.port).curl("2", "--upload-file", str(tmp_path / "file"))
+    assert json.loads(answer)["size"] == 4 << 20
+    assert link.most_in_flight > 4 * 65535
+
+
+def test_headers_of_32_kib_pass_in_both_directions(node: Node, mirror: int) -> None:
+    node.apply(snapshot([service("a", "shop.test")], [task("a", "a1", mirror)]))
+    cookie = "login=" + "x" * (32 << 10)
+    for version in ("1.1", "2"):
+        assert cookie in node.site("shop.test").curl(version, "--include", "--header", f"Cookie: {cookie}")
+
+
+def test_h2c_tasks_get_the_scheme_of_their_connection(node: Node, mirror: int) -> None:
+    node.apply(snapshot([service("a", "rpc.test/v1,protocol=h2c,strip-path")], [task("a", "a1", mirror)]))
+    for version in ("1.1", "2"):
+        assert node.site("rpc.test").curl(version, path="/v1/a%20b?c=d") == "http://rpc.test/a%20b?c=d"
+
+
+def test_strip_auth_keeps_the_password_from_the_task(node: Node, one: int) -> None:
+    routes = ("kept.test,basic-auth=users", "stripped.test,basic-auth=users,strip-auth")
+    node.apply(snapshot([service("a", *routes)], [task("a", "a1", one)]))
+    assert "authorization" in node.site("kept.test").curl("2", "--user", "ann:secret")
+    assert "authorization" not in node.site("stripped.test").curl("2", "--user", "ann:secret")
+    assert node.site("stripped.test").request().status == 401
+
+
+def test_a_forwarded_host_must_be_a_domain_of_the_service(node: Node, one: int, balancer: Balancer) -> None:
+    services = [service("a", "shop.test", "www.test", "*.app.test"), service("b", "other.test")]
+    node.apply(snapshot(services, [task("a", "a1", one)], trusted=["127.0.0.1"]))
+    shop = Site("shop.test", "127.0.0.1", port=balancer.ports[1])
+
+    def seen(host: str) -> str:
+        return shop.request(headers={"X-Forwarded-Host": host}).json()["headers"]["x-forwarded-host"]
+
+    for own in ("www.test", "WWW.test:8443"):
+        assert seen(own) == own
+    for foreign in ("foreign.test", "other.test", "www.test.foreign.test", "www.test:1@foreign.test", "*.app.test"):
+        assert seen(foreign) == "shop.test"
+
+
+def test_cloudflares_flexible_mode_gets_advice_instead_of_a_loop(node: Node, one: int, balancer: Balancer) -> None:
+    services, tasks = [service("a", "shop.test")], [task("a", "a1", one)]
+    balancer.mode, shop = FLEXIBLE, Site("shop.test", "127.0.0.1", port=balancer.ports[1])
+    node.apply(snapshot(services, tasks))
+    refused = shop.request()
+    assert refused.status == 403 and b"Full (strict)" in refused.body
+    node.apply(snapshot(services, tasks, trusted=["127.0.0.1"]))
+    assert shop.request().status == 200
+
+
+@pytest.mark.slow
+def test_the_check_of_a_silent_task_times_out(node: Node) -> None:
+    """Otherwise TCP's growing delays decide when the task returns. A full queue of connections drops packets."""
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as silent, socket.create_connection(silent.getsockname()):
+        node.apply(snapshot([service("a", "shop.test")]))
+        node.apply(snapshot([service("a", "shop.test")], [task("a", "a1", silent.getsockname()[1])]))
+        eventually(lambda: "L4TOUT" in node.call(node.proxy.ask("show stat")), timeout=30)
+
+
+def test_tasks_get_the_challenges_of_domains_that_the_swarm_does_not_validate(node: Node, mirror: int) -> None:
+    internal, own = deepcopy(certificate("internal.test")), certificate("own.test")
+    internal.wanted_issuer = "internal"
+    routes = ("internal.test", "own.test", "own.test/a,certificate=own", "*.app.test", "ordered.test,basic-auth=users")
+    wanted = snapshot(
+        [service("a", *routes)],
+        [task("a", "a1", mirror)],
+        thumbprint="print",
+        certificates=[internal, certificate("*.app.test"), certificate("ordered.test")],
+    )
+    wanted.secrets["own"] = own.chain_pem + own.private_key_pem
+    node.apply(wanted)
+    for domain in ("internal.test", "own.test", "x.app.test"):
+        assert node.http(f"{CHALLENGES}/unknown", {"Host": domain}).status == 308
+        assert node.site(domain).request(f"{CHALLENGES}/unknown").status == 404
+    assert node.site("ordered.test").request(f"{CHALLENGES}/unknown").body == b"unknown.print"
+
+
+def test_a_route_wins_over_a_built_in_path_and_the_swarm_answers_other_tokens(node: Node, mirror: int) -> None:
+    services = [service("a", f"mail.test{CHALLENGES}", f"mail.test{HEALTH_PATH}", "shop.test/.well-known")]
+    node.apply(snapshot(services, [task("a", "a1", mirror)], thumbprint="print"))
+    mail = node.site("mail.test")
+    for path, built_in in {f"{CHALLENGES}/token": b"token.print", HEALTH_PATH: b"ok\n"}.items():
+        assert node.http(path, {"Host": "mail.test"}).status == 308
+        assert mail.request(path).body == path.encode()
+        assert node.http(path, {"Host": "shop.test"}).body == built_in
+    assert mail.request(f"{CHALLENGES}/unknown").body == b"unknown.print"
+    with reserved_port() as closed:
+        node.apply(snapshot(services, [task("a", "a2", closed)], thumbprint="print"))
+        eventually(lambda: mail.request(f"{CHALLENGES}/token").body == b"token.print", timeout=60)
