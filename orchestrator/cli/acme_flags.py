@@ -33,7 +33,7 @@ class AcmeFlags:
     ] = None
     acme_dns_secret: Annotated[
         str | None,
-        typer.Option("--acme-dns-secret", metavar="SECRET", help="DNS provider and its credentials, for wildcards"),
+        typer.Option("--acme-dns-secret", metavar="SECRET", help="DNS provider and its credentials, for DNS-01"),
     ] = None
     acme_resolver: Annotated[
         str | None,

@@ -6,11 +6,12 @@ import ipaddress
 from urllib.parse import urlsplit
 
 from swarm.specs.domains import WILDCARD
+from swarm.specs.proxies import INTERNAL_ISSUER
 from swarm.v1.routes_pb2 import AcmeSpec
 
 from orchestrator.validation.acme import OFF
 
-INTERNAL = "internal"
+INTERNAL = INTERNAL_ISSUER
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 
 # Reserved names (RFC 6761, 6762, 7686, 8375, 9476), and top-level domains that are common in private networks.

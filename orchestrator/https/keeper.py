@@ -34,7 +34,8 @@ BUSY_PERIOD = 1.0  # the same while a job runs or a check fails
 WRITE_DELAY = 5.0  # seconds after a write that failed
 MAX_ORDERS = 2  # at a time; each is a process of about 60 MiB
 MAX_CHECKS = 64  # domains in one process
-JOB_TIMEOUT = 600.0  # seconds
+CHECK_TIMEOUT = 600.0  # seconds
+ORDER_TIMEOUT = 2700.0  # seconds; a DNS provider may take 30 minutes
 
 Client = Callable[[AcmeJob], Awaitable[Mapping[str, AcmeResult]]]  # the results are by domain; raises SwarmError
 
@@ -42,9 +43,8 @@ Client = Callable[[AcmeJob], Awaitable[Mapping[str, AcmeResult]]]  # the results
 async def run_client(job: AcmeJob) -> Mapping[str, AcmeResult]:
     """Runs a job in a child process. Its libraries block, and would take memory for as long as the manager runs."""
     command = python("-m", "orchestrator.https.client")
-    return AcmeResults.FromString(
-        (await run(command, stdin=job.SerializeToString(), timeout=JOB_TIMEOUT)).stdout
-    ).domains
+    timeout = ORDER_TIMEOUT if job.order else CHECK_TIMEOUT
+    return AcmeResults.FromString((await run(command, stdin=job.SerializeToString(), timeout=timeout)).stdout).domains
 
 
 @dataclass(eq=False)

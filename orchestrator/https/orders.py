@@ -1,8 +1,10 @@
 """Decides when to check a domain and when to order its certificate, and records the results. Pure.
 
-An order needs a check that passed after the order became due. Checks cost nothing at the authority, so a failed one is
-repeated within a minute. A failed order waits for its backoff. Each order is stored before it starts, so it counts
-against the limits even if the leader dies. The next leader then simply orders again.
+A first order needs a check that passed after the order became due. A renewal that is due goes ahead despite a failed check,
+because the check can be wrong. Checks cost nothing at the authority, so a failed one is repeated within a minute.
+
+A failed order waits for its backoff. Each order is stored before it starts, so it counts against the limits even if the
+leader dies. The next leader then simply orders again.
 """
 
 from __future__ import annotations
@@ -22,15 +24,22 @@ from orchestrator.identity.authority import DAY
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
 
 MINUTE, HOUR, WEEK = 60.0, 3600.0, 7 * DAY
-BACKOFF = (MINUTE, 10 * MINUTE, 100 * MINUTE, DAY)
+# Hourly while users set a site up. Then daily, because Let's Encrypt pauses a name that keeps failing.
+BACKOFF = (MINUTE, 10 * MINUTE, *[HOUR] * 48, DAY)
+MAX_OUTAGE_DELAY = 10 * MINUTE
+HISTORY = 4 * WEEK  # how long orders count against the limits
+DNS_RECORD = "dns-record"
+DEAD_ADDRESS = "dead-address"  # the kind of a check that reached a proxy, but not at each address
 ORDER_FAILED = "order-failed"
-UNREACHABLE = "authority-unreachable"  # the kind of a failure that the authority did not see
+UNREACHABLE = "authority-unreachable"  # the kind of a failure by an outage of the authority, or of the way there
 CHECK_PERIOD = 12 * HOUR  # of a domain without problems
 CHECK_LIFE = 10 * MINUTE  # an order that waited longer for its turn needs a new check
 
 
 @dataclass(frozen=True)
 class _Limit:
+    """A token bucket that holds `orders` tokens, and refills steadily within `period`."""
+
     orders: int
     period: float
     of: str  # completes "N … " in a message
@@ -41,7 +50,7 @@ class _Limit:
 
 # Those of Let's Encrypt. Other authorities state theirs in refusals. An order with an unknown result counts as a success.
 _LIMITS = (
-    _Limit(300, 3 * HOUR, "orders in 3 hours", lambda _: True, lambda _: ""),
+    _Limit(300, 3 * HOUR, "orders in 3 hours", lambda o: not o.renewal, lambda _: "", holds_renewals=False),
     _Limit(5, HOUR, "failed orders of a domain in an hour", lambda o: o.failed, lambda c: c.id),
     _Limit(5, WEEK, "certificates for a domain in a week", lambda o: not o.failed, lambda c: c.id),
     _Limit(
@@ -78,11 +87,18 @@ def due(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str],
         else:
             period = CHECK_LIFE if order_at <= now else CHECK_PERIOD
         is_outdated = any(last < at <= now for at in (order_at, seconds_of(certificate.retry_at)))
-        if is_outdated or last + period <= now:
-            checks.append((last, domain))
-        elif order_at <= now and not certificate.HasField("check"):
+        needs_check = is_outdated or last + period <= now
+        may_order = _overrules_check(certificate, now) if certificate.HasField("check") else not needs_check
+        if order_at <= now and may_order:
             orders.append((seconds_of(certificate.expires_at), domain))
+        elif needs_check:
+            checks.append((last, domain))
     return Due([domain for _, domain in sorted(checks)], [domain for _, domain in sorted(orders)])
+
+
+def _overrules_check(certificate: SiteCertificate, now: float) -> bool:
+    must_renew = certificate.issuer != INTERNAL and seconds_of(certificate.renew_at) <= now
+    return must_renew or certificate.check.kind == DEAD_ADDRESS
 
 
 def _order_at(certificate: SiteCertificate) -> float:
@@ -116,7 +132,7 @@ def begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: float) ->
         problem = f"Let's Encrypt allows only {limit}"
         _fail(certificate, SiteProblem(kind=RATE_LIMIT, problem=problem), until, now)
         return False
-    recent = [each for each in certificate.orders if seconds_of(each.at) > now - WEEK]
+    recent = [each for each in certificate.orders if seconds_of(each.at) > now - HISTORY]
     certificate.ClearField("orders")
     certificate.orders.extend([*recent, order])
     certificate.retry_at.CopyFrom(timestamp(now))
@@ -135,8 +151,10 @@ def _held_until(snapshot: Snapshot, certificate: SiteCertificate, order: SiteOrd
             for each in other.orders
             if limit.counts(each)
         )
-        if len(times) >= limit.orders:
-            held.append((times[-limit.orders] + limit.period, f"{limit.orders} {limit.of}"))
+        refill, full_at = limit.period / limit.orders, 0.0
+        for at in times:
+            full_at = max(full_at, at) + refill
+        held.append((full_at - limit.period + refill, f"{limit.orders} {limit.of}"))
     return max(held)
 
 
@@ -147,15 +165,17 @@ def after_order(certificate: SiteCertificate, result: AcmeResult, now: float) ->
         certificate.ClearField("failure")
         certificate.failures = 0
         return
-    delay = BACKOFF[min(certificate.failures, len(BACKOFF) - 1)]
-    if _is_renewal(certificate):  # a certificate with a short life must not expire during one delay
-        delay = min(delay, max(BACKOFF[2], (seconds_of(certificate.expires_at) - now) / 2))
     if result.problem.kind == UNREACHABLE:
-        delay = min(delay, BACKOFF[1])
+        lasted = now - seconds_of(certificate.failure.since) if certificate.HasField("failure") else 0.0
+        delay = min(max(MINUTE, lasted), MAX_OUTAGE_DELAY)
         del certificate.orders[-1:]
-    elif certificate.orders:
-        certificate.orders[-1].failed = True
-    certificate.failures += 1
+    else:
+        delay = BACKOFF[min(certificate.failures, len(BACKOFF) - 1)]
+        if certificate.issuer != INTERNAL:  # retries are more frequent around the expiry
+            delay = min(delay, max(HOUR, abs(seconds_of(certificate.expires_at) - now) / 2))
+        if certificate.orders:
+            certificate.orders[-1].failed = True
+        certificate.failures += 1
     _fail(certificate, result.problem, now + max(delay, min(result.retry_after, WEEK)), now)
 
 

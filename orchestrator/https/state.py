@@ -12,7 +12,7 @@ from swarm.v1.routes_pb2 import Route, RouteSecret
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.https.issuers import INTERNAL, host_of
-from orchestrator.https.orders import ORDER_FAILED, serving
+from orchestrator.https.orders import DEAD_ADDRESS, DNS_RECORD, ORDER_FAILED, serving
 from orchestrator.https.upkeep import RATE_LIMIT, deciding_routes
 from orchestrator.identity.authority import DAY
 from orchestrator.store import Snapshot, kinds
@@ -68,15 +68,19 @@ def _of_issued(certificate: SiteCertificate, now: float) -> CertificateState:
     found = CertificateState(
         host_of(certificate.wanted_issuer), VALID if is_issued else PENDING, name, expires_at if is_issued else 0.0
     )
-    problem = certificate.check if certificate.HasField("check") else certificate.failure
+    # A dead address can explain a failed validation, but not an outage or a rate limit.
+    is_unrelated = certificate.check.kind == DEAD_ADDRESS and certificate.failure.kind not in ("", ORDER_FAILED)
+    blames_check = certificate.HasField("check") and not is_unrelated
+    problem = certificate.check if blames_check else certificate.failure
     is_late = left < min(EXPIRES_SOON, (expires_at - seconds_of(certificate.renew_at)) / 2)
     if certificate.issuer != INTERNAL and (is_late or left <= 0):
         found = replace(found, state=EXPIRING if left > 0 else EXPIRED, kind="site-expiring", problem=_expires(left))
     if not problem.kind:
         return replace(found, advice=f"swarmctl route renew {name}") if found.kind else found
-    lead = "cannot be ordered" if certificate.issuer == INTERNAL else f"{_expires(left)} and cannot be renewed"
+    verb = "cannot" if certificate.HasField("failure") else "may not"
+    lead = "cannot be ordered" if certificate.issuer == INTERNAL else f"{_expires(left)} and {verb} be renewed"
     advice = problem.advice
-    if not certificate.HasField("check"):
+    if not blames_check:
         if certificate.unchecked_address and problem.kind == ORDER_FAILED:
             advice = f"remove its AAAA record unless {certificate.unchecked_address} leads to a proxy node"
         sooner = "" if problem.kind == RATE_LIMIT else f", or now with: swarmctl route renew {name}"
@@ -85,7 +89,7 @@ def _of_issued(certificate: SiteCertificate, now: float) -> CertificateState:
     return replace(
         found,
         state=found.state if found.kind else FAILING,
-        kind=problem.kind,
+        kind=DNS_RECORD if problem.kind == DEAD_ADDRESS else problem.kind,
         problem=f"{lead}: {problem.problem}",
         advice=advice,
         since=seconds_of(problem.since),

@@ -35,6 +35,8 @@ class World:
         self.snapshot = Store().snapshot().with_changes([Create(types.Cluster(id="cluster"))])
         self.checked: dict[str, float] = {}
         self.wrong_records: set[str] = set()
+        self.check_kind = "dns-record"
+        self.check_takes = 0.0  # seconds
         self.refusal: AcmeResult | None = None
         self.crashes = 0.0  # the share of orders after which the leader dies
         self.suggested = 0.0
@@ -72,11 +74,12 @@ class World:
             directory = directory_of(self.snapshot.cluster.spec.acme, in_lab=False)
             self.apply(*upkeep(self.snapshot, directory, self.now, sign=self._sign, ids=self.ids))
             for domain in orders.due(self.snapshot, self.checked, (), self.now).checks:
-                problem = SiteProblem(kind="dns-record", problem="wrong") if domain in self.wrong_records else None
+                problem = SiteProblem(kind=self.check_kind, problem="wrong") if domain in self.wrong_records else None
                 result = AcmeResult(problem=problem, renew=self.suggested, registered_domain="example.com")
                 result.unchecked_address = self.unchecked
                 self._change(domain, orders.after_check, result)
                 self.checked[domain] = self.now
+                self.now += self.check_takes
             for domain in orders.due(self.snapshot, self.checked, (), self.now).orders:
                 self._order(domain)
 
@@ -95,7 +98,6 @@ class World:
         self.apply(Update(changed))
         if not is_allowed:
             return
-        assert domain not in self.wrong_records
         self.attempts.append((self.now, domain))
         if self.refusal is None:
             self.issued.append((self.now, domain))
@@ -111,8 +113,10 @@ def refusal(kind: str = "order-failed", retry_after: float = 0.0) -> AcmeResult:
     return AcmeResult(problem=SiteProblem(kind=kind, problem="no"), retry_after=retry_after)
 
 
-def most_within(times: list[float], period: float) -> int:
-    return max(sum(start <= each < start + period for each in times) for start in times)
+def fits_bucket(times: list[float], size: int, period: float) -> bool:
+    """Whether a token bucket that refills within `period` allows all these times."""
+    pairs = itertools.combinations(enumerate(sorted(times)), 2)
+    return all(last - first + 1 <= size + (end - start + 1) * size / period for (first, start), (last, end) in pairs)
 
 
 def gaps(world: World) -> list[float]:
@@ -136,7 +140,7 @@ def test_no_certificate_expires_and_no_limit_is_exceeded(seed: int) -> None:
             assert day < 21 or certificate.issuer == certificate.wanted_issuer
 
     first = {domain: at for at, domain in reversed(world.issued)}
-    assert 30 < most_within(list(first.values()), WEEK) <= 50
+    assert fits_bucket(list(first.values()), 50, WEEK)
     assert len(world.issued) < 5 * len(domains)
 
 
@@ -146,7 +150,7 @@ def test_a_leader_that_always_dies_stays_below_the_limit_of_duplicates() -> None
     world.crashes = 1.0
     world.run(3 * WEEK, step=HOUR)
 
-    assert most_within([at for at, _ in world.issued], WEEK) == 5
+    assert fits_bucket([at for at, _ in world.issued], 5, WEEK)
     assert "5 certificates for a domain in a week" in world.findings()[0].problem
 
 
@@ -173,16 +177,61 @@ def test_failed_orders_back_off_across_leaders_until_the_user_retries() -> None:
     world = World()
     world.route("web", SHOP)
     world.refusal = refusal()
-    for _ in range(26):
+    for _ in range(3):
         world.run(HOUR, step=MINUTE)
         world.checked.clear()
-    assert gaps(world) == [MINUTE, 10 * MINUTE, 100 * MINUTE, DAY]
+    assert gaps(world) == [MINUTE, 10 * MINUTE, HOUR, HOUR]
+    world.run(WEEK, step=HOUR)
+    assert gaps(world)[40] == HOUR and gaps(world)[-1] == DAY
     assert f"route renew {SHOP}" in world.findings()[0].advice
 
     world.refusal = None
     world.apply(*orders.renew_now(world.snapshot, SHOP, world.now))
     world.run(1)
     assert (world.serving().issuer, world.findings()) == (LETS_ENCRYPT, [])
+
+
+def test_the_51st_name_waits_only_for_one_refill() -> None:
+    world = World()
+    world.route("web", *(f"site{number}.example.com" for number in range(51)))
+    world.run(4 * HOUR, step=10 * MINUTE)
+
+    assert gaps(world) == [0] * 49 + [210 * MINUTE]
+
+
+def test_an_outage_of_the_authority_does_not_add_to_the_backoff() -> None:
+    world = World()
+    world.route("web", SHOP)
+    world.refusal = refusal(orders.UNREACHABLE)
+    world.run(2 * HOUR, step=MINUTE)
+    assert max(gaps(world)) == 10 * MINUTE
+    world.refusal, world.attempts = refusal(), []
+    world.run(12 * MINUTE, step=MINUTE)
+    assert gaps(world)[:1] == [MINUTE]
+
+
+@pytest.mark.parametrize("kind", ["dns-record", "port-closed", "dns-provider", "order-failed"])
+@pytest.mark.parametrize("directory", ["", OTHER])
+def test_no_failed_check_lets_a_certificate_expire(kind: str, directory: str) -> None:
+    world = World()
+    world.route("web", SHOP)
+    world.run(1)
+    world.configure(directory=directory)
+    world.wrong_records, world.check_kind, world.check_takes = {SHOP}, kind, 11 * MINUTE
+    for _ in range(40):
+        world.run(5 * DAY)
+        assert seconds_of(world.serving().expires_at) > world.now + 20 * DAY
+    assert "may not be renewed: wrong" in world.findings()[0].problem
+
+
+def test_a_dead_address_is_reported_and_holds_no_order_back() -> None:
+    world = World()
+    world.route("web", SHOP)
+    world.wrong_records, world.check_kind, world.check_takes = {SHOP}, "dead-address", 5.0
+    world.run(1)
+
+    assert world.serving().issuer == LETS_ENCRYPT
+    assert [each.kind for each in world.findings()] == ["dns-record"]
 
 
 def test_nothing_shortens_a_rate_limit() -> None:
@@ -210,6 +259,7 @@ def test_a_mended_record_ends_the_wait_within_a_minute() -> None:
         (name, "warning") for name in (*domains[:5], "")
     ]
 
+    assert world.attempts == []
     world.wrong_records.clear()
     world.run(MINUTE)
     assert (len(world.issued), world.findings()) == (8, [])

@@ -16,7 +16,6 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from josepy.errors import Error as JoseError
 from josepy.jwa import ES256
 from josepy.jwk import JWKEC
-from swarm.specs.domains import WILDCARD
 from swarm.v1.acme_pb2 import AcmeJob, Issued
 from swarm.version import VERSION
 
@@ -32,21 +31,26 @@ ISSUE_TIMEOUT = datetime.timedelta(minutes=3)
 DEFAULT_RETRY_AFTER = 3600  # seconds after a rate limit that names no time
 
 
-def order(job: AcmeJob, domain: str) -> Issued:
-    """Raises Problem."""
+class HttpChallengeFailed(Problem):
+    """The authority did not validate the domain by HTTP-01."""
+
+
+def order(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
+    """Uses DNS-01 or HTTP-01. Raises Problem."""
     key = ec.generate_private_key(ec.SECP256R1())
-    with _connected(job) as client, contextlib.ExitStack() as records:
+    with _connected(job, by_dns=by_dns) as client, contextlib.ExitStack() as records:
         _log_in(client, job.spec.email)
         placed = client.new_order(crypto_util.make_csr(key_pem(key), [domain]))
-        wanted = challenges.DNS01 if domain.startswith(WILDCARD) else challenges.HTTP01
+        wanted = challenges.DNS01 if by_dns else challenges.HTTP01
         for authorization in placed.authorizations:
             if authorization.body.status == messages.STATUS_VALID:  # by an earlier order
                 continue
             challenge = next((each for each in authorization.body.challenges if isinstance(each.chall, wanted)), None)
             if challenge is None:
-                raise Problem(ORDER_FAILED, f"the authority does not offer the challenge {wanted.typ}")
+                failure = Problem if by_dns else HttpChallengeFailed
+                raise failure(ORDER_FAILED, f"the authority does not offer the challenge {wanted.typ}")
             response, proof = challenge.response_and_validation(client.net.key)
-            if wanted is challenges.DNS01:  # for HTTP-01, the proxies derive the proof from the request
+            if by_dns:  # for HTTP-01, the proxies derive the proof from the request
                 records.enter_context(dns_provider.published(job, domain, proof))
             if challenge.status == messages.STATUS_PENDING:  # else a former leader has answered it
                 client.answer_challenge(challenge, response)
@@ -85,7 +89,7 @@ def _log_in(client: ClientV2, email: str) -> None:
 
 
 @contextlib.contextmanager
-def _connected(job: AcmeJob) -> Iterator[ClientV2]:
+def _connected(job: AcmeJob, *, by_dns: bool = False) -> Iterator[ClientV2]:
     """Turns all errors of the block into a Problem."""
     key = JWKEC(key=load_pem_private_key(job.account_key_pem, None))
     network = ClientNetwork(key, alg=ES256, user_agent=f"swarmctl/{VERSION}", timeout=REQUEST_TIMEOUT)
@@ -98,26 +102,39 @@ def _connected(job: AcmeJob) -> Iterator[ClientV2]:
         try:
             yield ClientV2(ClientV2.get_directory(job.spec.directory, network), network)
         except (errors.Error, JoseError, OSError, ValueError, LookupError, AttributeError, TypeError) as error:
-            raise _problem(host_of(job.spec.directory), error, responses[-1] if responses else None) from error
+            response = responses[-1] if responses else None
+            raise _problem(host_of(job.spec.directory), error, response, by_dns=by_dns) from error
 
 
-def _problem(host: str, error: Exception, response: Any) -> Problem:
+def _problem(host: str, error: Exception, response: Any, *, by_dns: bool) -> Problem:
     if response is None:
         advice = "check --acme-directory and the leader's connection; a private authority may need --acme-ca"
         return Problem(UNREACHABLE, f"{host} cannot be reached: {reason(error)}", advice)
+    if isinstance(error, OSError) and not isinstance(error, ValueError):  # bad JSON is both
+        return Problem(UNREACHABLE, f"the connection to {host} broke: {reason(error)}")
     refusal = _refusal(error)
-    is_limited = response.status_code == 429 or (refusal is not None and refusal.code == "rateLimited")
+    code = refusal.code if refusal is not None else None
+    is_down = response.status_code >= 500 or code == "serverInternal"
+    is_limited = not is_down and (response.status_code == 429 or code == "rateLimited")
     retry_at = ClientV2.retry_after(response, DEFAULT_RETRY_AFTER if is_limited else 0)
     wait = 0.0 if response.ok else (retry_at - datetime.datetime.now()).total_seconds()
     if refusal is not None:
         text = f"{host} says: {refusal.detail or refusal.description or refusal.typ}"
+    elif is_down:
+        text = f"{host} is not available (HTTP {response.status_code})"
     elif isinstance(error, errors.TimeoutError):
         text = f"{host} did not finish the order in time"
     else:
         text = f"{host} did not respond as an ACME server does (HTTP {response.status_code}, {type(error).__name__})"
-    is_unseen = refusal is not None and refusal.code in ("connection", "dns", "unauthorized")
-    advice = "check that the domain's records and port 80 can be reached from the internet" if is_unseen else ""
-    return Problem(RATE_LIMIT if is_limited else ORDER_FAILED, text, advice, retry_after=wait)
+    if is_down or is_limited:
+        return Problem(UNREACHABLE if is_down else RATE_LIMIT, text, retry_after=wait)
+    # An authority may also leave a challenge pending while it retries.
+    if not isinstance(error, errors.ValidationError | errors.TimeoutError) or code == "caa":
+        return Problem(ORDER_FAILED, text, retry_after=wait)
+    if by_dns:
+        return Problem(ORDER_FAILED, text, "check that the DNS provider serves the domain's record _acme-challenge")
+    advice = "check that the domain's records and port 80 can be reached from the internet"
+    return HttpChallengeFailed(ORDER_FAILED, text, advice)
 
 
 def _refusal(error: Exception) -> messages.Error | None:

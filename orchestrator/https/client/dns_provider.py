@@ -1,43 +1,103 @@
-"""Publishes the TXT record that proves the control of a wildcard's domain (DNS-01), through lexicon."""
+"""Publishes the TXT record that proves the control of a domain (DNS-01), through lexicon."""
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import re
 import time
 from collections.abc import Iterator
 
-import dns.exception
-import dns.resolver
+from dns.exception import DNSException
 from lexicon.client import Client
 from lexicon.config import ConfigResolver
 from lexicon.exceptions import ProviderNotAvailableError
 from swarm.errors import InvalidArgument
 from swarm.specs.domains import WILDCARD
 from swarm.specs.env_files import decoded, secret_entries
+from swarm.specs.quantities import truth
 from swarm.v1.acme_pb2 import AcmeJob
 
-from orchestrator.https.client import checks
+from orchestrator.https.client import lookups
 from orchestrator.https.client.problems import Problem
 
 KIND = "dns-provider"
-PROPAGATION_TIMEOUT = 180.0  # seconds; then the authority is asked anyway
-_OWN_KEYS = ("delegated", "ttl")  # of lexicon; all others belong to the provider
+PROPAGATION_TIMEOUT = 1800.0  # seconds; then the authority is asked anyway. NameSilo needs over 15 minutes
+_LABEL = "_acme-challenge"
+_EXPLANATION = re.compile(r'"(?:message|error|detail)"\s*:\s*"((?:[^"\\]|\\.)+)"')  # in the JSON of a refusal
 
 
-def provider(job: AcmeJob, wildcard: str) -> Client:
-    """Calls nobody yet. Raises Problem."""
+def check_settings(job: AcmeJob, domain: str) -> None:
+    """Does not call the provider. Raises Problem."""
+    _client(job, _record_name(job, domain))
+
+
+def check_zone(job: AcmeJob, domain: str) -> None:
+    """Logs in to the provider, and reads the zone that would get the record. Raises Problem."""
+    name = _record_name(job, domain)
+    client = _client(job, name)
+    with _calling(job, "gives no access to the zone"), client as records:
+        records.list_records("TXT", name)
+
+
+def _record_name(job: AcmeJob, domain: str) -> str:
+    """A CNAME moves the record, unless it comes from a wildcard record and so applies to every other label too."""
+    parent = domain.removeprefix(WILDCARD)
+    name = f"{_LABEL}.{parent}"
+    with contextlib.suppress(DNSException):  # the authority may still see the record
+        if lookups.fresh(job, name, "CNAME") not in ([], lookups.fresh(job, f"_swarm-unused.{parent}", "CNAME")):
+            return lookups.canonical(job, name)
+    return name
+
+
+def _client(job: AcmeJob, name: str) -> Client:
+    """For the zone of this record. Raises Problem."""
     settings = _settings(job)
-    name = settings.pop("provider")
-    own = {key: settings.pop(key) for key in _OWN_KEYS if key in settings}
-    config = {**own, "provider_name": name, "domain": wildcard.removeprefix(WILDCARD), name: settings}
+    provider, delegated = settings.pop("provider"), settings.pop("delegated", "").lower().strip(".")
+    is_below = f".{name}".endswith((f".{delegated}", f".{delegated}.{lookups.registered_domain(name)}"))
+    config = {"provider_name": provider, "domain": name, "delegated": delegated if is_below else ""}
     try:
-        return Client(ConfigResolver().with_dict(config))  # type: ignore[no-untyped-call]
+        client = Client(ConfigResolver().with_dict(config))  # type: ignore[no-untyped-call]
     except ProviderNotAvailableError as error:
         problem = (
             f"the provider in the secret {job.spec.dns_secret} is not known, or needs a library that is not included"
         )
         raise Problem(KIND, problem, _correct(job)) from error
+    options = _options(job, client, settings)
+    client.config.with_dict({"ttl": options.pop("ttl"), provider: options})
+    if provider == "namecheap":
+        _refuse_zone_with_mail(job, str(client.config.resolve("lexicon:domain")))
+    return client
+
+
+def _options(job: AcmeJob, client: Client, settings: dict[str, str]) -> dict[str, object]:
+    """Providers expect the types and defaults that lexicon's command gives to their flags."""
+    parser = argparse.ArgumentParser(add_help=False)
+    parser.add_argument("--ttl", type=int)
+    client.provider_class.configure_parser(parser)
+    options: dict[str, object] = dict(settings)
+    for flag in parser._actions:
+        try:
+            if not (text := settings.get(flag.dest)):
+                options[flag.dest] = flag.default
+            elif isinstance(flag.default, bool):
+                options[flag.dest] = truth(text, flag.dest)
+            elif callable(flag.type):
+                options[flag.dest] = flag.type(text)
+        except (InvalidArgument, ValueError):
+            wanted = "true or false" if isinstance(flag.default, bool) else "a number"
+            problem = f"{flag.dest} in the secret {job.spec.dns_secret} must be {wanted}"
+            raise Problem(KIND, problem, _correct(job)) from None
+    return options
+
+
+def _refuse_zone_with_mail(job: AcmeJob, zone: str) -> None:
+    """At Namecheap, lexicon replaces all records of the zone, and leaves out its mail setting."""
+    with contextlib.suppress(DNSException):
+        if not lookups.fresh(job, zone, "MX"):
+            return
+    advice = f"point {_LABEL} with a CNAME to a zone without mail, or to one at another provider"
+    raise Problem(KIND, f"a change at Namecheap could delete the MX records of {zone}", advice)
 
 
 def _settings(job: AcmeJob) -> dict[str, str]:
@@ -68,15 +128,13 @@ def _correct(job: AcmeJob) -> str:
 
 
 @contextlib.contextmanager
-def published(job: AcmeJob, wildcard: str, value: str) -> Iterator[None]:
+def published(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
     """The record exists during the block. Raises Problem."""
-    name, client = f"_acme-challenge.{wildcard.removeprefix(WILDCARD)}", provider(job, wildcard)
-    try:
-        with client as records:
-            records.create_record("TXT", name, value)
-    except Exception as error:  # each provider raises its own
-        problem = f"the DNS provider did not create the TXT record: {_without_credentials(job, error)}"
-        raise Problem(KIND, problem, _correct(job)) from error
+    name = _record_name(job, domain)
+    client = _client(job, name)
+    with _calling(job, "did not create the TXT record"), client as records:
+        if records.create_record("TXT", name, value) is False:  # some providers return None for a success
+            raise RuntimeError("it gave no reason")
     try:
         _wait_for(job, name, value)
         yield
@@ -85,9 +143,21 @@ def published(job: AcmeJob, wildcard: str, value: str) -> Iterator[None]:
             records.delete_record(rtype="TXT", name=name, content=value)
 
 
-def _without_credentials(job: AcmeJob, error: Exception) -> str:
+@contextlib.contextmanager
+def _calling(job: AcmeJob, failure: str) -> Iterator[None]:
+    """Turns all errors of the block into a Problem. It quotes only the messages of a response, which may hold tokens."""
+    try:
+        yield
+    except Exception as error:  # each provider raises its own
+        body = getattr(getattr(error, "response", None), "text", "")
+        texts = (str(error) or type(error).__name__, *_EXPLANATION.findall(body))
+        shown = ": ".join(_without_credentials(job, text.replace("\\/", "/")) for text in texts)
+        raise Problem(KIND, f"the DNS provider {failure}: {shown}", _correct(job)) from error
+
+
+def _without_credentials(job: AcmeJob, text: str) -> str:
     """Viewers see the text. Some providers have their token in the URL, where it may be encoded."""
-    text = re.sub(r"(url: |\w+://)\S+", "URL", str(error) or type(error).__name__)
+    text = re.sub(r"(url: |\w+://)\S+", "URL", text)
     for value in sorted(filter(None, _settings(job).values()), key=len, reverse=True):
         text = text.replace(value, "***")
     return text
@@ -96,17 +166,7 @@ def _without_credentials(job: AcmeJob, error: Exception) -> str:
 def _wait_for(job: AcmeJob, name: str, value: str) -> None:
     deadline = time.monotonic() + PROPAGATION_TIMEOUT
     while time.monotonic() < deadline:
-        with contextlib.suppress(dns.exception.DNSException):
-            answers = [server.resolve(f"{name}.", "TXT") for server in _name_servers(job, name)]
-            if all(f'"{value}"' in map(str, answer) for answer in answers):
+        with contextlib.suppress(DNSException):
+            if all(f'"{value}"' in answer for answer in lookups.fresh_answers(job, name, "TXT")):
                 return
         time.sleep(2)
-
-
-def _name_servers(job: AcmeJob, name: str) -> list[dns.resolver.Resolver]:
-    """Those of the zone, because a cache would remember that the record is missing."""
-    resolver = checks.resolver(job)
-    if job.spec.resolver:
-        return [resolver]
-    hosts = resolver.resolve(dns.resolver.zone_for_name(name, resolver=resolver), "NS")
-    return [checks.resolver_at(str(resolver.resolve(str(host), "A")[0])) for host in hosts]

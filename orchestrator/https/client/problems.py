@@ -11,6 +11,7 @@ MAX_TEXT = 500  # characters; much of the text comes from other servers
 class Problem(Exception):
     def __init__(self, kind: str, problem: str, advice: str = "", *, retry_after: float = 0.0) -> None:
         super().__init__(problem)
+        self.kind = kind
         text = "".join(each if each.isprintable() else " " for each in problem[:MAX_TEXT])
         self.result = AcmeResult(problem=SiteProblem(kind=kind, problem=text, advice=advice), retry_after=retry_after)
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from swarm.specs.proxies import CHALLENGE_PATH
 
 from agent.proxy.process import ACTIVE
 from orchestrator.lab import hosts
@@ -47,15 +48,16 @@ def pebble(lab: TestLab, tmp_path: Path) -> Iterator[Pebble]:
 def test_order_across_leaders_and_renewal_under_load(https: HttpsLab, pebble: Pebble) -> None:
     lab = https.lab
     addresses = [host.address for host in lab.layout.managers]
-    pebble.dns("add-a", DOMAIN, addresses=addresses)
     pebble.dns("add-aaaa", DOMAIN, addresses=[NOWHERE])
-    https.deploy("shop", f"--domain={DOMAIN},port=80")
+    https.deploy("shop", f"--domain={DOMAIN},port=80", "--domain=mail.test,port=80")
+    https.site("mail.test", path=f"{CHALLENGE_PATH}/token")  # the swarm orders nothing for it, so the task answers
     https.sites(DOMAIN)  # the internal CA bridges the wait
     eventually(lambda: f"its AAAA record leads to {NOWHERE}" in lab.run("status").stdout, timeout=120, period=0.5)
     assert pebble.orders() == 0
 
     leader = lab.leader()
     pebble.dns("clear-aaaa", DOMAIN)
+    pebble.dns("add-a", DOMAIN, addresses=addresses)
     eventually(pebble.orders, timeout=120, period=0.01)
     hosts.kill([pebble.pid], signal.SIGSTOP)
     lab.kill_manager(leader)

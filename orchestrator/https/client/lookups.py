@@ -1,0 +1,99 @@
+"""Looks names up in DNS. It ignores /etc/hosts, as the authority does.
+
+A resolver remembers records and their absence (RFC 2308), often for an hour. So what may just have changed is asked of the
+zone's own name servers. Functions raise DNSException if no server answers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+import dns.flags
+import dns.name
+import dns.resolver
+import tldextract
+from dns.exception import DNSException
+from dns.message import Message
+from swarm.v1.acme_pb2 import AcmeJob
+
+from orchestrator.validation.acme import parse_resolver
+
+MAX_CNAMES = 8  # in a row
+MAX_NAME_SERVERS = 4  # of a zone
+NAME_SERVER_TIMEOUT = 2.0  # seconds; a firewall may allow only the host's resolver
+_SUFFIXES = tldextract.TLDExtract(cache_dir=None, suffix_list_urls=())  # the list that it comes with
+
+
+def registered_domain(name: str) -> str:
+    """example.co.uk for shop.example.co.uk."""
+    return _SUFFIXES(name).top_domain_under_public_suffix
+
+
+def cached(job: AcmeJob, name: str, type_: str) -> list[str]:
+    """The resolver's answer. It follows CNAMEs."""
+    return _values(_ask(_resolver(job), name, type_), type_)
+
+
+def fresh(job: AcmeJob, name: str, type_: str) -> list[str]:
+    """The first of `fresh_answers`."""
+    return next(fresh_answers(job, name, type_))
+
+
+def fresh_answers(job: AcmeJob, name: str, type_: str) -> Iterator[list[str]]:
+    """The records of exactly this name, from each name server that responds. If none does, from the resolver."""
+    is_answered = False
+    for host in _name_servers(job, name)[:MAX_NAME_SERVERS]:
+        with contextlib.suppress(DNSException):
+            server = _server_at(cached(job, host, "A"), job.dns_port or 53)
+            response = _ask(server, name, type_, NAME_SERVER_TIMEOUT)
+            if response.flags & dns.flags.AA:
+                is_answered = True
+                yield _values(response, type_, owner=name)
+    if not is_answered:
+        yield _values(_ask(_resolver(job), name, type_), type_, owner=name)
+
+
+def canonical(job: AcmeJob, name: str) -> str:
+    """The name at the end of its CNAMEs."""
+    for _ in range(MAX_CNAMES):
+        if not (targets := fresh(job, name, "CNAME")):
+            return name
+        name = targets[0].removesuffix(".").lower()
+    raise DNSException("too many CNAMEs")  # type: ignore[no-untyped-call]
+
+
+def _name_servers(job: AcmeJob, name: str) -> list[str]:
+    with contextlib.suppress(DNSException):
+        while "." in name:
+            if hosts := _values(_ask(_resolver(job), name, "NS"), "NS", owner=name):
+                return hosts
+            name = name.partition(".")[2]
+    return []
+
+
+def _resolver(job: AcmeJob) -> dns.resolver.Resolver:
+    if not job.spec.resolver:
+        return dns.resolver.Resolver()
+    address, port = parse_resolver(job.spec.resolver)
+    return _server_at([address], port)
+
+
+def _server_at(addresses: list[str], port: int) -> dns.resolver.Resolver:
+    server = dns.resolver.Resolver(configure=False)
+    server.port, server.nameservers = port, addresses
+    return server
+
+
+def _ask(server: dns.resolver.Resolver, name: str, type_: str, timeout: float | None = None) -> Message:
+    absolute = dns.name.from_text(name)
+    try:
+        return server.resolve(absolute, type_, raise_on_no_answer=False, lifetime=timeout).response
+    except dns.resolver.NXDOMAIN as missing:  # it may still have a CNAME, whose target is missing
+        response: Message = missing.kwargs["responses"][absolute]
+        return response
+
+
+def _values(response: Message, type_: str, owner: str = "") -> list[str]:
+    sets = (each for each in response.answer if not owner or each.name == dns.name.from_text(owner))
+    return sorted(record.to_text() for each in sets if each.rdtype.name == type_ for record in each)
