@@ -25,6 +25,8 @@ CONTENTS = 5  # `VolumeHome.removed` and promotions of other contents than a cop
 IMAGES = OWN_IMAGES  # objects of the kind `image`
 ROUTES = 5  # objects of the kind `site_certificate`
 ENCRYPTION = 5  # `Network.encrypted` and `Cluster.mesh`: an older manager would send encrypted networks as plain ones
+RESTORE_STOPS = 6  # `Service.restore_stop`: an older manager would keep it when a user stops the service
+BUILD_INPUTS = 6  # `ImageName.last_build`
 SUPPORTED = 6  # the highest level that this program reads and writes
 
 
