@@ -44,10 +44,11 @@ def takes_images(cluster: Cluster) -> bool:
     return cluster.feature_level >= OWN_IMAGES and not cluster.spec.default_registry
 
 
-def publish(client: Session, names: Iterable[str], image: str) -> str:
+def publish(client: Session, names: Iterable[str], image: str, build_inputs: str = "") -> str:
     """Publishes an image of the client's node under those of the names that have no registry. `image` is its id or a name.
 
-    Returns its digest in the swarm, or "" if it stays on the node. Expects `can_publish`."""
+    Returns its digest in the swarm, or "" if it stays on the node. Expects `can_publish`.
+    With `build_inputs`, that may be an earlier image (`PublishImageRequest`)."""
     own = [name for name in names if swarm_name(name)]
     if not own:
         return ""
@@ -56,13 +57,17 @@ def publish(client: Session, names: Iterable[str], image: str) -> str:
     if not found.node_id:
         output.note(f"Warning: {own[0]} stays on its host, whose swarmd is too old to send it to other nodes")
         return ""
-    return publish_sources(client, own, [(found.node_id, found.image.id)])
+    return publish_sources(client, own, [(found.node_id, found.image.id)], build_inputs)
 
 
-def publish_sources(client: Session, names: Sequence[str], sources: Iterable[tuple[str, str]]) -> str:
+def publish_sources(
+    client: Session, names: Sequence[str], sources: Iterable[tuple[str, str]], build_inputs: str = ""
+) -> str:
     """Publishes one image that has a (node, image id) for each platform. Returns its digest."""
     request = catalog.PublishImageRequest(
-        names=names, sources=[catalog.ImageSource(node=holder, image_id=image_id) for holder, image_id in sources]
+        names=names,
+        sources=[catalog.ImageSource(node=holder, image_id=image_id) for holder, image_id in sources],
+        build_inputs=build_inputs,
     )
     response = client.control().call(lambda stub: stub.PublishImage, request, timeout=CALL_TIMEOUT)
     for warning in response.warnings:

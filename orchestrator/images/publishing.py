@@ -11,7 +11,7 @@ from swarm.images.documents import CONFIG, INDEX, digest_of
 from swarm.names import some_of
 from swarm.specs.platforms import show_platform
 from swarm.specs.references import parse_image_reference, swarm_name
-from swarm.v1.types_pb2 import Image, ImageHolder, ImageVariant, Service
+from swarm.v1.types_pb2 import Image, ImageHolder, ImageVariant, LastBuild, Service
 
 from orchestrator.images import catalog
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features
@@ -55,7 +55,9 @@ def image_of(variants: Sequence[ImageVariant]) -> Image:
     return Image(id=digest_of(index), index=index, variants=ordered)
 
 
-def publish(snapshot: Snapshot, offered: Image, names: Collection[str], now: float) -> list[Change]:
+def publish(
+    snapshot: Snapshot, offered: Image, names: Collection[str], now: float, build: LastBuild | None = None
+) -> list[Change]:
     """Stores an image from `image_of`, whose holders are known to have it, and moves the names to it. It is the first change.
 
     Raises ResourceExhausted."""
@@ -67,7 +69,7 @@ def publish(snapshot: Snapshot, offered: Image, names: Collection[str], now: flo
         )
     image = _without(stored or offered, names)
     for name in names:
-        image.names.add(name=name, published_at=timestamp(now))
+        image.names.add(name=name, published_at=timestamp(now), last_build=build)
     if len(image.names) > MAX_NAMES:
         raise ResourceExhausted(f"an image has at most {MAX_NAMES} names; remove some with `swarmctl image rm`")
     for variant, source in zip(image.variants, offered.variants, strict=True):
@@ -82,6 +84,23 @@ def publish(snapshot: Snapshot, offered: Image, names: Collection[str], now: flo
         Create(image) if stored is None else Update(image),
         *(Update(_without(each, names)) for each in earlier.values()),
     ]
+
+
+def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inputs: str, now: float) -> list[Change]:
+    """Like `publish`, but keeps an available image that another node has built from the same `inputs`.
+
+    Each node has its own build cache. Without this, a deploy through another node would restart all services."""
+    if not inputs or not names or offered.index or features.level_of(snapshot.cluster) < features.BUILD_INPUTS:
+        return publish(snapshot, offered, names, now)
+    build = LastBuild(inputs=inputs, node_id=offered.variants[0].holders[0].node_id, image_id=offered.id)
+    current = catalog.table(snapshot).by_name(names[0])
+    if current is not None and current.id != offered.id and catalog.holders_of(snapshot, current.id):
+        last = next(each.last_build for each in current.names if each.name == names[0])
+        is_rebuilt = last.node_id == build.node_id and last.image_id != build.image_id  # as after `--no-cache`
+        if last.inputs == inputs and not is_rebuilt:
+            offered = copy_of(current)
+            del offered.variants[0].holders[:]  # it has no new ones
+    return publish(snapshot, offered, names, now, build)
 
 
 def hiding_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:

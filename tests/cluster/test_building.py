@@ -643,3 +643,16 @@ async def test_a_missing_source_gets_a_hint(
     monkeypatch.setattr(node.images, "pull", pull)
     with pytest.raises(NotFound, match=sentence):
         await node.build(f"FROM scratch\n{line}\n")
+
+
+async def test_the_digest_of_the_inputs_does_not_depend_on_the_cache(node: Node) -> None:
+    stages = "COPY a /\nRUN --network=none cat /proc/sys/kernel/random/uuid >/b\nFROM scratch\nCOPY --from=shell /b /\n"
+
+    async def inputs(content: str, text: str = stages, **options: Any) -> str:
+        (node.context / "a").write_text(content)
+        return (await node.build(text, **options)).messages[-1].result.inputs
+
+    first = await inputs("1")
+    assert not await inputs("1", no_cache=True)
+    assert await inputs("1") == first, "although the cache now has other results"
+    assert len({first, await inputs("22"), await inputs("1", f"{stages}ENV A=1\n")}) == 3

@@ -124,13 +124,14 @@ def test_a_stack_survives_its_builder_and_pruning_and_rolls_back(bare_lab: TestL
     lab = bare_lab
     (tmp_path / "compose.yaml").write_text(COMPOSE)
 
-    def deploy(version: str) -> str:
+    def deploy(version: str, node: str = "m1") -> str:
         return lab.swarmctl(
-            "stack", "deploy", "-c", str(project(tmp_path, version) / "compose.yaml"), "shop", node="m1"
+            "stack", "deploy", "-c", str(project(tmp_path, version) / "compose.yaml"), "shop", node=node
         )
 
     deploy("one")
     assert "is up to date" in deploy("one")
+    assert "is up to date" in deploy("one", "m2"), "although that node has no build cache"
     deploy("two")
     wait_for_version(lab, "two")
     wait_for_holders(lab, 2)

@@ -85,7 +85,8 @@ class BaseImages:
         else:
             directories = [layers.tree(record.layer)] if record.layer else []
         diff_ids = (document.get("rootfs") or {}).get("diff_ids") or ()
-        return Snapshot(digest_of("image", diff_ids), tuple(directories), document, len(diff_ids))
+        identity = digest_of("image", diff_ids)
+        return Snapshot(identity, tuple(directories), document, len(diff_ids), inputs=identity)
 
     def _stored(self, layers: Layers, image: BaseImage) -> Record | None:
         try:

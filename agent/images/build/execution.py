@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from swarm.errors import InternalError, InvalidArgument, SwarmError, kind_named
@@ -127,7 +128,9 @@ class Execution:
                 f"a stage can have at most {MAX_LAYERS} layers, with those of its base; join some steps"
             )
         async with self._slots:
-            key, mounts = await self._key(step.operation, parent)
+            digests, mounts = await self._read(step.operation)
+        settings = self._runner.settings.in_key if isinstance(step.operation, graph.Run) else None
+        key = keys.step_key(parent.identity, step.operation, digests, settings)
         # Another build may be running the same step. Its result then serves both.
         async with self._cache.lock(key):
             # Equal steps of two stages share one result even without the cache, because the next build finds only one.
@@ -139,20 +142,30 @@ class Execution:
                     await within_room(entry.files, self._execute(step, parent, entry, mounts, report))
                 self._executed.add(key)
             self.taken.append(entry)
-        return self._workspace.after(parent, entry)
+        inputs = keys.step_key(parent.inputs, step.operation, self._portable(step, digests, mounts), settings)
+        return replace(self._workspace.after(parent, entry), inputs=inputs)
 
-    async def _key(self, operation: graph.Operation, parent: Snapshot) -> tuple[str, dict[graph.Mount, str]]:
-        """Also returns the digest of each mount that has files."""
+    def _portable(self, step: graph.Step, digests: list[str], mounts: Mapping[graph.Mount, str]) -> list[str]:
+        """`digests`, with the inputs of other stages in place of their files, which may differ from node to node."""
+        trees, snapshots = keys.inputs(step), self._sources.snapshots
+        if isinstance(step.operation, graph.Run):
+            sources = (
+                (mount.tree, mounts[mount]) for mount in mounts if isinstance(mount, graph.BindMount | graph.CacheMount)
+            )
+            return [snapshots[tree].inputs if isinstance(tree, graph.Step) else digest for tree, digest in sources]
+        return [snapshots[tree].inputs for tree in trees] if all(tree in snapshots for tree in trees) else digests
+
+    async def _read(self, operation: graph.Operation) -> tuple[list[str], dict[graph.Mount, str]]:
+        """The digests of the files that the operation reads, and that of each mount that has files."""
         if isinstance(operation, graph.Run):
             mounts: dict[graph.Mount, str] = {
                 mount: await self._digests.of_mount(self._sources, mount.tree, mount.path)
                 for mount in operation.mounts
                 if isinstance(mount, graph.BindMount | graph.CacheMount) and mount.tree
             }
-            digests = [mounts.get(mount, "") for mount in operation.mounts]
-            return keys.step_key(parent.identity, operation, digests, self._runner.settings.in_key), mounts
+            return [mounts.get(mount, "") for mount in operation.mounts], mounts
         digests = [await self._digests.of_copy(self._sources, operation)] if isinstance(operation, graph.Copy) else []
-        return keys.step_key(parent.identity, operation, digests), {}
+        return digests, {}
 
     async def _execute(
         self, step: graph.Step, parent: Snapshot, entry: Entry, mounts: Mapping[graph.Mount, str], report: StepReport

@@ -35,6 +35,7 @@ class Snapshot:
     layers: int = 0
     parent: Snapshot | None = None
     entry: Entry | None = None
+    inputs: str = ""  # a digest of the base, operations and files that led to it; the same on all nodes
 
     def steps(self) -> list[tuple[Snapshot, Entry]]:
         """The parent and the result of each step since the base image, in their order."""

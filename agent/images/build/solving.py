@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,7 +20,7 @@ from agent.images.build.dockerfile import parsing, planning
 from agent.images.build.execution import Execution, SourceDigests
 from agent.images.build.exporting import export_files, export_image
 from agent.images.build.files import dockerfiles, ignoring
-from agent.images.build.keys import steps_of
+from agent.images.build.keys import digest_of, steps_of
 from agent.images.build.progress import Progress
 from agent.images.build.run.containers import StepContainers
 from agent.images.build.run.mounts import RunMounts
@@ -92,6 +93,9 @@ class Solver:
             )
             layers, _ = await self.store.storage.open()
             layers.note_steps(built.image_id.removeprefix("sha256:"), (entry.id for entry in execution.taken))
+            if not fresh:
+                config = json.dumps([plan.config, plan.platform, plan.author, plan.epoch], sort_keys=True)
+                built.inputs = digest_of(result.inputs, config)
             return built
         if options.output == BuildOptions.OUTPUT_FILES:
             await export_files(result, workspace, progress)

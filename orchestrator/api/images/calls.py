@@ -21,6 +21,7 @@ from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread
 
 _IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
+_INPUTS = re.compile(r"([0-9a-f]{64})?")
 
 
 class ImageCalls(Calls):
@@ -33,6 +34,8 @@ class ImageCalls(Calls):
         names = publishing.checked_names(snapshot, request.names)
         if not 0 < len(request.sources) <= publishing.MAX_VARIANTS:
             raise InvalidArgument(f"sources: name 1 to {publishing.MAX_VARIANTS} images, one for each platform")
+        if not _INPUTS.fullmatch(request.build_inputs):
+            raise InvalidArgument(f"build_inputs: {request.build_inputs[:80]!r} is not 64 hexadecimal digits")
         variants = []
         for source in request.sources:
             if not _IMAGE_ID.fullmatch(source.image_id):
@@ -46,9 +49,11 @@ class ImageCalls(Calls):
         written = await self._write(
             types_pb2.Image,
             request.request_id,
-            lambda snapshot: publishing.publish(snapshot, offered, names, self.clock.wall()),
+            lambda snapshot: publishing.publish_build(
+                snapshot, offered, names, request.build_inputs, self.clock.wall()
+            ),
         )
-        image = catalog.table(self.store.snapshot()).get(offered.id) if written is not None else None
+        image = catalog.table(self.store.snapshot()).get(written.id) if written is not None else None
         return messages.PublishImageResponse(image=require_written(image), warnings=warnings)
 
     async def UnpublishImage(

@@ -47,9 +47,9 @@ def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, st
             build_parts(made, wanted, parts, progress)
             built |= dict.fromkeys(names, "")
             continue
-        id_ = build_image(made, wanted, progress=progress).image_id
-        is_shared = push or (publishes and publish(made, names, id_))
-        built |= dict.fromkeys(names, "" if is_shared else id_)
+        result = build_image(made, wanted, progress=progress)
+        is_shared = push or (publishes and publish(made, names, result.image_id, result.inputs))
+        built |= dict.fromkeys(names, "" if is_shared else result.image_id)
     return built
 
 

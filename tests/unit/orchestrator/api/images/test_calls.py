@@ -74,10 +74,10 @@ class Swarm:
         cluster.feature_level, cluster.spec.default_registry = level, registry
         self.served.commit([Update(cluster)])
 
-    def publish(self, name: str, *ids: str, on: str = "w1") -> messages.PublishImageResponse:
+    def publish(self, name: str, *ids: str, on: str = "w1", inputs: str = "") -> messages.PublishImageResponse:
         sources = [messages.ImageSource(node=on, image_id=id_) for id_ in ids]
         response: messages.PublishImageResponse = self.served.call(
-            "PublishImage", messages.PublishImageRequest(names=[name], sources=sources)
+            "PublishImage", messages.PublishImageRequest(names=[name], sources=sources, build_inputs=inputs)
         )
         return response
 
@@ -356,3 +356,18 @@ def test_a_stack_with_a_refused_image_changes_nothing(swarm: Swarm, tmp_path: Pa
     assert capsys.readouterr().err.count("or is private") == 1 and not list(swarm.api.snapshot.services)
     checked = swarm.served.call("CheckImages", control.CheckImagesRequest(images=["ngnix"]))
     assert not checked.missing, "older clients may have credentials, and send them only with the service"
+
+
+def test_a_build_from_the_same_inputs_keeps_the_image_while_a_node_has_it(swarm: Swarm) -> None:
+    same, other = "a" * 64, "b" * 64
+    swarm.set_cluster(features.BUILD_INPUTS)
+    swarm.publish("db", ONE, inputs=same)
+    kept = swarm.publish("db", TWO, on="m2", inputs=same).image
+    assert (kept.id, len(kept.variants[0].holders), swarm.means("db")) == (ONE, 1, ONE)
+    assert swarm.publish("db", TWO, on="m2", inputs=same).image.id == ONE
+    assert swarm.publish("db", TWO, on="m2", inputs=other).image.id == TWO
+    lost = copy_of(swarm.api.snapshot.nodes["m2"])
+    lost.status.state = types.NODE_STATE_DOWN
+    swarm.served.commit([Update(lost)])
+    assert swarm.publish("db", ONE, inputs=other).image.id == ONE
+    assert swarm.publish("db", TWO, inputs=other).image.id == TWO, "the same node has built it again"
