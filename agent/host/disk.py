@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from swarm.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
 from swarm.host.process import run
-from swarm.rpc.cancellation import stopped
+from swarm.rpc.cancellation import carried_through, stopped
 
 from agent.host.mount_calls import last_error, libc
 
@@ -99,7 +99,7 @@ async def scratch(parent: Path) -> AsyncIterator[Path]:
     try:
         yield directory
     finally:
-        await remove_tree(directory)
+        await carried_through(remove_tree(directory))
 
 
 def exchange(one: Path, other: Path) -> None:

@@ -300,6 +300,10 @@ class StandaloneController:
             supervising.cancel()
 
     async def restart(self, timeout: float | None = None, signal_number: int | None = None) -> None:
+        """Continues if the caller is cancelled, or a client that disconnects would leave the container stopped."""
+        await carried_through(self._stop_and_start(timeout, signal_number))
+
+    async def _stop_and_start(self, timeout: float | None, signal_number: int | None) -> None:
         self._restarts += 1
         try:
             await self.stop(timeout, signal_number)

@@ -339,6 +339,23 @@ async def test_a_half_created_container_is_removed_and_a_removal_resumes(host: H
     assert list(host.directories.containers(Owner.STANDALONE).iterdir()) == []
 
 
+async def test_a_restart_continues_if_its_client_is_gone(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    agent = await host.agent()
+    await started(agent)
+    controller = agent.find("web")
+    stop = controller.stop
+
+    async def stop_and_lose_client(timeout: float, signal_number: int) -> None:
+        await stop(timeout, signal_number)
+        call.cancel()
+        await asyncio.sleep(0)
+
+    monkeypatch.setattr(controller, "stop", stop_and_lose_client)
+    call = asyncio.create_task(controller.restart(0, 9))
+    await asyncio.wait([call])
+    assert call.cancelled() and controller.container.is_running
+
+
 async def test_a_restart_does_not_remove_a_container_that_goes_at_its_end(host: Host) -> None:
     agent = await host.agent()
     await started(agent, auto_remove=True)
