@@ -12,6 +12,7 @@ from orchestrator.controllers.dependencies import unmet_dependency
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.modes.mode import Arrangement
+from orchestrator.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.controllers.pace import HandoverLimiter
 from orchestrator.controllers.reaper import reap_service
 from orchestrator.controllers.service_view import ServiceView
@@ -44,6 +45,8 @@ def reconcile_service(
 
 def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
     service, mode, slots = view.service, mode_of(view.service), view.slots(view.keys)
+    if (at := starts_at(service)) is not None and at <= view.now:
+        return Decision((Update(with_stopped(service, False)),))
     if service.waiting and not service.stopped:
         if unmet_dependency(view.snapshot, service, view.now) is None:
             released = copy_of(service)

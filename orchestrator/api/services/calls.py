@@ -172,7 +172,9 @@ class ServiceCalls(Calls):
         written = await self._write(
             types_pb2.Service,
             request.request_id,
-            lambda snapshot: services.set_stopped(find_service(snapshot, request.reference), request.stopped),
+            lambda snapshot: services.stop_or_start(
+                snapshot, find_service(snapshot, request.reference), request, self.clock.wall()
+            ),
         )
         return control_pb2.UpdateServiceResponse(
             service=written or find_service(self.store.snapshot(), request.reference)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from swarm.clock import timestamp
 from swarm.errors import AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotFound
 from swarm.ids import IdSource
-from swarm.names import PREDEFINED_NETWORKS, capability_name, is_capability, is_container_sysctl
+from swarm.names import PREDEFINED_NETWORKS, capability_name, is_capability, is_container_sysctl, is_volume_name
 from swarm.specs.modes import mode_name, replicas_of, set_replicas
 from swarm.specs.ports import PortKey, port_key
 from swarm.specs.services import check_service_spec
@@ -24,10 +24,11 @@ from orchestrator.api.services.canaries import as_canary, as_promoted
 from orchestrator.api.services.routes import check_routes, name_secrets
 from orchestrator.api.volumes.declarations import name_declared
 from orchestrator.api.volumes.single_writers import check_writers
+from orchestrator.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.controllers.preview import preview
 from orchestrator.controllers.rebalancing import Move, Plan, plan_moves
 from orchestrator.controllers.rollbacks import remember_routes, restored_spec
-from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds
+from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_paused
 from orchestrator.store.tables import node_name
 
@@ -237,11 +238,26 @@ def preview_change(
 def set_stopped(service: types_pb2.Service, stopped: bool) -> list[Change]:
     """Stops or starts a service. Raises FailedPrecondition if it is being removed."""
     check_updatable(service, service.meta.version)
-    if service.stopped == stopped:
-        return []
-    changed = copy_of(service)
-    changed.stopped = stopped
-    changed.waiting = not stopped and bool(service.spec.depends_on)
+    changed = with_stopped(service, stopped)
+    return [] if changed == service else [Update(changed)]
+
+
+def stop_or_start(
+    snapshot: Snapshot, service: types_pb2.Service, request: control_pb2.SetServiceStoppedRequest, now: float
+) -> list[Change]:
+    """Like `set_stopped`, but also for a restore. Raises FailedPrecondition, InvalidArgument."""
+    is_for_restore = request.stopped and request.restored_volume
+    if not is_for_restore or features.level_of(snapshot.cluster) < features.RESTORE_STOPS:
+        return set_stopped(service, request.stopped)
+    check_updatable(service, service.meta.version)
+    if not is_volume_name(request.restored_volume):
+        raise InvalidArgument(f"restored_volume: {request.restored_volume[:80]!r} is not the name of a volume")
+    if service.stopped and starts_at(service) is None:
+        return []  # a user has stopped it, or its volume has no contents yet
+    changed = with_stopped(service, True)
+    changed.restore_stop.volume = request.restored_volume
+    if request.lease_seconds:
+        changed.restore_stop.until.CopyFrom(timestamp(now + request.lease_seconds))
     return [Update(changed)]
 
 

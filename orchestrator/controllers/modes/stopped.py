@@ -2,17 +2,20 @@
 
 "Stopped" is a field of the service, not of its spec. Otherwise an update that sends a whole spec would start the service by
 accident. It is not "0 replicas" either: the number of replicas is kept, and global services can be stopped too.
+
+A restore stops services with a lease, which its client renews. If the client is gone, the leader starts them again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+from swarm.clock import seconds_of
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.controllers.modes.mode import Arrangement, Mode
 from orchestrator.controllers.service_view import ServiceView, Slot, stop
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, copy_of
 
 
 class Stopped(Mode):
@@ -22,4 +25,19 @@ class Stopped(Mode):
         return 0
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        return Arrangement([stop(task) for slot in slots for task in slot.current], [])
+        return Arrangement([stop(task) for slot in slots for task in slot.current], [], starts_at(view.service))
+
+
+def starts_at(service: Service) -> float | None:
+    """The wall-clock time at which the lease of a restore expires. None if there is no lease."""
+    return seconds_of(service.restore_stop.until) or None
+
+
+def with_stopped(service: Service, stopped: bool) -> Service:
+    """A copy that is stopped or started, without a lease."""
+    changed = copy_of(service)
+    changed.ClearField("restore_stop")
+    if service.stopped != stopped:
+        changed.stopped = stopped
+        changed.waiting = not stopped and bool(service.spec.depends_on)
+    return changed

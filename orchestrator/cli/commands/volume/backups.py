@@ -21,6 +21,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.volume.copies import confirm_off, promoted
+from orchestrator.cli.commands.volume.stopping import VolumeUsers, to_restart
 from orchestrator.cli.commands.volume.volumes import Name, Node
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
@@ -29,13 +30,11 @@ from orchestrator.cli.generic import ObjectCommands
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import get_node, get_service
-from orchestrator.cli.progress import wait
 from orchestrator.cli.times import moment
 from orchestrator.cli.volumes import summary_of
 
 TRANSFER_TIMEOUT = 7 * 86400.0  # seconds
 LIST_TIMEOUT = 150.0
-STOP_TIMEOUT = 1800.0
 POLL_INTERVAL = 0.5  # seconds
 CHUNK_BYTES = 256 << 10
 _VOLUMES = ObjectCommands("volume")
@@ -193,7 +192,7 @@ def restore(
     node_id = get_node(managers, node).id if node else summary.home.node_id
     counts = summary.home.node_id in ("", node_id) or _is_lost(managers, _VOLUMES.get(managers, summary.id))
     elsewhere = _used_elsewhere(summary, node_id)
-    running = _running(managers, summary.services) if start.staged and counts and not elsewhere else []
+    running = to_restart(managers, summary.services, volume) if start.staged and counts and not elsewhere else []
     if running and not restart:
         raise InUse(f'volume "{volume}" is used by {", ".join(running)}; add --restart to stop that for a moment')
     if summary.home.node_id not in ("", node_id) and not force:
@@ -212,8 +211,9 @@ def restore(
         cleanup.callback(later.put, None)
         for response in _transfer(context, requests):
             if response.ready:
-                _stop(managers, running, cleanup)
-                primary = _make_primary(managers, summary, node_id) if counts else types.Volume()
+                users = VolumeUsers(managers, volume, running)
+                cleanup.enter_context(users.stopped())
+                primary = _make_primary(managers, summary, node_id, users) if counts else types.Volume()
                 later.put(control.VolumeTransfer(proceed=primary))
                 later.put(None)
             elif response.aside:
@@ -237,28 +237,7 @@ def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:
     return [*(each.node_name for each in summary.nodes if each.node_id != node_id), *summary.down_nodes]
 
 
-def _running(managers: Managers, services: Sequence[str]) -> list[str]:
-    """The names of the services that are not stopped."""
-    return [name for name in services if not get_service(managers, name).stopped]
-
-
-def _stop(managers: Managers, services: Sequence[str], cleanup: ExitStack) -> None:
-    """Stops services until `cleanup` is closed."""
-
-    def set_stopped(name: str, stopped: bool) -> types.Service:
-        output.note(f"{'Stopping' if stopped else 'Starting'} service {name}")
-        request = control.SetServiceStoppedRequest(reference=name, stopped=stopped)
-        return managers.call(lambda stub: stub.SetServiceStopped, request).service
-
-    stopping = []
-    for name in services:
-        cleanup.callback(set_stopped, name, False)
-        stopping.append(set_stopped(name, True))
-    for service in stopping:
-        wait.wait(managers, service, quiet=True, timeout=STOP_TIMEOUT)
-
-
-def _make_primary(managers: Managers, summary: control.VolumeSummary, node_id: str) -> types.Volume:
+def _make_primary(managers: Managers, summary: control.VolumeSummary, node_id: str, users: VolumeUsers) -> types.Volume:
     """Promotes the node if the volume's primary node is lost. Returns the volume, or an empty one if it has no
     primary node."""
     if not summary.home.node_id:
@@ -268,6 +247,7 @@ def _make_primary(managers: Managers, summary: control.VolumeSummary, node_id: s
         raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; restore it when it has arrived')
     if volume.home.node_id == node_id and not _is_lost(managers, volume):
         return volume
+    users.await_contents()
     empty = all(copy.node_id != node_id for copy in summary.copies)
     return promoted(managers, control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty))
 
