@@ -9,7 +9,7 @@ can continue it.
 * *Start-first*: the successor's desired state is RUNNING from the beginning. The old task stops when the successor has
   outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
 * *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
-  or READY while another task of the slot is still stopping.
+  or READY while another task of the slot is still stopping. `outages` has the exception for tasks that can run nowhere else.
 
 In a full network, a successor can neither be prepared nor started first. The old task stops when the limiter allows it, and the
 successor gets its address.
@@ -29,6 +29,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_READY,
     TASK_STATE_RUNNING,
     UPDATE_ORDER_START_FIRST,
+    UPDATE_ORDER_STOP_FIRST,
     UPDATE_STATE_PAUSED,
     RestartPolicy,
     ServiceRevision,
@@ -37,10 +38,11 @@ from swarm.v1.types_pb2 import (
     UpdateOrder,
 )
 
+from orchestrator.controllers.outages import is_needless, outlasts_outage
 from orchestrator.controllers.pace import HandoverLimiter, config_of, outlived_at
 from orchestrator.controllers.restarts import backoff, exited_by_itself, failures_up_to, restart_at
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
-from orchestrator.store import Change, Decision, SetDesiredState, earliest
+from orchestrator.store import Change, Decision, Remove, SetDesiredState, earliest, kinds
 from orchestrator.store.states import (
     is_ended,
     is_healthy,
@@ -73,6 +75,8 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     if not slot.current or is_quiet(view, slot):
         return _NOTHING
     plan = _Plan()
+    if slot.older and is_needless(view, slot.newest, slot.older[-1]):
+        return Decision((Remove(kinds.TASK, slot.newest.id),))
     if _is_abandoned(view, slot):
         return Decision((stop(slot.newest),))
     if _is_judged_bad(view, slot.newest) and (revision_id := _serving_old_revision(view)):
@@ -115,7 +119,9 @@ def is_quiet(view: ServiceView, slot: Slot) -> bool:
 def _still_useful(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
     """Yields the older tasks that can keep serving until the newest is ready. Stops the others."""
     for task in slot.older:
-        if (
+        if not slot.newest.node_id and outlasts_outage(view, task):
+            yield task
+        elif (
             is_ended(task)
             or task.status.state < TASK_STATE_RUNNING
             or view.node_condition(task) in (NodeCondition.LOST, NodeCondition.GONE)
@@ -166,8 +172,10 @@ def _restart(view: ServiceView, slot: Slot, newest: Task, older: list[Task], pla
 def _replace_lost(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:
     if not view.budget.take():
         plan.wakes.append(view.budget.next_at())
-        return
-    plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
+    elif not older and outlasts_outage(view, newest):
+        plan.changes += _prepared(view, slot, _revision_for(view, newest), UPDATE_ORDER_STOP_FIRST)
+    else:
+        plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
 
 
 def _replace_draining(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:

@@ -57,6 +57,7 @@ class Task:
     state: str
     error: str
     message: str
+    is_node_down: bool = False
 
 
 class TestLab:
@@ -152,12 +153,14 @@ class TestLab:
                 state=task["status"]["state"],
                 error=task["status"]["error"],
                 message=task["status"]["message"],
+                is_node_down=bool(task["names"].get("node_problem")),
             )
             for task in self.json("service", "ps", service, *chosen)
         ]
 
     def running(self, service: str) -> list[Task]:
-        return [task for task in self.tasks(service, desired="running") if task.state == "running"]
+        wanted = self.tasks(service, desired="running")
+        return [task for task in wanted if task.state == "running" and not task.is_node_down]
 
     def services(self) -> dict[str, dict[str, Any]]:
         return {summary["service"]["spec"]["name"]: summary for summary in self.json("service", "ls")}

@@ -7,7 +7,7 @@ import random
 import pytest
 from swarm.clock import seconds_of
 from swarm.leases import CLOCK_ERROR, LEASE
-from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, Volume
+from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, NODE_STATE_DOWN, Volume
 
 from orchestrator.controllers.volumes import primaries
 from orchestrator.store import Update, copy_of
@@ -22,8 +22,9 @@ def primary_of(world: CopyingWorld) -> str:
 
 
 def waits(world: CopyingWorld) -> str:
-    assert not world.serving(world.db)
-    (task,) = [task for task in world.tasks(world.db) if is_live(task)]
+    down = world.snapshot.nodes.ids_in(NODE_STATE_DOWN)
+    (task,) = [task for task in world.tasks(world.db) if is_live(task) and task.node_id not in down]
+    assert not task.node_id
     return task.status.message
 
 

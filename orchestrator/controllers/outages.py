@@ -1,0 +1,49 @@
+"""Decides whether a task outlasts an outage of its node. Pure.
+
+A task whose successor could only run on the same node gains nothing from a replacement. So it stays wanted while the node is
+down. It still gets a prepared successor, whose status says what the slot waits for. If that successor finds another node
+after all, the old task is marked for shutdown. If the node returns first, the successor is removed.
+"""
+
+from __future__ import annotations
+
+from swarm.names import NODE_LEFT
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, TASK_STATE_READY, TASK_STATE_STARTING, Node, Task
+
+from orchestrator.controllers.service_view import NodeCondition, ServiceState
+from orchestrator.scheduler.filters import demand_of
+from orchestrator.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.scheduler.volumes.primaries import local_volumes
+from orchestrator.store.states import is_live
+
+
+def outlasts_outage(state: ServiceState, task: Task) -> bool:
+    """Whether the task's node is down, and the task should keep running there."""
+    return state.node_condition(task) is NodeCondition.LOST and _is_bound(state, task)
+
+
+def is_needless(state: ServiceState, successor: Task, old: Task) -> bool:
+    """Whether the node of the old task is back, and the waiting successor would only repeat that task."""
+    if successor.node_id or successor.desired_state != TASK_STATE_READY:
+        return False
+    is_same = successor.revision_id == old.revision_id if state.is_dirty(successor) else not state.is_dirty(old)
+    return is_same and state.node_condition(old) is NodeCondition.OK and _is_bound(state, old)
+
+
+def _is_bound(state: ServiceState, task: Task) -> bool:
+    """Whether the task has started, may stay on its node, and can run on no other."""
+    if not task.slot or not is_live(task) or task.status.state < TASK_STATE_STARTING:
+        return False
+    snapshot, spec = state.snapshot, state.revision.spec.task
+    node, constraints = snapshot.nodes[task.node_id], demand_of(spec).constraints
+
+    def is_allowed(candidate: Node) -> bool:
+        return candidate.spec.availability != AVAILABILITY_DRAIN and all(each.allows(candidate) for each in constraints)
+
+    if node.description.shutting_down or node.status.message == NODE_LEFT or not is_allowed(node):
+        return False
+    for volume in volumes_with_primary(snapshot, spec, task.service_name, task.slot):
+        if volume.home.node_id != node.id or volume.home.HasField("leaving_since"):
+            return False
+    has_data = any(local_volumes(snapshot, spec, with_fresh=False))
+    return has_data or not any(is_allowed(other) for other in snapshot.nodes if other.id != node.id)
