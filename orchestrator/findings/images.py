@@ -40,7 +40,10 @@ def _of_variant(snapshot: Snapshot, image: Image, variant: ImageVariant, now: fl
         away = [snapshot.nodes.name_of(each.node_id) for each in others if each.confirmed]
         advice = f"bring back node {some_of(away)}; or {_AGAIN}" if away else _AGAIN
         problem = f"{subject}is on no ready node that keeps it, and {need} it"
-        yield finding("image", name, "image-lost", problem, advice, severity=CRITICAL if running else WARNING)
+        if catalog.is_only_for_rollbacks(snapshot, image):
+            yield finding("image", name, "image-lost", f"{problem}; backups leave it out", "", severity=NOTE)
+        else:
+            yield finding("image", name, "image-lost", problem, advice, severity=CRITICAL if running else WARNING)
         return
     problem = f"{subject}is only on node {node_name(holders[0])}, and {need} it"
     asked = [each for each in others if not each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]

@@ -15,6 +15,7 @@ from swarm.specs.references import swarm_name, tagged_name
 from swarm.v1.types_pb2 import NODE_STATE_READY, Image, ImageVariant, Node, Service, ServiceRevision
 
 from orchestrator.store import Snapshot, features, kinds
+from orchestrator.store.states import is_live
 from orchestrator.store.tables import ImageTable
 
 
@@ -97,6 +98,15 @@ def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
 def runs(snapshot: Snapshot, service: Service, image: Image) -> bool:
     """Whether the service's current spec or its canary uses the image."""
     return not digests_of(image).isdisjoint(spec.task.container.image_digest for spec in snapshot.specs_of(service))
+
+
+def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
+    """Whether services can roll back to the image, but neither their specs nor their tasks use it now."""
+    services, revisions = services_of(snapshot, image), {each.id for each in revisions_of(snapshot, image)}
+    if not services or any(runs(snapshot, each, image) for each in services):
+        return False
+    tasks = (task for each in services for task in snapshot.tasks.of_service(each.id))
+    return not any(is_live(task) and task.revision_id in revisions for task in tasks)
 
 
 def used_as(snapshot: Snapshot, image: Image) -> str:

@@ -46,11 +46,18 @@ def label(snapshot: Snapshot, image: Image) -> str:
 
 
 class ImageArchive:
-    """The archive for one state of the swarm. `left_out` has a sentence for each image that no node could send."""
+    """The archive for one state of the swarm. `left_out` has a sentence for each image that no node could send.
+
+    A lost image that only a rollback needs does not count, because no new build can bring it back."""
 
     def __init__(self, snapshot: Snapshot, agent_channel: AgentChannel) -> None:
         self._snapshot, self._agent_channel = snapshot, agent_channel
-        self._variants = [(image, variant) for image in used_images(snapshot) for variant in image.variants]
+        self._variants = [
+            (image, variant)
+            for image in used_images(snapshot)
+            for variant in image.variants
+            if catalog.holders_of(snapshot, variant.image_id) or not catalog.is_only_for_rollbacks(snapshot, image)
+        ]
         self.left_out: list[str] = []
 
     async def chunks(self) -> AsyncIterator[bytes]:
