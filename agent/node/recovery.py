@@ -183,5 +183,9 @@ def _recovered(result: dict[str, Any]) -> node.RecoverResponse:
 
 def _restored(result: dict[str, Any]) -> node.RestoreResponse:
     return node.RestoreResponse(
-        node_id=result["node_id"], cluster_id=result["cluster_id"], index=result["index"], services=result["services"]
+        node_id=result["node_id"],
+        cluster_id=result["cluster_id"],
+        index=result["index"],
+        services=result["services"],
+        standby=result.get("standby", False),
     )

@@ -196,6 +196,7 @@ GROUPS: dict[str, Group] = {
             "notify": Entry(".swarm.notifications:notify", "Report problems to a webhook, or send it a test"),
             "recover": Entry(".swarm.membership:recover", "Recover from a lost quorum with this manager alone"),
             "snapshot": Entry(".swarm.snapshots:app", "Save, inspect and restore the state of the swarm"),
+            "resume": Entry(".swarm.snapshots:resume", "Let a restored swarm take the place of the original"),
             "rotate-keys": Entry(".swarm.encryption:rotate_keys", "Replace the keys that encrypt traffic"),
             "ca": Entry(".swarm.ca:ca", "Print the certificate of the swarm's CA, or replace the CA"),
         },

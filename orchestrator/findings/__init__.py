@@ -22,6 +22,7 @@ from orchestrator.findings.sites import site_findings
 from orchestrator.findings.subnets import subnet_findings
 from orchestrator.findings.swarm import swarm_findings
 from orchestrator.findings.traffic import traffic_findings
+from orchestrator.findings.unfinished import unfinished_findings
 from orchestrator.findings.volumes import volume_findings
 from orchestrator.store import Snapshot
 
@@ -43,6 +44,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *volume_findings(snapshot, now),
         *backup_findings(snapshot, now),
         *subnet_findings(snapshot),
+        *unfinished_findings(snapshot),
         *swarm_findings(snapshot, observed, now),
     ]
     once = {finding.SerializeToString(): finding for finding in found}  # services may share a volume

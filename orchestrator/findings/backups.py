@@ -12,12 +12,15 @@ from swarm.v1.types_pb2 import Volume
 from orchestrator.controllers.volumes.backups import due_at, obstacle, subjects
 from orchestrator.findings.finding import finding
 from orchestrator.store import Snapshot
+from orchestrator.store.standby import is_on_standby
 
 LATE = 3600.0  # seconds after its planned time at which a backup counts as missing
 
 
 def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """`now` is the wall-clock time."""
+    if is_on_standby(snapshot.cluster):
+        return  # that has a finding of its own
     for subject in subjects(snapshot):
         if not isinstance(subject, Volume):
             type_, name, what, command = "swarm", "", "The swarm's state was", "swarm update --backup-to TARGET"

@@ -27,7 +27,7 @@ from orchestrator.scheduler.volumes.placement import (
     to_allow_users,
     where_lost,
 )
-from orchestrator.scheduler.volumes.remedies import reference, remedy_commands, undecided
+from orchestrator.scheduler.volumes.remedies import reference, remedy_commands, runs_despite_backup, undecided
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
@@ -68,6 +68,9 @@ def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | Non
     if not problem:
         return None
     advice = f"choose its contents; the others are kept: {remedy_commands(snapshot, volume)}"
+    if runs_despite_backup(snapshot, volume):
+        problem += "; its tasks keep running, but no new one can start"
+        advice = f"if another swarm uses {volume.spec.backups.target}, turn its backups off. Then {advice}"
     return finding("volume", name, _CONFLICT, problem, advice, severity=CRITICAL)
 
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 
 from swarm.clock import rfc3339, seconds_of, timestamp
-from swarm.errors import NotFound, ResourceExhausted
+from swarm.errors import FailedPrecondition, NotFound, ResourceExhausted
 from swarm.v1.acme_pb2 import AcmeResult
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteOrder, SiteProblem
 
@@ -22,6 +22,7 @@ from orchestrator.https.issuers import INTERNAL, LETS_ENCRYPT, wildcard_of
 from orchestrator.https.upkeep import RATE_LIMIT, end_backoff, install
 from orchestrator.identity.authority import DAY
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
+from orchestrator.store.standby import ON_STANDBY, is_on_standby
 
 MINUTE, HOUR, WEEK = 60.0, 3600.0, 7 * DAY
 # Hourly while users set a site up. Then daily, because Let's Encrypt pauses a name that keeps failing.
@@ -74,6 +75,10 @@ class Due:
 
 def due(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str], now: float) -> Due:
     """`checked` says when this leader last began to check each domain. `busy` are the domains with a running order."""
+    if is_on_standby(
+        snapshot.cluster
+    ):  # orders would use up the rate limits of the original, and change its DNS records
+        return Due([], [])
     checks, orders = [], []
     for certificate in snapshot.table(kinds.SITE_CERTIFICATE):
         domain = certificate.spec.name
@@ -197,7 +202,9 @@ def serving(snapshot: Snapshot, domain: str) -> SiteCertificate | None:
 
 
 def renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Change]:
-    """Raises NotFound, and ResourceExhausted while a rate limit applies."""
+    """Raises FailedPrecondition, NotFound, and ResourceExhausted while a rate limit applies."""
+    if is_on_standby(snapshot.cluster):
+        raise FailedPrecondition(f"{domain} cannot be renewed: {ON_STANDBY}")
     stored = serving(snapshot, domain)
     if stored is None:
         raise NotFound(

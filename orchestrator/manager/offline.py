@@ -26,8 +26,9 @@ from pathlib import Path
 from typing import Any
 
 from swarm.addresses import join_address
-from swarm.clock import Clock
+from swarm.clock import Clock, timestamp
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
+from swarm.feature_levels import RESTORED_LABEL
 from swarm.host.durable import write_atomically
 from swarm.identity.peers import Role
 from swarm.ids import IdSource
@@ -56,6 +57,7 @@ from orchestrator.store import (
     kinds,
 )
 from orchestrator.store.persistence import load
+from orchestrator.store.standby import is_on_standby
 
 log = logging.getLogger(__name__)
 
@@ -219,7 +221,8 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
         _put_in_place(made, paths)
         paths.bootstrap.unlink(missing_ok=True)
         paths.superseded.unlink(missing_ok=True)
-    return {"node_id": member.node_id, **inspect(path)}
+    standby = member.node_id not in snapshot.nodes or is_on_standby(cluster)
+    return {"node_id": member.node_id, "standby": standby, **inspect(path)}
 
 
 def _new_identity(options: OfflineOptions, cluster: types.Cluster, clock: Clock, ids: IdSource) -> Member:
@@ -254,20 +257,34 @@ def _put_in_place(made: Path, paths: ManagerPaths) -> None:
 def cut_changes(snapshot: Snapshot, cut: Cut, now: float) -> list[Change]:
     """Raises the epoch, updates this manager's node, and removes the nodes of all other managers.
 
-    `now` is the wall clock. Pure.
+    On a host that the snapshot does not know, the swarm goes on standby. `now` is the wall clock. Pure.
     """
     cluster = copy_of(require_cluster(snapshot))
     cluster.epoch = _next_epoch(cluster.epoch, cut.seen_epoch, now)
     if features.level_of(cluster) >= features.CONTENTS:
         cluster.restored_epoch = cluster.epoch
-    gone: list[Change] = []
+    is_new_host = cut.node_id not in snapshot.nodes
+    if is_new_host:
+        cluster.spec.labels[RESTORED_LABEL] = "true"
+    is_elsewhere = is_new_host and all(node.manager.address != cut.address for node in snapshot.nodes)
+    others: list[Change] = []
     volumes: dict[str, Change] = {}  # by name: several of the removed nodes may have a volume
     for node in sorted(snapshot.nodes, key=lambda node: node.number):
         if node.id != cut.node_id and types.NODE_ROLE_MANAGER in (node.role, node.spec.desired_role):
             revoke(cluster, node.id, now, epoch=cluster.epoch)
-            gone.append(Remove(kinds.NODE, node.id))
+            others.append(Remove(kinds.NODE, node.id))
             volumes = dict(remember_volumes(snapshot, node, now, given_up=False)) | volumes
-    return [*_own_node(snapshot, cluster, cut), Update(cluster), *gone, *volumes.values()]
+        elif is_elsewhere and node.status.state != types.NODE_STATE_DOWN:
+            others.append(_down(node, now))
+    return [*_own_node(snapshot, cluster, cut), Update(cluster), *others, *volumes.values()]
+
+
+def _down(worker: types.Node, now: float) -> Change:
+    """The worker cannot find this manager. While it counted as ready, requests would go to its tasks in the original."""
+    changed = copy_of(worker)
+    changed.status.state, changed.status.message = types.NODE_STATE_DOWN, "the swarm was restored at another address"
+    changed.status.since.CopyFrom(timestamp(now))
+    return Update(changed)
 
 
 def _next_epoch(held: int, seen: int, now: float) -> int:

@@ -79,6 +79,7 @@ from orchestrator.raft.admission import supported_level
 from orchestrator.raft.config import CompactionPolicy
 from orchestrator.store import Store, Transactions, collector, features
 from orchestrator.store.events import leader_event
+from orchestrator.store.standby import may_serve_original
 from orchestrator.web.server import MonitoringServer
 
 log = logging.getLogger(__name__)
@@ -111,7 +112,7 @@ class Manager:
         self.store = Store()
         self.consensus = self._make_consensus()
         self._transactions = Transactions(self.consensus, self.store, proposer=self._node_id, clock=self._clock)
-        self._channels = PeerChannels(self._tls)
+        self._channels = PeerChannels(self._tls, is_barred=lambda node: may_serve_original(self.store.snapshot(), node))
         self._images = AgentImages(options.agent_socket)
         self._observer = Observer(self.store, self.consensus, self._clock, lambda: {me.name: supervisor.problems()})
         self._notifier = Notifier(

@@ -55,7 +55,8 @@ class ScheduledBackups:
             while True:
                 running = {id_: task for id_, task in running.items() if not task.done()}
                 snapshot, now = self.store.snapshot(), self.clock.wall()
-                for volume in snapshot.table(kinds.VOLUME) if awaited_node(snapshot) is None else ():
+                can_check = snapshot.nodes.ids_in(NODE_STATE_READY) and awaited_node(snapshot) is None
+                for volume in snapshot.table(kinds.VOLUME) if can_check else ():
                     if volume.id not in running and has_unknown_backups(snapshot, volume):
                         running[volume.id] = group.create_task(self._check(snapshot, volume))
                 due = [each for each in subjects(snapshot) if due_at(snapshot, each) <= now]
@@ -112,9 +113,9 @@ class ScheduledBackups:
             log.warning("the backups of %s will be checked again: %s", volume.spec.name, error)
 
     async def _latest(self, snapshot: Snapshot, volume: Volume) -> Backup | None:
-        """The latest backup in the repository, as the volume's node or else a manager's sees it. None if it sees none."""
+        """The latest backup in the repository, as the volume's node or else another one sees it. None if it sees none."""
         nodes = snapshot.nodes
-        able = (nodes.get(volume.home.node_id), *nodes.with_volume(volume.spec.name), *nodes.managers())
+        able = (nodes.get(volume.home.node_id), *nodes.with_volume(volume.spec.name), *nodes.managers(), *nodes)
         node = next((each for each in able if each is not None and each.status.state == NODE_STATE_READY), None)
         if node is None:
             return None

@@ -25,6 +25,7 @@ from orchestrator.identity.membership import require_cluster
 from orchestrator.notifications import messages, webhook
 from orchestrator.notifications.settling import Changes, Debouncer, Key, key_of, notable
 from orchestrator.store import Snapshot, Store, Transactions, Update, copy_of, features
+from orchestrator.store.standby import is_on_standby
 
 log = logging.getLogger(__name__)
 
@@ -100,7 +101,7 @@ class Notifier:
         while True:
             await self.pause(CHECK_INTERVAL)
             cluster = self.store.snapshot().cluster
-            if cluster is None or not cluster.notifications.url:
+            if cluster is None or not _notifies(cluster):
                 url = self.observer.undelivered = ""
                 continue
             if cluster.notifications.url != url:
@@ -164,7 +165,7 @@ class Notifier:
             cluster, status, now = self.store.snapshot().cluster, self.consensus.status(), self.clock.monotonic()
             if status.leader_id:
                 since = now
-            if cluster is None or not cluster.notifications.url or bool(status.leader_id) != reported:
+            if cluster is None or not _notifies(cluster) or bool(status.leader_id) != reported:
                 continue
             if not reported and (now - since < LEADERLESS_DELAY or not _is_reporter(status, node_id)):
                 continue
@@ -176,6 +177,10 @@ class Notifier:
                 raise_if_cancelled()
                 log.warning("a notification failed and will be retried: %s", error)
                 await self.pause(MIN_INTERVAL)
+
+
+def _notifies(cluster: types.Cluster) -> bool:
+    return bool(cluster.notifications.url) and not is_on_standby(cluster)
 
 
 def _is_reporter(status: ConsensusStatus, node_id: str) -> bool:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from ipaddress import IPv4Network
 
+from swarm.names import UNFINISHED_DEPLOY
 from swarm.specs.modes import mode_name
 from swarm.specs.ports import PortKey, port_key
 from swarm.specs.proxies import PROXY_PORTS
@@ -17,8 +18,6 @@ from swarm.specs.route_conflicts import RouteConflict, route_conflicts
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.model import in_order
-
-NO_NODE = "node.labels.stack-deploy==unfinished"  # a constraint that no node meets
 
 
 def port_conflicts(
@@ -90,7 +89,7 @@ def interim(
     if uses(stored, network_ids):
         del made.task.networks[:], made.depends_on[:]
         made.task.networks.extend(config for config in stored.task.networks if config.network not in network_ids)
-        made.task.placement.constraints.append(NO_NODE)
+        made.task.placement.constraints.append(UNFINISHED_DEPLOY)
         if mode_name(made) == "replicated":
             made.mode.replicated.replicas = 0
     return made

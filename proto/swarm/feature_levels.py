@@ -24,6 +24,8 @@ ENCRYPTED_NETWORKS = 5  # older managers store the option `encrypted`, and ignor
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; the level does not rise while it is set
 HEARTBEAT_LABEL = "swarm.upgrade.heartbeat"  # while hosts restart: the heartbeat period to restore, such as `0ms`
+# A snapshot restore on a new host sets it, and `swarm resume` removes it.
+RESTORED_LABEL = "swarm.restored"
 
 FINISH_UPGRADE = "upgrade every manager, run `swarmctl swarm upgrade --finish`, and repeat"  # advice in refusals
 

@@ -44,6 +44,7 @@ PREDEFINED_NETWORKS = (HOST_NETWORK, NO_NETWORK)  # specs name them, but they ar
 NODE_METADATA_KEY = "swarm-node-bin"  # of calls that managers forward: the name or id of the node
 
 SNAPSHOT_IMAGES_SUFFIX = ".images"  # after the name of a snapshot: the file with the swarm's own images
+UNFINISHED_DEPLOY = "node.labels.stack-deploy==unfinished"  # a constraint that no node meets
 
 HOST_SHUT_DOWN = "its host was shut down"  # status message of a node that announced this before it went down
 NODE_LEFT = "the node left the swarm"  # status message of a node that is down because it left

@@ -24,6 +24,7 @@ from swarm.v1 import types_pb2
 MAX_CHANNELS = 256  # if there are more, the least recently used one is closed when its calls have ended
 IDLE = 60  # seconds without a call after which gRPC disconnects; the next call connects again
 CLOSING_GRACE = 30.0  # seconds that calls on a replaced connection get to end
+_NOWHERE = "127.0.0.1:0"  # no process can listen there
 
 
 @dataclass
@@ -34,12 +35,20 @@ class _Open:
 
 
 class PeerChannels:
-    """The connections to all peers. `tls` returns this manager's current certificate."""
+    """The connections to all peers. `tls` returns this manager's current certificate.
+
+    Calls to the agent of a node that `is_barred` fail as if it were unreachable."""
 
     def __init__(
-        self, tls: Callable[[], TlsMaterial], *, max_channels: int = MAX_CHANNELS, closing_grace: float = CLOSING_GRACE
+        self,
+        tls: Callable[[], TlsMaterial],
+        *,
+        is_barred: Callable[[types_pb2.Node], bool] = lambda _: False,
+        max_channels: int = MAX_CHANNELS,
+        closing_grace: float = CLOSING_GRACE,
     ) -> None:
         self._tls = tls
+        self._is_barred = is_barred
         self._max_channels = max_channels
         self._closing_grace = closing_grace
         self._open: dict[str, _Open] = {}  # by expected name, the least recently used first
@@ -62,7 +71,7 @@ class PeerChannels:
 
     def to_agent(self, node: types_pb2.Node) -> grpc.aio.Channel:
         """The channel to a node's agent."""
-        return self.to(agent_address(node), node.id)
+        return self.to(_NOWHERE if self._is_barred(node) else agent_address(node), node.id)
 
     def _retire(self, old: _Open, grace: float) -> None:
         closing = asyncio.get_running_loop().create_task(old.channel.close(grace))

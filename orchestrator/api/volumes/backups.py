@@ -11,6 +11,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.controllers.volumes.backups import Subject, obstacle, repository, subjects
 from orchestrator.scheduler.volumes.placement import is_lost
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
+from orchestrator.store.standby import is_on_standby
 
 
 def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
@@ -77,7 +78,7 @@ def backed_up(snapshot: Snapshot, name: str) -> types.Volume:
 def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
     """Makes a backup due. Raises FailedPrecondition."""
     changed = copy_of(backed_up(snapshot, name))
-    if is_lost(snapshot, changed) or changed.home.conflict:
+    if is_on_standby(snapshot.cluster) or is_lost(snapshot, changed) or changed.home.conflict:
         raise FailedPrecondition(f'volume "{name}" cannot be backed up: {obstacle(snapshot, changed)}')
     changed.backup.requested += 1
     return [Update(changed)]

@@ -16,11 +16,14 @@ from swarm.specs.schedules import next_firing
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan, Cluster, Secret, Volume
 
+from orchestrator.images import catalog
 from orchestrator.scheduler.volumes.contents import awaited_node
 from orchestrator.scheduler.volumes.placement import is_lost, report_of, where_lost
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.standby import ON_STANDBY, is_on_standby
 
 RETRY = 300.0  # seconds after a failed backup
+IMAGES_TIMEOUT = 300.0  # seconds after a restore in which nodes report that they have its images
 Subject = Volume | Cluster
 
 
@@ -33,6 +36,15 @@ def subjects(snapshot: Snapshot) -> Iterator[Subject]:
 
 def due_at(snapshot: Snapshot, subject: Subject) -> float:
     """The wall-clock time of the next backup. 0: at once."""
+    due = _scheduled_at(snapshot, subject)
+    if isinstance(subject, Cluster) and subject.restored_epoch and subject.spec.backups.images:
+        variants = (variant for image in catalog.table(snapshot) if image.used for variant in image.variants)
+        if awaited_node(snapshot) is not None or not all(catalog.live_holders(snapshot, each) for each in variants):
+            return max(due, subject.restored_epoch + IMAGES_TIMEOUT)  # the epoch is the time of the restore
+    return due
+
+
+def _scheduled_at(snapshot: Snapshot, subject: Subject) -> float:
     plan, status = subject.spec.backups, subject.backup
     if (status.plan, status.secret_id, status.served) != (plan, secret_id(snapshot, plan), status.requested):
         return 0.0
@@ -50,6 +62,8 @@ def _planned(schedule: str, after: float) -> float:
 
 def obstacle(snapshot: Snapshot, subject: Subject) -> str:
     """Why no backup can begin now. Empty if one can."""
+    if is_on_standby(snapshot.cluster):
+        return ON_STANDBY
     if isinstance(subject, Cluster):
         return ""
     primary = subject.home

@@ -119,7 +119,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
         return _replace_lost(snapshot, volume, node, now, waited)
     primary.promoted_node_id, primary.promoted_own, primary.promoted_empty = "", False, False
     primary.filled = has_contents(node, volume)
-    if conflict is not None and not conflict.stops_tasks and waited < FINAL_SYNC_TIMEOUT:
+    if conflict is not None and conflict.may_be_late_report and waited < FINAL_SYNC_TIMEOUT:
         # A copy's report may have overtaken that of the primary node, so a move waits for the next one.
         return now + FINAL_SYNC_TIMEOUT - waited if primary.HasField("leaving_since") else None
     return _move(snapshot, volume, node, now, waited)

@@ -18,6 +18,7 @@ from orchestrator.scheduler.volumes.contents import Candidate, candidates, confl
 from orchestrator.scheduler.volumes.primaries import has_single_slot, is_excluded_by_name, is_taken, local_volumes
 from orchestrator.scheduler.volumes.remedies import stayed_behind, volume_named, waits_for_choice
 from orchestrator.store import Snapshot
+from orchestrator.store.standby import ON_STANDBY, is_on_standby
 from orchestrator.store.states import has_run
 from orchestrator.store.task_table import slot_key
 
@@ -30,6 +31,8 @@ class Admission:
 
 def admit(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Admission:
     """Decides whether the task may use the volumes of the node."""
+    if is_on_standby(snapshot.cluster) and (target := _written_on_server(snapshot, spec)):
+        return Admission(f"the original may use the file server of {target}, and {ON_STANDBY}")
     given_up: list[Contents] = []
     ran_on = {other.node_id for other in snapshot.tasks.in_slot(task.service_id, slot_key(task)) if has_run(other)}
     ran_on.discard(node.id)
@@ -52,6 +55,16 @@ def admit(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Admissi
             elif is_alone and holder.id in ran_on and versions.has_version(other.contents):
                 given_up.append(Contents(name=name, version=ContentsVersion(term=other.contents.version.term)))
     return Admission(supersedes=given_up[: versions.MAX_SUPERSEDED])
+
+
+def _written_on_server(snapshot: Snapshot, spec: TaskSpec) -> str:
+    """The target of a writable mount whose device is remote, such as `HOST:/PATH` or `//HOST/SHARE`. Empty if there is none."""
+    for mount in spec.container.mounts:
+        for volume in (mount.volume.spec, volume_named(snapshot, mount.source).spec):
+            device = volume.options.get("device", "")
+            if not mount.read_only and (":/" in device or device.startswith("//")):
+                return mount.target
+    return ""
 
 
 def _elsewhere(

@@ -5,6 +5,7 @@ comes from the nodes' reports, also those of nodes that are down, and from the l
 
 A conflict stops running tasks, because each further write would have to be merged by hand. The managers never switch to the
 newer contents: a node only reports them, and the operator may have restored the old state on purpose.
+A backup alone only keeps new tasks from starting, because another swarm may have written it.
 """
 
 from __future__ import annotations
@@ -147,17 +148,19 @@ class Conflict:
     rivals: Sequence[Candidate]
 
     @property
+    def may_be_late_report(self) -> bool:
+        """Whether all conflicting contents may be copies of what running tasks write, and only their node's report is late."""
+        return not versions.is_left_behind(self.ours) and all(map(self._may_be_ours, self.rivals))
+
+    @property
     def stops_tasks(self) -> bool:
-        """False if all conflicting contents may be copies of what running tasks write, and only their node's report is late."""
+        on_nodes = (each for each in self.rivals if each.node is not None)
+        return versions.is_left_behind(self.ours) or not all(map(self._may_be_ours, on_nodes))
 
-        def may_be_ours(other: Candidate) -> bool:
-            branches = {each.id for each in other.contents.version.branches}
-            is_same_term = other.contents.version.term == self.ours.version.term
-            return (
-                not other.is_own and is_same_term and all(tip.id in branches for tip in self.ours.version.branches[-1:])
-            )
-
-        return versions.is_left_behind(self.ours) or not all(map(may_be_ours, self.rivals))
+    def _may_be_ours(self, other: Candidate) -> bool:
+        branches = {each.id for each in other.contents.version.branches}
+        is_same_term = other.contents.version.term == self.ours.version.term
+        return not other.is_own and is_same_term and all(tip.id in branches for tip in self.ours.version.branches[-1:])
 
     def __str__(self) -> str:
         """Completes a sentence that begins with the volume."""

@@ -24,10 +24,12 @@ from orchestrator.scheduler.volumes.placement import (
     is_lost,
     to_allow,
     to_allow_users,
+    users_of,
     where_lost,
 )
 from orchestrator.scheduler.volumes.primaries import START_ELSEWHERE, START_EMPTY
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.states import is_serving
 from orchestrator.store.tables import node_name
 
 CONTINUE_ELSEWHERE = "; to continue elsewhere: "  # between the reason and the command that helps
@@ -58,6 +60,8 @@ def split_status(task: Task) -> tuple[str, str] | None:
 def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     """The commands that let the services of a lost or conflicting volume run again, the best first."""
     name, found = volume.spec.name, best_first(candidates(snapshot, volume.spec.name))
+    if runs_despite_backup(snapshot, volume):
+        found.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
     commands = [_command(snapshot, volume, each, found) for each in found if each.is_reachable and not each.is_empty]
     absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
     better = "".join(f"; a node that is down has {each}" for each in absent[:1])
@@ -73,6 +77,17 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     if found and not volume.home.node_id and all(each.node is None for each in found):
         commands.append(f"swarmctl volume promote --empty --node NODE {name} (starts empty; the backups stay)")
     return ", or: ".join(commands[:MAX_REMEDIES])
+
+
+def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether tasks still use a volume that conflicts with its latest backup, and with nothing else."""
+    if is_lost(snapshot, volume):
+        return False
+    conflict = conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id])
+    if conflict is None or conflict.stops_tasks or conflict.may_be_late_report:
+        return False
+    users = {service.id for service in users_of(snapshot, volume)}
+    return any(task.service_id in users and is_serving(task) for task in snapshot.tasks.on_node(volume.home.node_id))
 
 
 def _command(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Sequence[Candidate]) -> str:

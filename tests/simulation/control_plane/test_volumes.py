@@ -10,16 +10,21 @@ from contextlib import suppress
 import pytest
 from swarm.errors import FailedPrecondition, InUse
 from swarm.names import FRESH_LABEL
+from swarm.v1.control_pb2 import SetServiceStoppedRequest
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
     FAILURE_ACTION_ROLLBACK,
     MOUNT_TYPE_VOLUME,
+    NODE_STATE_DOWN,
     UPDATE_ORDER_START_FIRST,
     ServiceSpec,
 )
 
 from orchestrator.api import generic
+from orchestrator.api.services.changes import stop_or_start
+from orchestrator.findings.unfinished import unfinished_findings
+from orchestrator.identity.membership import require_cluster
 from orchestrator.scheduler.volumes.primaries import data_on
 from orchestrator.store import Update, copy_of, kinds
 from orchestrator.store.states import is_live
@@ -140,8 +145,9 @@ def a_database(**labels: str) -> tuple[World, str, str]:
 
 def waits(world: World, service_id: str) -> str:
     """Why the service's only task waits."""
-    assert not world.serving(service_id)
-    (task,) = [task for task in world.tasks(service_id) if is_live(task)]
+    down = world.snapshot.nodes.ids_in(NODE_STATE_DOWN)
+    (task,) = [task for task in world.tasks(service_id) if is_live(task) and task.node_id not in down]
+    assert not task.node_id
     return task.status.message
 
 
@@ -165,6 +171,81 @@ def test_a_task_waits_for_a_lost_node(down_for: float) -> None:
     world.heal(primary)
     world.run(60)
     assert primaries(world, db) == {1: primary}
+
+
+@pytest.mark.parametrize("bond", ["volume", "constraint", "only node"])
+def test_an_outage_does_not_restart_a_task_that_can_run_nowhere_else(bond: str) -> None:
+    world = World(3, nodes=1 if bond == "only node" else 3)
+    spec = with_volume(1) if bond == "volume" else service_spec(1)
+    if bond == "constraint":
+        spec.task.placement.constraints.append(f"node.id == {min(world.snapshot.nodes.ids())}")
+    db = world.create_service("db", spec)
+    world.run(10)
+    (task,) = world.tasks(db)
+    for seconds in (10, 600):
+        world.cut(task.node_id)
+        world.run(seconds)
+        world.new_leader()
+        world.heal(task.node_id)
+        world.run(60)
+        assert world.containers() == {task.id: task.node_id}
+        assert [each.id for each in world.tasks(db)] == [task.id]
+    world.rules.at_rest(world)
+
+
+def test_an_update_during_an_outage_replaces_the_task_afterwards() -> None:
+    world, db, primary = a_database()
+    world.cut(primary)
+    world.run(60)
+    world.update_service(db, lambda spec: spec.task.container.env.append("A=1"))
+    world.run(60)
+    world.heal(primary)
+    world.run(60)
+    assert [task.revision_id for task in world.serving(db)] == [world.snapshot.services[db].revision_id]
+    world.rules.at_rest(world)
+
+
+def test_a_service_starts_again_if_the_client_of_a_restore_is_gone() -> None:
+    world, db, primary = a_database()
+
+    def stop_for_restore(seconds: int) -> None:
+        request = SetServiceStoppedRequest(stopped=True, restored_volume="data", lease_seconds=seconds)
+        if changes := stop_or_start(world.snapshot, world.snapshot.services[db], request, world.now):
+            world.commit("api", changes)
+
+    for _ in range(4):
+        stop_for_restore(15)
+        world.run(10)
+        assert not world.serving(db)
+    world.new_leader()
+    world.run(30)
+    assert primaries(world, db) == {1: primary}
+
+    stop_for_restore(0)
+    world.run(600)
+    assert not world.serving(db), "its volume is empty"
+    assert [each.kind for each in unfinished_findings(world.snapshot)] == ["restore-unfinished"]
+
+    world.set_stopped(db, True)
+    stop_for_restore(15)
+    world.run(600)
+    assert not world.serving(db), "a user stopped it"
+
+
+def test_a_restored_swarm_does_not_mount_the_file_server_of_the_original() -> None:
+    world, spec = World(3), with_volume(1)
+    spec.task.container.mounts[0].volume.spec.options.update(type="nfs", o="addr=192.0.2.1", device=":/data")
+    cluster = copy_of(require_cluster(world.snapshot))
+    cluster.spec.labels["swarm.restored"] = "true"
+    world.commit("api", [Update(cluster)])
+    db = world.create_service("db", spec)
+    world.run(60)
+    assert "swarmctl swarm resume" in waits(world, db)
+    cluster = copy_of(require_cluster(world.snapshot))
+    cluster.spec.labels.clear()
+    world.commit("api", [Update(cluster)])
+    world.run(60)
+    assert world.serving(db)
 
 
 def test_a_task_starts_empty_if_the_operator_names_another_node() -> None:
@@ -195,7 +276,7 @@ def test_the_way_out_for_one_slot_leaves_the_others_with_their_data() -> None:
     before = primaries(world, db)
     world.cut(before[1])
     world.run(60)
-    (waiting,) = [task for task in world.tasks(db) if is_live(task) and task.slot == 1]
+    (waiting,) = [task for task in world.tasks(db) if is_live(task) and not task.node_id]
     constraint = waiting.status.message.split()[-2].replace("NODE", before[2])
     world.update_service(db, lambda spec: spec.task.placement.constraints.append(constraint))
     world.run(120)

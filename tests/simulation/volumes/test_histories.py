@@ -6,6 +6,8 @@ import importlib
 
 import pytest
 from swarm import volume_versions
+from swarm import volume_versions as versions
+from swarm.v1.types_pb2 import Term
 
 from orchestrator.api.volumes.declarations import volume_users
 from orchestrator.scheduler.volumes import contents as known_contents
@@ -43,6 +45,18 @@ def waits(world: VolumeWorld) -> str:
     world.run(120)
     assert not world.containers()
     return " ".join(f"{each.problem} → {each.advice}" for each in world.findings() if each.severity == "critical")
+
+
+def test_the_backup_of_another_swarm_raises_an_alarm_and_stops_no_task() -> None:
+    world, _ = running_on("n3", data={"backups"})
+    running, (about, _) = world.containers(), world.latest["data"]
+    foreign = versions.in_term(about.version, Term(series=7, number=1), [about.version.term])
+    about.version.CopyFrom(versions.advanced(foreign, new_branch=7))
+    world.run(120)
+    assert world.containers() == running
+    (found,) = [each for each in world.findings() if each.severity == "critical"]
+    assert "another swarm" in found.advice
+    assert found.advice.index("volume promote --node n3") < found.advice.index("volume restore")
 
 
 def restore_after_a_move(*, is_down: bool = False) -> None:
@@ -94,9 +108,10 @@ def manager_removed_by_a_restore() -> None:
 
 
 def partition_heals() -> None:
-    world, _ = running_on("n3", data={"copies"})
+    """The failover has begun, so the task is replaced although its node returns in time."""
+    world, _ = running_on("n3", data={"copies", "failover"})
     world.cut("n3")
-    world.run(10)
+    world.run(5)
     world.heal("n3")
     world.run(60)
     assert set(world.containers().values()) == {"n3"}

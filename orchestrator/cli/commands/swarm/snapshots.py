@@ -1,4 +1,4 @@
-"""`swarmctl swarm snapshot save | inspect | restore`: saves the whole state of a swarm in a file, and restores it."""
+"""`swarmctl swarm snapshot save | inspect | restore` and `swarm resume`: the whole state of a swarm in a file."""
 
 from __future__ import annotations
 
@@ -11,16 +11,18 @@ from typing import Annotated, Any, BinaryIO
 
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument, ManagerLocked, SwarmError
+from swarm.feature_levels import RESTORED_LABEL
 from swarm.host import durable
 from swarm.host.process import run
 from swarm.host.python import python
 from swarm.names import SNAPSHOT_IMAGES_SUFFIX, some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
+from swarm.v1.types_pb2 import ClusterSpec
 
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.invocation import Managers, session
-from orchestrator.cli.swarm_settings import Advertise, DataPath, Listen, ask_for_key
+from orchestrator.cli.swarm_settings import Advertise, DataPath, Listen, ask_for_key, edit_cluster
 from orchestrator.client.session import Session
 from orchestrator.servers.upgrade.snapshots import ENCRYPTED, decryption
 
@@ -149,6 +151,7 @@ def restore(
     """Initialize a swarm on this host from a snapshot.
 
     This host becomes its only manager. Its workers find it at the address of one of the managers that they know.
+    On a new host, the swarm is on standby until `swarmctl swarm resume`.
     """
     client = session(context)
     caller = client.local()
@@ -182,6 +185,25 @@ def restore(
         "again. Remove these nodes with `swarmctl node rm`, then replace all certificates and tokens with "
         "`swarmctl swarm ca --rotate`."
     )
+    if restored.standby:
+        output.note(
+            "The swarm is on standby: it makes no backups, sends no notifications and orders no certificates. "
+            "Unless this is a rehearsal, run `swarmctl swarm resume`."
+        )
+
+
+def resume(context: typer.Context) -> None:
+    """End the standby of a restored swarm. Run this only if the original is gone for good.
+
+    The swarm then writes to the backup targets and file servers of the original, removes old backups, sends notifications and
+    orders certificates.
+    """
+
+    def end_standby(spec: ClusterSpec) -> None:
+        spec.labels.pop(RESTORED_LABEL, None)
+
+    before = edit_cluster(session(context).control(), end_standby)
+    output.line("Swarm resumed." if RESTORED_LABEL in before.labels else "The swarm is not on standby.")
 
 
 def _images_of(file: Path) -> Path:

@@ -14,6 +14,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import GetStatusRequest, NotifyRequest
 
+from orchestrator.identity.membership import require_cluster
 from orchestrator.notifications.notifier import LEADERLESS_DELAY, Notifier
 from orchestrator.notifications.settling import DEBOUNCE_DELAY
 from orchestrator.store import Update, copy_of
@@ -68,6 +69,14 @@ async def test_a_problem_is_notified_once_and_again_when_it_is_resolved(api: Api
     (message,) = await run_for(api, 500)
     assert message["text"] == "Swarm default: 🟢 over: node host1 is down"
     assert [each["kind"] for each in message["cleared"]] == ["down"]
+
+
+async def test_a_restored_swarm_does_not_notify_the_receiver_of_the_original(api: Api) -> None:
+    cluster = copy_of(require_cluster(api.snapshot))
+    cluster.spec.labels["swarm.restored"] = "true"
+    await api.transactions.commit([Update(cluster)])
+    await set_state(api, types.NODE_STATE_DOWN)
+    assert await run_for(api, 500) == []
 
 
 def another_leader(api: Api) -> Notifier:

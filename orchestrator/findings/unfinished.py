@@ -1,0 +1,30 @@
+"""Restores and deploys that the managers cannot finish without the operator."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.names import UNFINISHED_DEPLOY
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.findings.finding import CRITICAL, finding
+from orchestrator.store import Snapshot
+from orchestrator.store.standby import RESUME, is_on_standby
+
+
+def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    if is_on_standby(snapshot.cluster):
+        problem = (
+            "This restored swarm is on standby: it makes no backups, sends no notifications and orders no certificates"
+        )
+        yield finding("swarm", "", "standby", problem, f"in a rehearsal, leave it so; {RESUME}")
+    for service in sorted((each for each in snapshot.services if not each.removing), key=lambda each: each.spec.name):
+        name, stop = service.spec.name, service.restore_stop
+        if stop.volume and not stop.HasField("until"):
+            problem = f"is stopped until its lost volume {stop.volume} is restored"
+            advice = "if `swarmctl volume restore --restart` was interrupted, repeat it"
+            yield finding("service", name, "restore-unfinished", problem, advice, severity=CRITICAL)
+        elif UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
+            problem = "has no tasks until a deploy has replaced its network"
+            advice = "if `swarmctl stack deploy` was interrupted, repeat it"
+            yield finding("service", name, "deploy-unfinished", problem, advice, severity=CRITICAL)
