@@ -134,7 +134,7 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
         target=target,
         read_only=truth(given.get("readonly", "false"), f"{where} {text!r}:"),
         tmpfs_size_bytes=byte_count(given["tmpfs-size"], where) if "tmpfs-size" in given else 0,
-        tmpfs_mode=mode,
+        tmpfs_mode=mode or 0,
         tmpfs_mode_is_zero=mode == 0,
         tmpfs_uid=count(given.get("tmpfs-uid", "0"), where, MAX_UINT32),
         tmpfs_gid=count(given.get("tmpfs-gid", "0"), where, MAX_UINT32),

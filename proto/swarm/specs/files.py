@@ -35,7 +35,7 @@ def file_reference(text: str, where: str) -> types.FileReference:
         target=given.get("target", ""),
         uid=count(given.get("uid", "0"), where, MAX_UINT32),
         gid=count(given.get("gid", "0"), where, MAX_UINT32),
-        mode=mode,
+        mode=mode or 0,
         mode_is_zero=mode == 0,
     )
 
