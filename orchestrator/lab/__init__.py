@@ -3,7 +3,7 @@
 * `lab`: the operations behind `swarmctl lab`. `quickstart` builds on them.
 * `layout`: names, addresses and paths. `formation`: creates the swarm and joins the hosts.
 * `wiring`: namespaces, links, mounts and cgroups. `hosts`: the daemons. `registry`: the image registry.
-* `forwarder`: a port of 127.0.0.1 that leads to the proxies.
+* `disks`: disks that forget unsynced writes. `forwarder`: a port of 127.0.0.1 that leads to the proxies.
 
 The lab uses `swarmd` as an operator of real hosts would. It imports only `swarm` and `orchestrator.client`.
 """

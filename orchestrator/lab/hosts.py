@@ -29,6 +29,7 @@ from swarm.rpc.channels import open_local
 from swarm.v1 import node_pb2, node_pb2_grpc
 
 from orchestrator.lab import wiring
+from orchestrator.lab.disks import Disk
 from orchestrator.lab.layout import LabHost
 
 SOCKET_TIMEOUT = 300.0  # seconds in which a started daemon must respond; it is slow if many hosts share few cores
@@ -157,9 +158,9 @@ def process_with_argument(file: Path) -> int | None:
     return next((pid for pid in _pids() if str(file) in _read(f"/proc/{pid}/cmdline").split("\0")), None)
 
 
-async def power_off(host: LabHost) -> None:
+async def power_off(host: LabHost, disk: Disk | None = None) -> None:
     """Simulates a power loss. It kills every process and removes everything that a real host keeps in memory:
-    namespaces, mounts and the run directory. The disk stays."""
+    namespaces, mounts and the run directory. Its files stay, except for the unsynced writes to its own `disk`."""
     sockets: set[Path] = set()
     for _ in range(KILL_ROUNDS):
         alive = processes(host).all
@@ -173,6 +174,8 @@ async def power_off(host: LabHost) -> None:
         raise SwarmError(f"processes of {host.name} survive SIGKILL: {sorted(processes(host).all)}")
     for socket in sockets:
         socket.unlink(missing_ok=True)
+    if disk is not None:
+        await disk.cut_power()
     await wiring.unmount_below(host.run_directory, host.state_directory)
     await wiring.unwire_host(host)
     wiring.remove_cgroups(host.cgroup)

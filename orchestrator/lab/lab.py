@@ -20,6 +20,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.client import labs
 from orchestrator.lab import forwarder, hosts, registry, wiring
+from orchestrator.lab.disks import Disk
 from orchestrator.lab.formation import CALL_TIMEOUT, Say, ask_managers, errors_ungrouped, form_swarm, reasons
 from orchestrator.lab.layout import (
     RUN_ROOT,
@@ -106,6 +107,8 @@ def _subnets_of_labs() -> list[ipaddress.IPv4Network]:
 async def _power_on(layout: LabLayout, host: LabHost, log_level: str = "info") -> None:
     if await hosts.daemon_state(host) is not None:
         return
+    if layout.options.disks:
+        await Disk(host.state_directory).mount()
     await wiring.wire_host(layout, host)
     await hosts.start_daemon(host, log_level=log_level)
 
@@ -132,8 +135,12 @@ async def wait_ready(layout: LabLayout, names: set[str], timeout: float = READY_
 
 
 def hosts_with_state(layout: LabLayout) -> list[str]:
-    """The hosts whose disk has a manager's log. As long as there are any, the lab may contain data that its user needs."""
-    return [host.name for host in layout.hosts if (host.state_directory / "manager" / "raft").exists()]
+    """The hosts whose disk may have a manager's log. If there are any, the lab may contain data that its user needs."""
+    return [
+        host.name
+        for host in layout.hosts
+        if (host.state_directory / "manager" / "raft").exists() or Disk(host.state_directory).is_offline()
+    ]
 
 
 async def down(name: str, say: Say) -> None:
@@ -205,7 +212,10 @@ async def heal(layout: LabLayout, host: LabHost) -> None:
 async def kill(layout: LabLayout, host: LabHost) -> None:
     """Simulates a power loss of the host."""
     _require_powered(host)
-    await hosts.power_off(host)
+    disk = Disk(host.state_directory) if layout.options.disks else None
+    await hosts.power_off(host, disk)
+    if disk is not None:
+        await disk.mount()  # so that users can read its files and logs
 
 
 async def start(layout: LabLayout, host: LabHost) -> None:

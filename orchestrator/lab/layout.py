@@ -46,17 +46,18 @@ _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,20}")
 
 @dataclass(frozen=True)
 class LabOptions:
-    """How the hosts of a lab are connected. A lab keeps its options."""
+    """How the hosts of a lab are built and connected. A lab keeps its options."""
 
     encrypted: bool = False  # its swarm is created with encryption
     nat: int = 0  # the last workers, which are behind NAT
     random_ports: bool = False  # their routers choose a random outer port for each connection
     ipv6: bool = False  # the hosts have only IPv6 addresses
+    disks: bool = False  # each host has its own disk, which loses unsynced writes when the host is killed
 
     def flags(self) -> str:
         """The options as `lab up` takes them."""
         flags = {"--encrypted": self.encrypted, f"--nat {self.nat}": self.nat, "--nat-random-ports": self.random_ports}
-        flags["--ipv6"] = self.ipv6
+        flags |= {"--ipv6": self.ipv6, "--disks": self.disks}
         return " ".join(flag for flag, given in flags.items() if given)
 
 
@@ -199,7 +200,8 @@ class LabLayout:
             "name": self.name,
             "number": self.number,
             "registry": self.registry,
-            "options": asdict(self.options),
+            # Earlier releases refuse options that they do not know.
+            "options": {name: value for name, value in asdict(self.options).items() if value},
             "nodes": [{**asdict(host), "run_dir": str(host.run_directory)} for host in self.hosts],
         }
         # `swarmctl` uses the copy in /run. The other one survives a reboot.

@@ -436,9 +436,12 @@ def temporary_lab(
     nat: int = 0,
     random_ports: bool = False,
     ipv6: bool = False,
+    disks: bool = False,
 ) -> Iterator[TestLab]:
     """A new lab for the block, with a long heartbeat period. The keywords are those of `lab up`."""
-    options = LabOptions(encrypted=encrypted or nat > 0 or ipv6, nat=nat, random_ports=random_ports, ipv6=ipv6)
+    options = LabOptions(
+        encrypted=encrypted or nat > 0 or ipv6, nat=nat, random_ports=random_ports, ipv6=ipv6, disks=disks
+    )
     with lab_name() as name:
         new = TestLab(asyncio.run(lab.up(name, managers, workers, print, with_registry=with_registry, options=options)))
         new.swarmctl("swarm", "update", "--dispatcher-heartbeat", HEARTBEAT)

@@ -118,6 +118,9 @@ def up(
         bool,
         typer.Option("--nat-random-ports", help="The routers choose random ports, so those workers need a relay"),
     ] = False,
+    disks: Annotated[
+        bool, typer.Option("--disks", help="Give each host its own disk, which loses unsynced writes at `lab kill`")
+    ] = False,
 ) -> None:
     """Build a lab and form a swarm of it. If the lab exists, start its stopped hosts and daemons.
 
@@ -131,7 +134,9 @@ def up(
         managers = len(there.managers) if there is not None else DEFAULT_MANAGERS
     if workers is None:
         workers = len(there.hosts) - len(there.managers) if there is not None else DEFAULT_WORKERS
-    options = LabOptions(encrypted=encrypted or nat > 0 or ipv6, nat=nat, random_ports=random_ports, ipv6=ipv6)
+    options = LabOptions(
+        encrypted=encrypted or nat > 0 or ipv6, nat=nat, random_ports=random_ports, ipv6=ipv6, disks=disks
+    )
     with Reminders(output.line) as steps:
         building = lab.up(
             name, managers, workers, steps.begin, log_level=log_level, with_registry=not no_registry,
@@ -267,7 +272,9 @@ def heal(hosts: Hosts, name: Found = None) -> None:
 
 @app.command(short_help="Power off hosts; their disks are kept")
 def kill(hosts: Hosts, name: Found = None) -> None:
-    """Power off hosts: kills all their processes, and keeps their disks."""
+    """Power off hosts: kills all their processes, and keeps their disks.
+
+    In a lab from `lab up --disks`, they lose the writes that were not synced."""
     from orchestrator.lab import lab
 
     _to_each(name, hosts, lab.kill)
