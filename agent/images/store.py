@@ -18,7 +18,7 @@ import os
 import re
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, aclosing
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any
 from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
+from swarm.rpc.cancellation import carried_through
 from swarm.specs.platforms import also_runs
 from swarm.specs.references import parse_image_reference
 from swarm.v1 import system_pb2 as system
@@ -107,8 +108,7 @@ class BuildahImages:
         self.peers = Peers(self.storage, self._tls)
         self._pulls = Pulls(self._get_outside)
         self._fetches = Pulls(lambda wanted, _auth, on_stall: self.peers.obtain(wanted, None, on_stall))
-        # Held while an image is chosen and mounted for a container, so that it is not removed in between.
-        self._in_use_lock = asyncio.Lock()
+        self._in_use_lock = self.storage.in_use_lock
 
     # ------------------------------------------------------------------------------------------------- for containers
 
@@ -124,7 +124,7 @@ class BuildahImages:
         """See `ImageStore`. Does not ask the registry if the image is stored here."""
         wanted = self.storage.reference(reference)
         wanted = wanted.with_digest(digest) if digest else wanted
-        layers, _ = await self.storage.open()
+        layers = await self.storage.intact_layers()
         record = lookup.by_reference(layers, wanted)
         if record is None:
             if own:
@@ -171,9 +171,12 @@ class BuildahImages:
             return False
         return not await self._registries.refuses(source, login)
 
-    def holding(self) -> AbstractAsyncContextManager[None]:
+    @asynccontextmanager
+    async def holding(self) -> AsyncIterator[None]:
         """See `ImageStore`."""
-        return self.storage.prune_lock.shared()
+        await self.storage.intact_layers()
+        async with self.storage.prune_lock.shared():
+            yield
 
     async def mount(
         self, container_id: str, image: Image | None = None, *, owner: Owner = Owner.TASK, brief: bool = False
@@ -211,6 +214,7 @@ class BuildahImages:
             if container_id in users:
                 layers.record_use(image)
         await filesystems.remove(container_id)
+        await (await self.storage.integrity()).remove_dropped()
         for record in layers.records():
             if record.names and not record.visible_names:
                 await self._remove_kept(layers, filesystems, record)
@@ -276,18 +280,24 @@ class BuildahImages:
     # ------------------------------------------------------------------------------------------------------- for users
 
     async def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]:
-        """Pulls an image even if it is stored here. The last line is the image's id, `sha256:…`."""
+        """Pulls an image even if it is stored here, and so repairs it. The last line is the image's id, `sha256:…`."""
         wanted = self.storage.reference(reference)
-        layers, _ = await self.storage.open()
-        if await self._fetch_by_name(reference):
-            yield f"Got {wanted.familiar} from the swarm"
-        else:
-            async for step in self._pull_steps(wanted, auth):
-                if (step.line or step.problem) and not _BARE_ID.fullmatch(step.line):
-                    yield step.line or str(step.problem)
-        record = lookup.by_reference(layers, wanted)
-        if record is not None:
-            yield f"sha256:{record.id}"
+        layers = await self.storage.intact_layers()
+        integrity, earlier = await self.storage.integrity(), set(layers.complete())  # a pull reuses these unread
+        for may_repeat in (True, False):
+            if await self._fetch_by_name(reference):
+                yield f"Got {wanted.familiar} from the swarm"
+            else:
+                async for step in self._pull_steps(wanted, auth):
+                    if (step.line or step.problem) and not _BARE_ID.fullmatch(step.line):
+                        yield step.line or str(step.problem)
+            record = lookup.by_reference(layers, wanted)
+            if record is None:
+                return
+            if not may_repeat or await integrity.check_image(record, earlier):
+                yield f"sha256:{record.id}"
+                return
+            yield f"The stored files of {wanted.familiar} were damaged; getting them again"
 
     async def _pull_steps(self, wanted: Reference, auth: str) -> AsyncIterator[Step]:
         """Pulls. May try again with the host's login, and for the 32-bit architecture that this host also runs."""
@@ -315,6 +325,7 @@ class BuildahImages:
             async with aclosing(watched(output, wanted, partial(self._unreachable, wanted))) as steps:
                 async for step in steps:
                     yield step
+        await self.storage.sync()
 
     @cached_property
     def _registries(self) -> Registries:
@@ -430,8 +441,14 @@ class BuildahImages:
         """See `ImageStore`."""
         layers, _ = await self.storage.open()
         async with self._in_use_lock:  # a removal that has begun ends first
-            self.storage.holds.replace(*([id_.removeprefix("sha256:") for id_ in ids] for ids in (used, published)))
-            return {f"sha256:{record.id}" for record in layers.records()}.intersection(published)
+            held = ([id_.removeprefix("sha256:") for id_ in ids] for ids in (used, published))
+            await carried_through(asyncio.to_thread(self.storage.holds.replace, *held))
+        integrity = await self.storage.integrity()
+        await integrity.recover()
+        await integrity.check_held(self.storage.holds.published)
+        present = {f"sha256:{record.id}" for record in layers.records()}.intersection(published)
+        await integrity.sync()  # one may have just arrived
+        return present
 
     async def disk_usage(self) -> list[system.DiskUsage]:
         """See `ImageStore`."""
@@ -526,7 +543,7 @@ class BuildahImages:
                 for name in names or [""]
             }
         loaded: list[str] = []
-        layers, _ = await self.storage.open()
+        layers = await self.storage.intact_layers()
         async with self.storage.prune_lock.shared():
             for source, name in sources.items():
                 local = f"localhost/{name}"  # buildah's name for an image without a registry
@@ -543,6 +560,7 @@ class BuildahImages:
                     loaded.append(name)
                 elif record is not None:
                     loaded += record.names or (f"sha256:{record.id}",)
+            await self.storage.sync()
         return loaded
 
     async def _rename(self, layers: Layers, record: Record, name: str, owner: Record | None) -> None:
@@ -553,7 +571,7 @@ class BuildahImages:
 
     async def missing_layers(self, diff_ids: Sequence[str]) -> list[str]:
         """See `ImageStore`."""
-        layers, _ = await self.storage.open()
+        layers = await self.storage.intact_layers()
         stored = layers.sizes_by_digest()
         return [diff_id for diff_id in dict.fromkeys(diff_ids) if diff_id not in stored]
 
@@ -568,7 +586,7 @@ class BuildahImages:
             raise InvalidArgument("name at least one image to save")
         from agent.images import saving  # costs 1 MB, and few nodes need it
 
-        layers, _ = await self.storage.open()
+        layers = await self.storage.intact_layers()
         async with self.storage.prune_lock.shared():
             await saving.save(layers, references, self.storage.reference, archive)
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import IO
 
 from swarm.errors import FailedPrecondition
+from swarm.host import durable
 
 from agent.host import processes
 
@@ -100,7 +101,7 @@ def lock_state(state: Path) -> IO[str]:
     Raises FailedPrecondition with the process id of another daemon that holds the lock.
     """
     try:
-        state.mkdir(parents=True, exist_ok=True, mode=0o700)
+        durable.make_directory(state, 0o700)
         state.chmod(0o700)  # it holds output and volumes of containers, so only root may read it
         lock = (state / LOCK).open("a+")
     except OSError as error:

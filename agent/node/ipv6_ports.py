@@ -9,6 +9,8 @@ from __future__ import annotations
 import contextlib
 from pathlib import Path
 
+from swarm.host import durable
+
 FILE_NAME = "ipv6-ports"
 ON, OFF = "on", "off"
 
@@ -27,4 +29,4 @@ def store_default(state: Path) -> None:
     path, value = state / FILE_NAME, default(state)
     with contextlib.suppress(OSError):  # the disk is full; the next start decides again
         if not path.exists() or not path.stat().st_size:
-            path.write_text(f"{value}\n")
+            durable.write_atomically(path, f"{value}\n".encode(), 0o644)

@@ -8,6 +8,7 @@ import logging
 import shutil
 
 from swarm.errors import SwarmError
+from swarm.host import durable
 
 from agent.exec import sessions
 from agent.host.layout import Directories, Owner
@@ -65,4 +66,4 @@ async def wipe(parts: NodeParts) -> None:
         if path.is_dir():
             await asyncio.to_thread(shutil.rmtree, path, True)
         else:
-            path.unlink(missing_ok=True)
+            durable.remove(path)

@@ -10,7 +10,8 @@ from functools import partial
 from typing import Any
 
 import grpc
-from swarm.errors import DeadlineExceeded, InvalidArgument, NotFound, SwarmError
+from swarm.errors import DeadlineExceeded, InternalError, InvalidArgument, NotFound, SwarmError
+from swarm.rpc.cancellation import carried_through
 from swarm.rpc.limits import Slots
 from swarm.rpc.servers import RpcServer, current_peer, first_request
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse, FindImageRequest, FindImageResponse
@@ -62,6 +63,16 @@ class ImagePeersService:
             async with asyncio.timeout(WRITE_TIMEOUT):
                 await context.write(response)
 
+        async def send_layer(diff_id: str) -> None:
+            try:
+                async with aclosing(layer_archives.stream_layer(layers, diff_id, encode)) as pieces:
+                    async for piece in pieces:
+                        await send(FetchImageResponse(piece=piece))
+            except InternalError:
+                integrity = await storage.integrity()
+                await carried_through(integrity.check_layer(diff_id))  # the receiver may give up meanwhile
+                raise
+
         encode = partial(compressed, level=1)  # the fastest, because nodes have fast links
         receiver, storage, wanted = current_peer().name, self._peers.storage, await first_request(requests)
         await self._peers.tracker.authorize(receiver, wanted.digest)
@@ -75,9 +86,7 @@ class ImagePeersService:
                     for layer in (await first_request(requests)).layers:
                         if sizes.pop(layer, None) is None:
                             raise InvalidArgument("a requested layer is not one of this image, or was sent already")
-                        async with aclosing(layer_archives.stream_layer(layers, layer, encode)) as pieces:
-                            async for piece in pieces:
-                                await send(FetchImageResponse(piece=piece))
+                        await send_layer(layer)
         except TimeoutError:
             raise DeadlineExceeded("the receiver reads too slowly") from None
 

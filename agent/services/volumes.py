@@ -12,6 +12,7 @@ from typing import Any
 from swarm import volume_versions
 from swarm.clock import Clock
 from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.host import durable
 from swarm.names import is_volume_name
 from swarm.rpc.streams import first_of
 from swarm.v1 import control_pb2 as control
@@ -170,14 +171,19 @@ async def _fetch(
     """Puts the files of a backup or of the caller's archive into `directory / CONTENT`. Returns the archive's size."""
     from swarm.host.restic import Restic
 
-    content = directory / CONTENT
-    if not start.backup_id:
+    content, size = directory / CONTENT, 0
+    if start.backup_id:
+        await Restic(start.repository).restore(start.backup_id, directory)
+        if content.is_symlink() or not content.is_dir():
+            raise FailedPrecondition(f"{start.backup_id} is not a backup of a volume; choose another one")
+    else:
         content.mkdir(mode=0o755)
-        return await archive.unpack(_until_end(requests), content)
-    await Restic(start.repository).restore(start.backup_id, directory)
-    if content.is_symlink() or not content.is_dir():
-        raise FailedPrecondition(f"{start.backup_id} is not a backup of a volume; choose another one")
-    return 0
+        size = await archive.unpack(_until_end(requests), content)
+    try:
+        await durable.sync_trees(content)
+    except OSError as error:
+        raise disk_error(error, directory) from error
+    return size
 
 
 async def _until_end(requests: AsyncIterator[control.VolumeTransfer]) -> AsyncIterator[bytes]:

@@ -41,7 +41,7 @@ from agent.runtime.interface import ContainerPhase, ContainerState
 from agent.standalone import restarts
 from agent.standalone.attach import AttachClients
 from agent.standalone.launch import StandaloneLaunch
-from agent.standalone.records import Records
+from agent.standalone.records import Records, must_sync
 
 log = logging.getLogger(__name__)
 
@@ -86,7 +86,7 @@ class StandaloneController:
                 setattr(record, name, value)
         self.networks.remember(record)
         try:
-            self._records.write(record)
+            self._records.write(record, safely=must_sync(self.record, record))
         except ResourceExhausted as error:
             if self._saving is None or self._saving.done():
                 log.warning("%s; trying again", error)
@@ -96,7 +96,7 @@ class StandaloneController:
     async def _save_later(self) -> None:
         while self.record.state != REMOVING:
             with suppress(ResourceExhausted):
-                self._records.write(self.record)
+                self._records.write(self.record, safely=True)
                 return
             await self.backends.sleep(SAVE_PERIOD)
 

@@ -1,19 +1,35 @@
-"""The records of standalone containers: STATE/engine/containers/ID/record, a `LocalContainer`."""
+"""The records of standalone containers: STATE/engine/containers/ID/record, a `LocalContainer`.
+
+Exits, restarts and health checks are too frequent to wait for the disk. So a power cut may leave the record empty, and
+`record.synced` keeps the last one that was synced.
+"""
 
 from __future__ import annotations
 
 import logging
-import os
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
 from swarm.errors import ResourceExhausted, is_host_exhausted
+from swarm.host import durable
 from swarm.v1.containers_pb2 import LocalContainer
 
+from agent.containers.events import REMOVING
 from agent.host.disk import disk_error
 from agent.host.layout import Directories, Owner
 
 log = logging.getLogger(__name__)
+
+_SYNCED = ".synced"
+
+
+def must_sync(old: LocalContainer, new: LocalContainer) -> bool:
+    """Whether a user asked for this change, and it matters after a boot."""
+
+    def lasting(record: LocalContainer) -> object:
+        return record.name, record.spec, record.stopped, record.HasField("started_at"), record.state == REMOVING
+
+    return not new.spec.auto_remove and lasting(old) != lasting(new)
 
 
 class Records:
@@ -30,14 +46,16 @@ class Records:
     def write(self, container: LocalContainer, *, safely: bool = False) -> None:
         """Replaces the record in one step. With `safely` it also survives a power failure. Raises ResourceExhausted."""
         path = self._path(container.id)
-        temporary = path.with_suffix(".new")
+        temporary, synced = path.with_suffix(".new"), path.with_suffix(_SYNCED)
         try:
-            with temporary.open("wb") as stream:
-                stream.write(container.SerializeToString())
-                if safely:
-                    stream.flush()
-                    os.fsync(stream.fileno())
-            temporary.replace(path)
+            if safely:
+                durable.write_atomically(path, container.SerializeToString())
+                synced.unlink(missing_ok=True)
+                synced.hardlink_to(path)
+                durable.sync(path.parent, self._directory)
+            else:
+                temporary.write_bytes(container.SerializeToString())
+                temporary.replace(path)
         except OSError as error:
             raise ResourceExhausted(f"the record of container {container.name} cannot be written: {error}") from error
 
@@ -50,7 +68,7 @@ class Records:
         found = []
         for path in sorted(self._directory.glob("*/record")):
             try:
-                found.append(LocalContainer.FromString(path.read_bytes()))
+                found.append(LocalContainer.FromString(path.read_bytes() or path.with_suffix(_SYNCED).read_bytes()))
             except (OSError, DecodeError) as error:
                 if is_host_exhausted(error):
                     raise

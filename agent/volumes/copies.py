@@ -180,6 +180,7 @@ class CopyStore:
                 exchange(incoming, complete)
             else:
                 incoming.rename(complete)
+            await asyncio.to_thread(durable.sync, place)
         except OSError as error:
             raise disk_error(error, place) from error
         try:

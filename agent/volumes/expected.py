@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition
+from swarm.host import durable
 
 
 class ExpectedVolumes:
@@ -27,7 +28,7 @@ class ExpectedVolumes:
     def discard(self, name: str) -> bool:
         """Allows the volume to be created empty. Returns whether it was expected. Raises OSError."""
         found = (self._directory / name).exists()
-        (self._directory / name).unlink(missing_ok=True)
+        durable.remove(self._directory / name)
         return found
 
     def missing(self, present: Collection[str]) -> list[str]:

@@ -26,9 +26,11 @@ from weakref import WeakValueDictionary
 from google.protobuf.message import DecodeError
 from swarm.clock import timestamp
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
+from swarm.host import durable
 from swarm.host.process import run
 from swarm.names import SINGLE_WRITER_LABEL
 from swarm.pulse import Pulse
+from swarm.rpc.cancellation import carried_through
 from swarm.specs.volumes import binds, is_single_writer
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
@@ -266,6 +268,7 @@ class VolumeStore:
                 self._used_file(name).unlink(missing_ok=True)
                 self._standalone_marker(name).unlink(missing_ok=True)
                 await self.swarm.stop_copying(name)
+                await asyncio.to_thread(durable.sync, self._directory)
             self.swarm.changed()
             return size
 
@@ -306,13 +309,14 @@ class VolumeStore:
             )
 
     def replace(self, name: str, content: Path) -> None:
-        """Replaces a volume with the directory `content`, in one step. The caller holds the volume with `at_rest`.
+        """Replaces a volume with the synced directory `content`, in one step. The caller holds the volume with `at_rest`.
         Afterwards, the old content is in `content`."""
         if self.path(name).exists():
             exchange(content, self.path(name))
+            durable.sync(self._directory, content.parent)
         else:
             self._write_spec(types.VolumeSpec(name=name))
-            content.rename(self.path(name))
+            durable.rename(content, self.path(name))
         self._touch(name)
         self._expect(name)
 
@@ -321,13 +325,13 @@ class VolumeStore:
         spec = self._spec(name)
         spec.name = new
         self._write_spec(spec)
-        self.path(name).rename(self.path(new))
+        durable.rename(self.path(name), self.path(new))
         self._spec_file(name).unlink(missing_ok=True)
         self.history.forget(name)
 
     def keep(self, name: str, content: Path) -> None:
         """Creates a volume from the directory `content`. Raises OSError, also if a volume of this name has files."""
-        content.rename(self.path(name))
+        durable.rename(content, self.path(name))
         self._write_spec(types.VolumeSpec(name=name))
 
     def scratch(self) -> AbstractAsyncContextManager[Path]:
@@ -411,18 +415,16 @@ class VolumeStore:
                 )
 
     def _spec(self, name: str) -> types.VolumeSpec:
-        try:
-            return types.VolumeSpec.FromString(self._spec_file(name).read_bytes())
-        except (FileNotFoundError, DecodeError):
-            return types.VolumeSpec(name=name)  # an earlier release created it
+        """An earlier release may have written no file, or one that a power cut left empty."""
+        spec = types.VolumeSpec()
+        with suppress(FileNotFoundError, DecodeError):
+            spec = types.VolumeSpec.FromString(self._spec_file(name).read_bytes())
+        spec.name = name
+        return spec
 
     def _write_spec(self, spec: types.VolumeSpec) -> None:
-        self._directory.mkdir(parents=True, exist_ok=True)
-        try:
-            self._spec_file(spec.name).write_bytes(spec.SerializeToString())
-        except OSError:
-            self._spec_file(spec.name).unlink(missing_ok=True)  # a full disk leaves an empty file
-            raise
+        durable.make_directory(self._directory)
+        durable.write_atomically(self._spec_file(spec.name), spec.SerializeToString())
 
     async def _create(self, spec: types.VolumeSpec, image: Path | None, *, standalone: bool) -> None:
         if binds(spec):
@@ -432,12 +434,15 @@ class VolumeStore:
             content.mkdir(mode=0o755)
             if image is not None:
                 await _copy(image, content)
-            self._write_spec(spec)
+                if not spec.name.startswith("anonymous."):  # those of tasks do not outlive a boot
+                    await durable.sync_trees(content)
+            await carried_through(asyncio.to_thread(self._write_spec, spec))
             if (lost := self.history.read(spec.name)) is not None and lost.version.branches:
                 self.history.forget(spec.name)  # its files were deleted, and the new ones must not pass for them
             if standalone and _REPORTED.fullmatch(spec.name):
                 self._standalone_marker(spec.name).touch()
             content.rename(self.path(spec.name))
+            await asyncio.to_thread(durable.sync, self._directory)
 
     async def _mount(self, name: str, image: Path | None) -> None:
         """Mounts a volume that has options, unless it is mounted already. Then fills it from the image if it is empty."""
@@ -472,6 +477,8 @@ class VolumeStore:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 with path.open("a") as stream:
                     stream.write(f"{name}\n")
+                if file == _USED and self.is_standalone(container_id):  # or a prune after a power cut takes the volume
+                    durable.sync(path, path.parent)
 
     def _used_by(self, container_id: str, file: str = _USED) -> set[str]:
         try:

@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 from swarm.addresses import join_address
 from swarm.clock import Clock
 from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument
-from swarm.host.durable import write_atomically
+from swarm.host import durable
 from swarm.ids import IdSource
 from swarm.v1 import store_pb2, types_pb2
 
@@ -66,7 +66,7 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
     )
     keys = new_key_and_request(options.hostname)
     chain = authority.issue_node(keys.csr_pem, node_id, types_pb2.NODE_ROLE_MANAGER, now=clock.wall())
-    paths.manager.mkdir(parents=True, exist_ok=True, mode=0o700)
+    durable.make_directory(paths.manager, 0o700)
     write_bootstrap(paths.bootstrap, changes)
     paths.certificates.write(keys.key_pem, chain, authority.certificate_pem)
     return {"node_id": node_id, "cluster_id": cluster_id}
@@ -84,7 +84,7 @@ def _read_spec(path: Path | None) -> types_pb2.ClusterSpec:
 def write_bootstrap(path: Path, changes: Sequence[Change]) -> None:
     """Writes the first transaction to a file of mode 0600."""
     command = store_pb2.Command(request_id=BOOTSTRAP_REQUEST, actions=[to_action(change) for change in changes])
-    write_atomically(path, command.SerializeToString(), 0o600)
+    durable.write_atomically(path, command.SerializeToString(), 0o600)
 
 
 def read_bootstrap(path: Path) -> list[Change] | None:

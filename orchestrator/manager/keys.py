@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.host.durable import write_atomically
+from swarm.host import durable
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 
 from orchestrator.manager.options import ManagerPaths
@@ -139,7 +139,7 @@ class ManagerKeys:
             self._keep(replace(self._locked, tls=TlsMaterial(key_pem, certificate_pem, ca_pem)))
 
     def _keep(self, locked: _Locked) -> None:
-        write_atomically(self._paths.certificates.locked_manager, locked.sealed())
+        durable.write_atomically(self._paths.certificates.locked_manager, locked.sealed())
         self._locked = locked
 
     @property
@@ -170,14 +170,14 @@ class ManagerKeys:
         if agent is not None:
             certificates.write(agent.key, agent.certificate, agent.ca)
             certificates.forget_former()
-        self._paths.data_key.unlink(missing_ok=True)
+        durable.remove(self._paths.data_key)
 
     def unlock(self) -> None:
         """Stores the keys in plain form again."""
         locked, certificates = self._locked, self._paths.certificates
         if locked is None:
             return
-        write_atomically(self._paths.data_key, locked.data_key)
+        durable.write_atomically(self._paths.data_key, locked.data_key)
         certificates.write(locked.tls.key, locked.tls.certificate, locked.tls.ca)
-        certificates.locked_manager.unlink(missing_ok=True)
+        durable.remove(certificates.locked_manager)
         self._locked = None

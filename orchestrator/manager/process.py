@@ -22,8 +22,7 @@ from functools import partial
 from swarm.addresses import join_address
 from swarm.clock import SystemClock
 from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
-from swarm.host import footprint
-from swarm.host.durable import write_atomically
+from swarm.host import durable, footprint
 from swarm.host.labs import in_lab
 from swarm.identity.peers import Peer, Role, check_authority, check_not_revoked
 from swarm.identity.tokens import new_secret
@@ -173,7 +172,7 @@ class Manager:
 
     def _make_consensus(self) -> RaftNode:
         paths = self._options.paths
-        paths.raft.mkdir(parents=True, exist_ok=True, mode=0o700)
+        durable.make_directory(paths.raft, 0o700)
         if not is_bootstrapping(paths) and not any(paths.raft.iterdir()) and not self._options.join:
             raise FailedPrecondition(
                 f"{paths.raft} is empty, so this manager needs the address of another one to become a member (--join)"
@@ -390,7 +389,7 @@ class Manager:
         self._stop.set()
         if isinstance(failure, HistoryCut):  # permanent, so that the managers left behind cannot form a majority again
             try:
-                write_atomically(self._options.paths.superseded, f"{failure}\n".encode())
+                durable.write_atomically(self._options.paths.superseded, f"{failure}\n".encode())
             except OSError as error:  # after its next start, the other managers refuse it again
                 log.error("cannot record that this manager was superseded: %s", error)
 

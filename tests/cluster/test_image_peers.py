@@ -288,13 +288,81 @@ async def test_a_full_disk_is_noticed_before_the_transfer(swarm: Swarm) -> None:
 
 
 async def test_a_damaged_layer_is_not_passed_on(swarm: Swarm) -> None:
-    digest, _ = await swarm.published("a")
+    digest, (a,) = await swarm.published("a")
     for path in (swarm.base / "a/state/images").rglob("version"):
         path.write_text("bad")
     b = await swarm.needing("b", digest)
     with pytest.raises(Unavailable, match=r"image web:1 is only on nodes .* a did not deliver it .* is damaged"):
         await b.ensure("web:1", digest, own=True)
     assert swarm.leftovers("b") == []
+    assert not await a.keep(used=[digest], published=[digest])
+
+
+def forget_checks(images: BuildahImages) -> None:
+    """Makes the store one that an earlier release wrote."""
+    (images.directory / "swarm-synced").unlink(missing_ok=True)
+
+
+@pytest.mark.parametrize(
+    "emptied", ["overlay/*/diff/big", "overlay/*/link", "overlay/*/lower", "*-layers/*.gz", "*-images/*/=*"]
+)
+async def test_an_image_that_an_earlier_release_left_damaged_is_fetched_again(swarm: Swarm, emptied: str) -> None:
+    digest, _ = await swarm.published("a")
+    earlier = swarm.store("b")
+    await swarm.add(earlier, "web:1", BASE, TOP)
+    files = list(earlier.directory.glob(emptied))
+    other = await swarm.add(earlier, "other", OTHER)
+    for path in files:
+        path.write_bytes(b"")
+    forget_checks(earlier)
+
+    b = await swarm.needing("b", digest)
+    assert await b.keep(used=[], published=[digest, other]) == {other}
+    root = await b.mount("task", await b.ensure("web:1", digest, own=True))
+    assert (root / "link").stat().st_size == 3 << 20
+    assert await b.keep(used=[], published=[digest]) == {digest}
+
+
+async def test_a_restarted_holder_notices_that_a_synced_file_is_gone(swarm: Swarm) -> None:
+    digest, (a,) = await swarm.published("a")
+    assert await swarm.store("a").keep(used=[], published=[digest]) == {digest}
+    next(a.directory.rglob("version")).unlink()
+    assert not await swarm.store("a").keep(used=[], published=[digest])
+
+
+async def test_a_pull_repairs_an_image_and_its_running_containers_keep_their_files(swarm: Swarm) -> None:
+    digest, _ = await swarm.published("a")
+    b = await swarm.needing("b", digest)
+    running = await b.mount("running", await b.ensure("web:1", digest, own=True))
+    next(b.directory.rglob("version")).write_bytes(bytes(3))
+
+    assert (await lines(b.pull("web:1")))[-1] == digest
+    assert (await b.mount("new", await b.ensure("web:1")) / "version").read_text() == "one"
+    assert len((running / "big").read_bytes()) == 3 << 20
+    await b.discard("running")
+    assert len(list(b.directory.rglob("big"))) == 1
+
+
+async def test_a_damaged_layer_of_an_interrupted_pull_is_not_reused(swarm: Swarm) -> None:
+    earlier = swarm.store("a")
+    await swarm.add(earlier, "web", OTHER)
+    (earlier.directory / "overlay-images/images.json").write_text("[]")
+    next(earlier.directory.rglob("version")).write_bytes(b"")
+    forget_checks(earlier)
+
+    a = swarm.store("a")
+    await swarm.add(a, "localhost/web", OTHER)
+    assert (await a.mount("task", await a.ensure("localhost/web")) / "version").read_text() == "two"
+
+
+@pytest.mark.parametrize(
+    "files", [{"a": b"long", "./a": b"1"}, {"a/b": b"1", "a": b"2"}, {".wh.a": b"1", "b": b"2"}, {}]
+)
+async def test_a_layer_whose_archive_differs_from_its_files_is_not_damaged(swarm: Swarm, files: dict) -> None:
+    a = await swarm.node("a", NODE_ROLE_MANAGER)
+    image_id = await swarm.add(a, "web:1", layer(files))
+    swarm.world.publish("web:1", ["a"], 1, **{NATIVE: image_id})
+    assert (await lines(a.pull("web:1")))[-1] == image_id
 
 
 async def test_links_in_a_layer_do_not_lead_to_files_of_the_host(swarm: Swarm) -> None:

@@ -12,7 +12,7 @@ import logging
 import secrets
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, aclosing
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,6 +21,7 @@ from swarm.rpc.cancellation import carried_through
 from swarm.v1.builds_pb2 import BuildOptions, BuildOutput
 
 from agent.host import mounting
+from agent.host.boot import boot_id
 from agent.host.disk import disk_error, remove_tree
 from agent.host.mounting import OverlayMounter
 from agent.images.build.cache import BuildCache
@@ -58,8 +59,8 @@ class Builder:
         self._store = store
         self._work = state_dir.resolve() / "build-work"
         self._namespaces = run_dir / "builds"
-        self.cache = BuildCache(state_dir / "build-cache", max_bytes=cache_bytes)
-        self.contexts = KeptContexts(state_dir / "build-contexts")
+        self.cache = BuildCache(state_dir / "build-cache", max_bytes=cache_bytes, boot_id=partial(boot_id, run_dir))
+        self.contexts = KeptContexts(state_dir / "build-contexts", boot_id=partial(boot_id, run_dir))
         self._containers = StepContainers(state_dir, cgroup_parent, apparmor_profile)
         self._networks = BuildNetworks(self._namespaces)
         self.repair_networks = self._networks.repair

@@ -31,7 +31,6 @@ from agent.host.disk import remove_tree, tree_sizes
 from agent.images.build.retention import CACHE_MOUNT, size_limit, to_remove
 from agent.images.interface import CacheRecord
 
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _MEASURED_AT_ONCE = 200
 
@@ -68,7 +67,7 @@ class BuildCache:
         *,
         max_bytes: int = 0,
         now: Callable[[], float] = time.time,
-        boot_id: Callable[[], str] = _BOOT_ID.read_text,
+        boot_id: Callable[[], str],
     ) -> None:
         self._directory = directory
         self._max_bytes = max_bytes
@@ -94,7 +93,7 @@ class BuildCache:
         for entry in reversed(self._entries.values()):
             if entry.key == key and not (unused and entry.users):
                 if entry.type == CACHE_MOUNT:  # the step will change it
-                    (entry.directory / "synced").unlink(missing_ok=True)
+                    durable.remove(entry.directory / "synced")
                     entry.synced = False
                     self._write(entry)
                 entry.users += 1

@@ -32,7 +32,7 @@ async def export_image(
     progress: Progress,
 ) -> BuildResult:
     """Packs only the layers that the store lacks. Raises SwarmError and OSError."""
-    layers, _ = await storage.open()
+    layers = await storage.intact_layers()
     with progress.step("exporting to image") as report:
         async with storage.prune_lock.shared():
             stored = layers.sizes_by_digest()

@@ -86,7 +86,7 @@ class Peers:
 
     async def obtain(self, wanted: Reference, origin: Origin | None, on_stall: OnStall) -> None:
         """Stores an image under its name with the digest. Without an `origin`, it is one of the swarm's own."""
-        await self.storage.open()
+        await self.storage.intact_layers()
         async with self.storage.prune_lock.shared(), contextlib.AsyncExitStack() as stack:
             sources = _Sources(self, wanted, origin, stack)
             subject = f"image {wanted if origin else wanted.familiar}"

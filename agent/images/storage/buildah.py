@@ -24,7 +24,7 @@ from swarm.errors import (
     ResourceExhausted,
     SwarmError,
 )
-from swarm.host.durable import write_atomically
+from swarm.host import durable
 from swarm.host.process import kill_group, missing_program
 from swarm.identity.peers import TlsFiles
 
@@ -130,7 +130,7 @@ class Buildah:
         path = self._configuration / f"auth-{secrets.token_hex(16)}.json"
         with _as_swarm_error(path):
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            write_atomically(path, json.dumps(logins).encode())
+            durable.write_atomically(path, json.dumps(logins).encode())
         try:
             yield ["--authfile", str(path)]
         finally:
@@ -152,7 +152,14 @@ class Buildah:
     ) -> str:
         """Runs buildah to completion and returns its stdout. If it fails, raises the error from `to_error`."""
         output = self.lines(driver, words, subject, timeout=timeout, only_stdout=True, to_error=to_error)
-        return "\n".join([line async for line in output])
+        printed = "\n".join([line async for line in output])
+        await self.sync_lists(driver)
+        return printed
+
+    async def sync_lists(self, driver: str) -> None:
+        """buildah syncs its lists of images and layers, but not the renames that put them in place."""
+        with _as_swarm_error(self._root):
+            await asyncio.to_thread(durable.sync, *self._root.glob(f"{driver}-*"), self._root)
 
     async def lines(
         self,
@@ -295,7 +302,7 @@ def _write_once(path: Path, text: str) -> None:
     with _as_swarm_error(path):
         if not path.exists() or path.read_text() != text:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            write_atomically(path, text.encode())
+            durable.write_atomically(path, text.encode())
 
 
 @contextlib.contextmanager

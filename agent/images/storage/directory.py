@@ -11,12 +11,14 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from swarm.errors import InvalidArgument, SwarmError
+from swarm.host import durable
 from swarm.identity.peers import TlsFiles
 
 from agent.host import disk
 from agent.images.reference import Reference, parse
 from agent.images.registry.credentials import Logins
 from agent.images.storage.buildah import Buildah
+from agent.images.storage.integrity import Integrity
 from agent.images.storage.layers import Layers
 from agent.images.storage.marks import GivenNames, Holds
 from agent.images.storage.pruning import PruneLock
@@ -41,6 +43,8 @@ class Storage:
         self.buildah = Buildah(self.directory, run_dir / "images", tls)
         self.logins = Logins()
         self.prune_lock = PruneLock()
+        # Held while an image is chosen and mounted for a container, so that it is not removed in between.
+        self.in_use_lock = asyncio.Lock()
         self.holds = Holds(state_dir / "images-held")
         self._given_names = GivenNames(state_dir / "images-named")
         self._rootfs_directory = state_dir / "rootfs"
@@ -48,6 +52,7 @@ class Storage:
         self._default_registry = default_registry
         self._prepare = prepare
         self._store: tuple[Layers, RootFilesystems] | None = None
+        self._integrity: Integrity | None = None
         self._opening = asyncio.Lock()
         self._image_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -83,9 +88,9 @@ class Storage:
         async with self._opening:
             if self._store is None:
                 try:
-                    self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+                    durable.make_directory(self.directory, 0o700)
                     for directory in (self._rootfs_directory, self._standalone_directory):
-                        directory.mkdir(parents=True, exist_ok=True, mode=0o711)
+                        durable.make_directory(directory, 0o711)
                 except OSError as error:
                     raise disk_error(error, self.directory) from error
                 self.buildah.forget_logins()
@@ -93,6 +98,20 @@ class Storage:
                 layers = Layers(self.directory, await choose_driver(self.directory, self._rootfs_directory))
                 self._store = layers, RootFilesystems(self._rootfs_directory, layers, self._standalone_directory)
             return self._store
+
+    async def integrity(self) -> Integrity:
+        opened = await self.open()
+        self._integrity = self._integrity or Integrity(*opened, self.in_use_lock)
+        return self._integrity
+
+    async def intact_layers(self) -> Layers:
+        """Use this instead of `open` before you rely on stored files or add some. The first call may take a while."""
+        await (await self.integrity()).recover()
+        return (await self.open())[0]
+
+    async def sync(self) -> None:
+        """Call this before a new image is acknowledged."""
+        await (await self.integrity()).sync()
 
     async def stream(
         self,
@@ -103,7 +122,7 @@ class Storage:
         directory: Path | None = None,
     ) -> AsyncGenerator[str, None]:
         """Runs a buildah command and yields its output. No images are pruned meanwhile."""
-        layers, _ = await self.open()
+        layers = await self.intact_layers()
         output = self.buildah.lines(
             layers.driver,
             words,
@@ -114,6 +133,7 @@ class Storage:
         async with self.prune_lock.shared(), aclosing(output) as lines:
             async for line in lines:
                 yield line
+            await self.buildah.sync_lists(layers.driver)
 
     @contextmanager
     def scratch(self) -> Iterator[Path]:

@@ -44,7 +44,7 @@ async def _add(
     names: Sequence[Reference],
     documents: Sequence[bytes],
 ) -> str:
-    layers, _ = await storage.open()
+    layers = await storage.intact_layers()
     image_id = sha256(config).hexdigest()
     subject = f"image {names[0] if names else image_id[:12]}"
     is_new = layers.by_id(image_id) is None
@@ -58,6 +58,7 @@ async def _add(
             words = ["pull", "--quiet", *storage.buildah.policy_options(), f"oci:{layout}"]
             async for _ in storage.stream(words, subject, PULL_TIMEOUT, directory=scratch):
                 pass
+    await storage.sync()
     record = layers.by_id(image_id)
     new = [name for name in names if record is None or name.pullable not in record.names]
     tags, pins = [name.pullable for name in new if not name.digest], [name.pullable for name in new if name.digest]

@@ -18,9 +18,10 @@ import os
 import stat
 import zlib
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 from hashlib import sha256
 from pathlib import Path
+from typing import NamedTuple
 
 from swarm.errors import InternalError, NotFound
 from swarm.images.documents import digest_of
@@ -32,6 +33,11 @@ from agent.images.storage.layers import Layers, Record
 
 PIECE_BYTES = 1 << 20
 _FILE_ENTRY = 1  # tar-split's type of a line
+
+
+class Member(NamedTuple):
+    name: bytes
+    size: int
 
 
 def configuration(layers: Layers, image_id: str) -> bytes:
@@ -64,7 +70,7 @@ def read_layer(layers: Layers, diff_id: str) -> Generator[bytes, None, None]:
     damaged = f"the layer {diff_id[7:19]} is damaged on this node; remove its image and get it again"
     checksum, waiting = sha256(), bytearray()
     try:
-        for part in _parts(layers.tar_split(layer), layers.own_files(layer)):
+        for part in parts(layers.tar_split(layer), layers.own_files(layer)):
             checksum.update(part)
             waiting += part
             while len(waiting) > PIECE_BYTES:
@@ -87,17 +93,28 @@ async def stream_layer(
             yield piece
 
 
-def _parts(tar_split: Path, files: Path) -> Iterator[bytes]:
-    with ExitStack() as opened:
-        root = os.open(files, os.O_PATH | os.O_DIRECTORY)
-        opened.callback(os.close, root)
-        for line in opened.enter_context(gzip.open(tar_split)):
-            entry = json.loads(line)
+def entries(tar_split: Path) -> Iterator[bytes | Member]:
+    """Yields the raw bytes of an archive, and its members in place of their contents."""
+    with gzip.open(tar_split) as lines:
+        for entry in map(json.loads, lines):
             if entry["type"] != _FILE_ENTRY:
                 yield base64.b64decode(entry["payload"] or "")
-            elif entry.get("size"):
-                name = base64.b64decode(entry["name_raw"]) if "name_raw" in entry else entry["name"].encode()
-                yield from _content(root, name, entry["size"])
+            else:
+                name = base64.b64decode(entry["name_raw"]) if "name_raw" in entry else entry.get("name", "").encode()
+                yield Member(name, entry.get("size", 0))
+
+
+def parts(tar_split: Path, files: Path) -> Iterator[bytes]:
+    """Yields the archive without checking it."""
+    root = os.open(files, os.O_PATH | os.O_DIRECTORY)
+    try:
+        for entry in entries(tar_split):
+            if isinstance(entry, bytes):
+                yield entry
+            elif entry.size:
+                yield from _content(root, entry.name, entry.size)
+    finally:
+        os.close(root)
 
 
 def _content(root: int, name: bytes, size: int) -> Iterator[bytes]:

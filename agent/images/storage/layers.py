@@ -60,12 +60,25 @@ class Record:
         return own or any(name.endswith(f"@{digest}") for name in self.names)
 
 
+@dataclass(frozen=True)
+class Layer:
+    """One layer of the store."""
+
+    id: str
+    parent: str
+    diff_id: str
+    size: int  # of its uncompressed archive
+    key: str  # unlike the id, it changes if the layer is removed and stored again
+
+
 class Layers:
     """Reads the store in `root` (buildah's --root). `driver` is overlay or vfs."""
 
     def __init__(self, root: Path, driver: str) -> None:
         self.root = root
         self.driver = driver
+        self.image_list = self._images_directory / "images.json"
+        self.layer_list = root / f"{driver}-layers" / "layers.json"
         self._images: tuple[tuple[int, int, int], list[Record]] | None = None
 
     @property
@@ -74,7 +87,7 @@ class Layers:
 
     def records(self) -> list[Record]:
         """Returns all images. They are cached until the file changes."""
-        path = self._images_directory / "images.json"
+        path = self.image_list
         try:
             status = path.stat()
             stamp = (status.st_ino, status.st_mtime_ns, status.st_size)
@@ -243,8 +256,15 @@ class Layers:
 
     def with_diff_id(self, diff_id: str) -> str:
         """Returns the id of a complete layer that was made from this archive, or ""."""
-        complete = (entry for entry in self._layer_entries() if not entry.get("flags", {}).get("incomplete"))
-        return next((str(entry["id"]) for entry in complete if entry.get("diff-digest") == diff_id), "")
+        return next((layer.id for layer in self.complete() if layer.diff_id == diff_id), "")
+
+    def complete(self) -> list[Layer]:
+        """Returns the layers that buildah has finished."""
+        return [_layer(entry) for entry in self._layer_entries() if not entry.get("flags", {}).get("incomplete")]
+
+    def layer_directory(self, layer: str) -> Path:
+        """Returns the directory with all that the driver stores for the layer."""
+        return self.root / "overlay" / layer if self.driver == "overlay" else self.tree(layer)
 
     def tar_split(self, layer: str) -> Path:
         return self.root / f"{self.driver}-layers" / f"{layer}.tar-split.gz"
@@ -254,7 +274,7 @@ class Layers:
         return self.root / "overlay" / layer / "diff" if self.driver == "overlay" else self.tree(layer)
 
     def _layer_entries(self) -> list[dict[str, Any]]:
-        path = self.root / f"{self.driver}-layers" / "layers.json"
+        path = self.layer_list
         try:
             return [entry for entry in json.loads(path.read_bytes() or b"[]") if entry["id"]]
         except FileNotFoundError:
@@ -301,6 +321,11 @@ def _unreadable(path: Path, error: Exception) -> InternalError:
 
 def _damaged(image_id: str, reason: object) -> InternalError:
     return InternalError(f"the image {image_id[:12]} is damaged; remove and pull it again: {reason}")
+
+
+def _layer(entry: dict[str, Any]) -> Layer:
+    size, key = int(entry.get("diff-size", 0)), f"{entry['id']}@{entry.get('created')}"
+    return Layer(entry["id"], entry.get("parent", ""), entry.get("diff-digest", ""), size, key)
 
 
 def _record(entry: dict[str, Any], pinned: tuple[str, ...]) -> Record:

@@ -8,6 +8,8 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Any
 
+from swarm.host import durable
+
 from agent.host.disk import text_or_empty
 
 log = logging.getLogger(__name__)
@@ -65,10 +67,8 @@ def _read(path: Path) -> dict[str, Any]:
 
 def _write(path: Path, content: dict[str, Any]) -> bool:
     """Returns False if that failed. A full disk must not stop the removal of images."""
-    unfinished = path.with_suffix(".new")
     try:
-        unfinished.write_text(json.dumps(content))
-        unfinished.replace(path)
+        durable.write_atomically(path, json.dumps(content).encode())
     except OSError as error:
         log.warning("cannot write %s: %s", path, error.strerror)
         return False

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from hashlib import sha256
 from pathlib import Path
 
-from swarm.host.durable import write_atomically
+from swarm.host import durable
 
 _DIRECTORY = "swarm"
 
@@ -33,7 +33,7 @@ def documents(image: Path) -> list[Path]:
 def write(image: Path, pins: Sequence[str], new_documents: Iterable[bytes] = ()) -> None:
     """Replaces the image's pins. They come last, so that no pin lacks its documents after a crash. Raises OSError."""
     directory = image / _DIRECTORY
-    directory.mkdir(exist_ok=True)
+    durable.make_directory(directory)
     for data in new_documents:
-        write_atomically(directory / f"{sha256(data).hexdigest()}.json", data)
-    write_atomically(directory / "names", "\n".join(pins).encode())
+        durable.write_atomically(directory / f"{sha256(data).hexdigest()}.json", data)
+    durable.write_atomically(directory / "names", "\n".join(pins).encode())

@@ -21,6 +21,7 @@ from collections.abc import AsyncGenerator
 from pathlib import Path
 
 from swarm.errors import InternalError, NotFound, SwarmError, is_disk_full, is_host_exhausted
+from swarm.host import durable
 from swarm.host.process import kill_group, run
 
 from agent.host import mounting
@@ -80,6 +81,9 @@ class RootFilesystems:
             elif record.layer:
                 await copy_tree(self._layers.tree(record.layer), merged)
             (place / "image").write_text(record.id)
+            if owner is Owner.STANDALONE and not brief:
+                await durable.sync_trees(place / "image", place / "upper" if overlay else merged)
+                await asyncio.to_thread(durable.sync, place.parent)
         except BaseException as error:
             await asyncio.shield(self.remove(container_id))
             if isinstance(error, OSError):
@@ -137,6 +141,10 @@ class RootFilesystems:
         mounted = {point.relative_to(self._directory).parts[0] for point in points}
         left = {path.name for path in self._directory.iterdir()} if self._directory.is_dir() else set()
         return mounted | {name for name in left if not name.startswith(".")}
+
+    def is_in_use(self, user: str) -> bool:
+        """Whether this container or build may be reading the layers of its image."""
+        return user in self.reserved or (self.place(user) / "merged").is_mount()
 
     def image_of(self, container_id: str) -> str:
         """Returns the id of the image below a root filesystem. Raises NotFound."""

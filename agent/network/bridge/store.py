@@ -10,7 +10,7 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 from swarm.errors import InvalidArgument, NotFound
-from swarm.host.durable import write_atomically
+from swarm.host import durable
 from swarm.v1 import containers_pb2 as containers
 
 DEFAULT = "bridge"
@@ -40,13 +40,13 @@ class NetworkStore:
 
     def put(self, network: containers.LocalNetwork) -> None:
         """Raises OSError."""
-        self._directory.mkdir(parents=True, exist_ok=True)
-        write_atomically(self._directory / network.id, network.SerializeToString())
+        durable.make_directory(self._directory)
+        durable.write_atomically(self._directory / network.id, network.SerializeToString())
         self._networks[network.id] = network
 
     def drop(self, network_id: str) -> None:
         """Raises OSError."""
-        (self._directory / network_id).unlink(missing_ok=True)
+        durable.remove(self._directory / network_id)
         self._networks.pop(network_id, None)
 
     def by_name(self, name: str) -> containers.LocalNetwork | None:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, PermissionDenied
-from swarm.host.durable import link_atomically, write_atomically
+from swarm.host import durable
 from swarm.host.process import run
 from swarm.host.python import python
 from swarm.host.sockets import accepts
@@ -67,6 +67,7 @@ async def install(directory: Path, *, restart: bool) -> bool:
     directory = _version_directory(directory)
     if not all((directory / "bin" / name).is_file() for name in ("swarmd", "swarmctl")):
         raise InvalidArgument(f"{directory} is no installation of swarmctl: it lacks bin/swarmd or bin/swarmctl")
+    await durable.sync_trees(directory)  # neither pip nor the package's script does
     os.umask(0o022)
     for group in GROUPS:
         await run(["groupadd", "--system", "--force", group])
@@ -82,6 +83,7 @@ async def install(directory: Path, *, restart: bool) -> bool:
     if layout.OWN_UNIT.resolve() == Path(os.devnull):  # masked
         return False
     await systemctl("reenable", layout.UNIT.name)
+    durable.sync(layout.OWN_UNIT.parent, *layout.OWN_UNIT.parent.glob("*.wants"))
     if not (restart and has_systemd()):
         return False
     if directory != _version_directory(own_directory()):
@@ -127,8 +129,8 @@ def _read(path: Path) -> str:
 
 def _write(path: Path, text: str) -> None:
     if _read(path) != text:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        write_atomically(path, text.encode("utf-8", "surrogateescape"), 0o644)
+        durable.make_directory(path.parent)
+        durable.write_atomically(path, text.encode("utf-8", "surrogateescape"), 0o644)
 
 
 def _adopt() -> None:
@@ -150,17 +152,17 @@ def _adopt() -> None:
 
 
 def _switch(directory: Path) -> None:
-    layout.ROOT.mkdir(parents=True, exist_ok=True)
+    durable.make_directory(layout.ROOT)
     if layout.CURRENT.exists() and layout.CURRENT.resolve() != directory:
-        link_atomically(layout.PREVIOUS, layout.CURRENT.resolve())
-    link_atomically(layout.CURRENT, directory)
+        durable.link_atomically(layout.PREVIOUS, layout.CURRENT.resolve())
+    durable.link_atomically(layout.CURRENT, directory)
 
 
 def _link_command() -> None:
     """The package has its link in /usr/bin. An older link here would hide it, and open shells remember this path."""
     if layout.COMMAND.is_symlink() or not (layout.COMMAND.exists() or layout.PACKAGED.exists()):
         layout.COMMAND.parent.mkdir(parents=True, exist_ok=True)
-        link_atomically(layout.COMMAND, layout.CURRENT / "bin" / "swarmctl")
+        durable.link_atomically(layout.COMMAND, layout.CURRENT / "bin" / "swarmctl")
 
 
 def _remove_unused_versions() -> None:

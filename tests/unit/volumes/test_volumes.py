@@ -395,7 +395,7 @@ def test_a_compressed_archive_is_refused_with_advice(swarm: Swarm) -> None:
 
 
 def test_a_volume_that_cannot_be_made_on_a_full_disk_leaves_no_file(swarm: Swarm) -> None:
-    spec = swarm.make("w1", "other").with_name(".data.spec")
+    spec = swarm.make("w1", "other").with_name("..data.spec.new")
     spec.symlink_to("/dev/full")
     with pytest.raises(ResourceExhausted):
         swarm.api.run(swarm.nodes["w1"].create(types.VolumeSpec(name="data")))

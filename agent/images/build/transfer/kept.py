@@ -16,13 +16,13 @@ from typing import NamedTuple
 
 from swarm.rpc.cancellation import carried_through
 
+from agent.host.boot import kernel_boot_id
 from agent.host.disk import disk_error, remove_tree
 from agent.images.build.transfer.listing import LIMITS, Limits
 from agent.images.build.transfer.mirror import LIST, Mirror, size_and_last_use
 
 MAX_COPIES = 32
 MAX_BYTES = 8 << 30  # of all copies
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 class KeptCopy(NamedTuple):
@@ -50,7 +50,7 @@ class KeptContexts:
         directory: Path,
         limits: Limits = LIMITS,
         *,
-        boot_id: Callable[[], str] = lambda: _BOOT_ID.read_text().strip(),
+        boot_id: Callable[[], str] = kernel_boot_id,
         max_copies: int = MAX_COPIES,
         max_bytes: int = MAX_BYTES,
     ) -> None:

@@ -345,3 +345,10 @@ async def test_after_a_power_cut_a_volume_was_last_used_when_it_was_written(tmp_
     await asyncio.sleep(0.05)
     await after.release("t1")
     assert after.used()[0].used_at.ToNanoseconds() == pytest.approx(rows.stat().st_ctime_ns, abs=1e7)
+
+
+async def test_a_volume_whose_options_were_lost_is_still_listed(tmp_path: Path) -> None:
+    volumes = VolumeStore(Directories(tmp_path / "state", tmp_path / "run"))
+    await volumes.create(types.VolumeSpec(name="data"))
+    volumes.path(".data.spec").write_bytes(b"")
+    assert [volume.spec.name for volume in await volumes.listed(sizes=False)] == ["data"]

@@ -1,0 +1,98 @@
+"""Finds out whether a stored layer or image is damaged. The functions block, and return what is wrong, or "".
+
+A power cut leaves files that are missing or too short, so comparing sizes finds its damage. A *thorough* check also reads
+all files. A damaged image gets deleted, so an error that may pass, such as a lack of memory, never counts as damage.
+"""
+
+from __future__ import annotations
+
+import gzip
+import logging
+import os
+import zlib
+from hashlib import sha256
+from pathlib import Path
+
+from agent.host.mount_calls import open_in_root
+from agent.images.storage import layer_archives
+from agent.images.storage.layers import Layer, Layers
+
+log = logging.getLogger(__name__)
+
+_SIGNS = (FileNotFoundError, gzip.BadGzipFile, zlib.error, EOFError, ValueError)
+
+
+def of_image(layers: Layers, image_id: str) -> str:
+    """Checks the configuration, but not the layers. Raises OSError."""
+    path = layers.big_data(image_id, f"sha256:{image_id}")
+    return "" if path.exists() and path.read_bytes().strip(b"\0") else "its configuration is missing"
+
+
+def of_layer(layers: Layers, layer: Layer, *, thorough: bool) -> str:
+    try:
+        return _of_links(layers, layer) or _of_files(layers, layer, thorough)
+    except _SIGNS as error:
+        return str(error)
+    except OSError as error:
+        log.warning("cannot check the layer %s: %s", layer.id[:12], error)
+        return ""
+
+
+def _of_links(layers: Layers, layer: Layer) -> str:
+    for name in ("link", "lower") if layer.parent else ("link",):
+        if layers.driver == "overlay" and not (layers.layer_directory(layer.id) / name).read_bytes().strip(b"\0"):
+            return f"its file {name!r} is empty"
+    return ""
+
+
+def _of_files(layers: Layers, layer: Layer, thorough: bool) -> str:
+    if not layer.size:  # it was not made from an archive
+        return ""
+    sizes, described = _expected_sizes(layers.tar_split(layer.id))
+    if not described:
+        return "its list of files is empty"
+    root = os.open(layers.own_files(layer.id), os.O_PATH | os.O_DIRECTORY)
+    try:
+        if short := next((name for name, size in sizes.items() if _size(root, name) < size), None):
+            return f"{os.fsdecode(short)!r} is too short"
+    finally:
+        os.close(root)
+    # Otherwise even intact files do not add up to the archive: it had sparse files, or some were replaced.
+    if thorough and described + sum(sizes.values()) == layer.size:
+        checksum = sha256()
+        for part in layer_archives.parts(layers.tar_split(layer.id), layers.own_files(layer.id)):
+            checksum.update(part)
+        if f"sha256:{checksum.hexdigest()}" != layer.diff_id:
+            return "its files have changed"
+    return ""
+
+
+def _expected_sizes(tar_split: Path) -> tuple[dict[bytes, int], int]:
+    """The sizes of the non-empty files that unpacking leaves, and the bytes of the archive's headers and padding."""
+    members: dict[bytes, tuple[int, int]] = {}  # path → position in the archive, size; without directories
+    described = 0
+    for position, entry in enumerate(layer_archives.entries(tar_split)):
+        if isinstance(entry, bytes):
+            described += len(entry)
+            continue
+        path = os.path.normpath(b"/" + entry.name.lstrip(b"/"))
+        if entry.name.endswith(b"/") or b"/.wh." in path:
+            members.pop(path.replace(b"/.wh.", b"/"), None)
+        else:
+            members[path] = position, entry.size
+
+    def is_replaced(path: bytes, position: int) -> bool:
+        while path := path.rpartition(b"/")[0]:
+            if path in members and members[path][0] > position:
+                return True
+        return False
+
+    return {path: size for path, (at, size) in members.items() if size and not is_replaced(path, at)}, described
+
+
+def _size(root: int, name: bytes) -> int:
+    found = open_in_root(root, name, os.O_PATH)
+    try:
+        return os.fstat(found).st_size
+    finally:
+        os.close(found)
