@@ -356,7 +356,7 @@ async def test_a_damaged_layer_of_an_interrupted_pull_is_not_reused(swarm: Swarm
 
 
 @pytest.mark.parametrize(
-    "files", [{"a": b"long", "./a": b"1"}, {"a/b": b"1", "a": b"2"}, {".wh.a": b"1", "b": b"2"}, {}]
+    "files", [{"a": b"long", "/a": b"1"}, {"a/b": b"1", "a": b"2"}, {".wh.a": b"1", "b": b"2"}, {}]
 )
 async def test_a_layer_whose_archive_differs_from_its_files_is_not_damaged(swarm: Swarm, files: dict) -> None:
     a = await swarm.node("a", NODE_ROLE_MANAGER)
