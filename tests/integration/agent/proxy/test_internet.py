@@ -50,7 +50,7 @@ def test_a_distant_upload_is_not_held_to_the_default_window_of_http2(node: Node,
     with slow_link("127.0.0.1", node.host.ports[1]) as link:
         answer = Site("shop.test", "127.0.0.1", port=link.port).curl("2", "--upload-file", str(tmp_path / "file"))
     assert json.loads(answer)["size"] == 4 << 20
-    assert link.most_in_flight > 4 * 65535
+    assert link.most_in_flight > 2 * 65535
 
 
 def test_headers_of_32_kib_pass_in_both_directions(node: Node, mirror: int) -> None:

@@ -9,6 +9,7 @@ import pytest
 from swarm.v1.acme_pb2 import AcmeJob
 
 from orchestrator.https import internal_ca
+from orchestrator.https.client import checks, lookups
 from tests.integration.orchestrator.https.support import Handler, Stub
 from tests.support.https.pebble import running_pebble
 from tests.unit.orchestrator.api.support import Api
@@ -41,6 +42,8 @@ def job(sites: Sites, stub: Stub, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     """For calls in this process, which save the start of a child."""
     monkeypatch.setenv("TLDEXTRACT_PUBLIC_SUFFIX_LIST_URLS", "")
     monkeypatch.setenv("TLDEXTRACT_CACHE_PATH", str(tmp_path))
+    monkeypatch.setattr(checks, "TIMEOUT", 60)  # the machine may pause
+    monkeypatch.setattr(lookups, "NAME_SERVER_TIMEOUT", 60)
     cluster = sites.api.snapshot.cluster
     keys = cluster.site_keys
     return AcmeJob(
