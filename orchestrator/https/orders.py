@@ -75,10 +75,8 @@ class Due:
 
 def due(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str], now: float) -> Due:
     """`checked` says when this leader last began to check each domain. `busy` are the domains with a running order."""
-    if is_on_standby(
-        snapshot.cluster
-    ):  # orders would use up the rate limits of the original, and change its DNS records
-        return Due([], [])
+    if is_on_standby(snapshot.cluster):
+        return Due([], [])  # orders would use up the rate limits of the original, and change its DNS records
     checks, orders = [], []
     for certificate in snapshot.table(kinds.SITE_CERTIFICATE):
         domain = certificate.spec.name

@@ -66,13 +66,18 @@ def test_a_service_starts_again_if_the_client_of_a_restore_is_killed(lab: TestLa
     subprocess.run(["tar", "-cf", tmp_path / "empty.tar", "-T", "/dev/null"], check=True)
     command = [SWARMCTL, "volume", "restore", "--restart", "--node", task.node, "db"]
     environment = {**os.environ, "SWARM_LAB": lab.name}
+
+    def lease() -> object:
+        return lab.services()["db"]["service"]["restore_stop"]
+
     try:
         with (
             (tmp_path / "empty.tar").open() as archive,
             subprocess.Popen(command, stdin=archive, env=environment) as client,
         ):
             try:
-                eventually(lambda: lab.services()["db"]["service"]["stopped"], timeout=90)
+                first = eventually(lease, timeout=90)
+                eventually(lambda: lease() not in (first, None), timeout=90, period=1)
             finally:
                 client.kill()
         lab.swarmctl("service", "update", "--detach", "--stop-grace-period=0s", "db")

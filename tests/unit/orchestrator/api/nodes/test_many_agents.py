@@ -7,6 +7,7 @@ import asyncio
 import grpc
 import pytest
 from swarm.identity.peers import TlsMaterial
+from swarm.v1.types_pb2 import Node
 
 from orchestrator.api.forwarding import channels
 from orchestrator.api.nodes.agents import MAX_CONCURRENT, map_limited
@@ -59,6 +60,21 @@ async def test_a_connection_that_makes_room_for_others_stays_until_its_calls_end
         assert await call == b"late"
         with pytest.raises(grpc.aio.UsageError):
             first.unary_unary("/Agent/Ask")(b"")
+    finally:
+        await peers.close()
+        await server.stop(0)
+
+
+async def test_no_call_reaches_a_barred_node(monkeypatch):
+    monkeypatch.setattr(channels, "open_channel", lambda address, *_: grpc.aio.insecure_channel(address))
+    server, barred = grpc.aio.server(), {"w1"}
+    node = Node(id="w1", description={"address": "127.0.0.1", "agent_port": server.add_insecure_port("127.0.0.1:0")})
+    await server.start()
+    peers = channels.PeerChannels(lambda: TlsMaterial(b"", b"", b""), is_barred=lambda each: each.id in barred)
+    try:
+        for expected in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.UNIMPLEMENTED):
+            assert await peers.to_agent(node).unary_unary("/Agent/Ask")(b"", timeout=60).code() == expected
+            barred.clear()
     finally:
         await peers.close()
         await server.stop(0)
