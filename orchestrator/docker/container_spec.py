@@ -20,7 +20,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import mount_syntax
 from orchestrator.docker.loose import Loose, parse, put, taken
-from orchestrator.docker.parts import LIST, Json, ignored, is_set, parsing, refuse_unknown
+from orchestrator.docker.parts import LIST, Json, ignored, is_set, mount_warnings, parsing, refuse_unknown
 from orchestrator.docker.table import CONTAINER_FIELDS, assign
 
 BRIDGE = "bridge"
@@ -121,6 +121,7 @@ def discarded(document: Loose) -> list[str]:
     """A warning for each field of a create request that `read_container` drops."""
     host = document.get("HostConfig") or Loose()
     warnings = ignored([*filter(document.get, _DISCARDED_CONFIG), *filter(host.get, _DISCARDED)])
+    warnings += mount_warnings(host.get("Mounts"))
     if not _has_endpoints(mode := str(host.get("NetworkMode"))):
         endpoints = (document.get("NetworkingConfig") or {}).get("EndpointsConfig") or {}
         places = [one for one in (document, *endpoints.values()) if isinstance(one, dict)]

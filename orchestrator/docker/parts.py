@@ -196,6 +196,17 @@ def _read_mount(mount: Json) -> types.Mount:
     return made
 
 
+def mount_warnings(mounts: Iterable[Json] | None) -> list[str]:
+    """`docker` leaves a mode of 0 out of its request. Only options without any value reveal it."""
+    return [
+        f"the tmpfs {mount.get('Target')}: mode 0 means 1777 in Docker's API; use --tmpfs or swarmctl for mode 0"
+        for mount in mounts or ()
+        if mount.get("Type") == "tmpfs"
+        and isinstance(options := mount.get("TmpfsOptions"), dict)
+        and not any(options.values())
+    ]
+
+
 def propagation(word: str | None) -> str:
     """The propagation mode of a bind mount. Empty for the default, which is private."""
     return "" if word in (None, "", "private", "rprivate") else str(word)

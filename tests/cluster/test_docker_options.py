@@ -104,6 +104,8 @@ def test_the_gateway_priority_chooses_the_network_and_so_the_source_address(dock
     )
     docker("network create --subnet 172.28.4.0/24 --ipv6 --subnet fd28:4::/64 usual")
     docker("run -d --name five --network plain web")
+    unknown = "--driver-opt com.docker.network.endpoint.sysctls=net.ipv4.conf.IFNAME.colour=1"
+    assert "cannot be set" in docker.run(f"network connect {unknown} usual five").stderr
     calls_from("172.28.3.2")
 
     options = {"com.docker.network.endpoint.sysctls": "net.ipv4.conf.IFNAME.arp_ignore=2", "colour": "red"}
@@ -117,6 +119,8 @@ def test_the_gateway_priority_chooses_the_network_and_so_the_source_address(dock
     docker("restart -t 0 five")
     for said in (connected, docker(script)):
         assert said.startswith("2\n") and "via fd28:4::1" in said and "default via 172.28.4.1" in said
+    docker("network disconnect usual five")
+    assert "default via 172.28.3.1" in docker("exec five busybox ip route")
 
 
 def test_paths_are_masked_and_read_only(docker: Docker) -> None:
@@ -161,6 +165,8 @@ def test_docker_prints_the_warnings(docker: Docker) -> None:
     for word in ("bridge.name", "--cgroup-parent", "--storage-opt", "label=x"):
         assert word in said
     assert "BlkioWeight" in docker("update --blkio-weight 100 six")
+    assert docker("update --cpus 1 six") == "six"
+    assert "mode 0 means 1777" in docker("create --mount type=tmpfs,target=/t,tmpfs-mode=0 web")
     assert "MAC address has no effect" in docker("create --network ingress --mac-address 02:00:00:00:00:09 web")
     assert "external CAs" in docker.run("swarm update --external-ca protocol=cfssl,url=https://127.0.0.1").stderr
     assert "lack this isolation" in docker.run(f"network create -d overlay {BRIDGE}.enable_icc=false wide").stderr

@@ -15,7 +15,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.docker import images, swarm_objects
 from orchestrator.docker.credentials import credentials_for_image
 from orchestrator.docker.images import as_typed
-from orchestrator.docker.parts import Json
+from orchestrator.docker.loose import Loose, taken
+from orchestrator.docker.parts import CONTAINER_SPEC, Json, mount_warnings
 from orchestrator.docker.service_spec import (
     ignored_settings,
     read_spec,
@@ -57,7 +58,8 @@ async def service(call: Call) -> Json:
 
 @routes.add("POST", "/services/create", status=201)
 async def create(call: Call) -> Json:
-    spec = read_spec(await call.json())
+    body = await call.json()
+    spec = read_spec(body)
     spec.hides_platforms = not spec.task.placement.platforms
     if not spec.name:
         spec.name = f"{name_of_image(spec.task.container.image)}-{secrets.token_hex(3)}"
@@ -68,27 +70,33 @@ async def create(call: Call) -> Json:
         lambda: _allowing_local_image(call.managers.control.CreateService, request),
         lambda: lookup.is_removing(call.managers, spec.name),
     )
-    return {"ID": response.service.id, "Warnings": [*response.warnings, *await _warnings(call, spec)]}
+    return {"ID": response.service.id, "Warnings": [*response.warnings, *await _warnings(call, spec, body)]}
 
 
 @routes.add("POST", "/services/{name}/update")
 async def update(call: Call) -> Json:
     found = (await lookup.service(call.managers, call.name)).service
     request = control.UpdateServiceRequest(reference=found.id, version=index(call), always_write=True)
+    body = Loose()
     if call.query.get("rollback") == "previous":
         request.rollback = True
     else:
-        request.spec.CopyFrom(updated_spec(read_spec(await call.json()), found.spec))
+        body = await call.json()
+        request.spec.CopyFrom(updated_spec(read_spec(body), found.spec))
         request.no_resolve_image = bool(request.spec.task.container.image_digest)
         login = _credentials(call, request.spec)
         if login is not None:  # otherwise the service keeps its credentials, whatever `registryAuthFrom` says
             request.login.CopyFrom(login)
     response = await in_sequence(_allowing_local_image(call.managers.control.UpdateService, request))
-    return {"Warnings": [*response.warnings, *await _warnings(call, request.spec)]}
+    return {"Warnings": [*response.warnings, *await _warnings(call, request.spec, body)]}
 
 
-async def _warnings(call: Call, spec: types.ServiceSpec) -> list[str]:
-    return [*ignored_settings(spec), *await repeated_warnings(call, (one.network for one in spec.task.networks))]
+async def _warnings(call: Call, spec: types.ServiceSpec, body: Loose) -> list[str]:
+    return [
+        *ignored_settings(spec),
+        *mount_warnings(taken(body, f"{CONTAINER_SPEC}.Mounts")),
+        *await repeated_warnings(call, (one.network for one in spec.task.networks)),
+    ]
 
 
 async def _allowing_local_image(

@@ -66,6 +66,7 @@ MOUNTS = below("Mounts", {
         "DriverConfig.Options": {"type": "tmpfs", "device": "tmpfs"},
     }),
     **below("2.TmpfsOptions", {"SizeBytes": SIZE, "Mode": 0o700, "Options": [["exec"]]}),
+    "2.TmpfsOptions": Warned({}),  # `docker` sends this for tmpfs-mode=0
 })
 ENDPOINT = {
     **below("IPAMConfig", {"IPv4Address": "10.1.0.9", "IPv6Address": "fd00::9", "LinkLocalIPs": ["169.254.0.9"]}),
