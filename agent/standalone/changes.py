@@ -42,7 +42,7 @@ _HEALTH_TYPES: dict[str, tuple[str, type, type | None]] = {
 
 
 async def update(controller: StandaloneController, spec: containers.LocalContainerSpec) -> tuple[str, ...]:
-    """Gives the container the limits and the restart policy of `spec`. Returns the limits that the host lacks."""
+    """Gives the container the limits and the restart policy of `spec`. Returns the new limits that the host lacks."""
     check_cpus(spec.host)
     candidate = deepcopy(controller.record)
     changed = candidate.spec
@@ -54,17 +54,19 @@ async def update(controller: StandaloneController, spec: containers.LocalContain
     check_restart_rule(changed)
     container, launch = controller.container, controller.launch(candidate)
     wanted = await launch.settings_for(launch.image)
-    notices = check_startable(changed, wanted, controller.backends.runtime)
+    before, runtime = await controller.launch().settings_for(launch.image), controller.backends.runtime
+    notices = check_startable(changed, wanted, runtime)
+    known = check_startable(controller.record.spec, before, runtime)
     try:
         if container.is_running:
             notices = await container.update(wanted)
     except SwarmError:
         with suppress(SwarmError):  # the runtime may have set some limits before it failed or was killed
-            await container.update(await controller.launch().settings_for(launch.image))
+            await container.update(before)
         raise
     controller.save(spec=changed)
     container.emit("update")
-    return notices
+    return tuple(notice for notice in notices if notice not in known)
 
 
 async def commit(controller: StandaloneController, request: containers.CommitRequest) -> str:
