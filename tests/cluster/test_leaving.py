@@ -50,6 +50,7 @@ def test_a_worker_that_leaves_under_load_leaves_nothing_behind(lab: TestLab) -> 
         eventually(lambda: runs_only(host, 2))
         left = {path.name for path in host.run_directory.iterdir()}
         assert left <= {
+            "boot-id",
             "files",
             "images",
             "images-configuration",
