@@ -99,6 +99,7 @@ class Execution:
         """Builds `result`. The first failure cancels all other steps. Call it once."""
         self._patterns = context_patterns(result)
         result = _as_root(result)
+        _check_layers(result, self._sources.snapshots)
         async with first_failure() as self._group:
             await self._ready([result])
         return self._sources.snapshots[result]
@@ -123,10 +124,6 @@ class Execution:
                 await self._sources.fetch(tree, self._patterns[tree.name] if isinstance(tree, graph.Context) else ())
 
     async def _step(self, step: graph.Step, parent: Snapshot, report: StepReport) -> Snapshot:
-        if parent.layers >= MAX_LAYERS:
-            raise InvalidArgument(
-                f"a stage can have at most {MAX_LAYERS} layers, with those of its base; join some steps"
-            )
         async with self._slots:
             digests, mounts = await self._read(step.operation)
         settings = self._runner.settings.in_key if isinstance(step.operation, graph.Run) else None
@@ -189,6 +186,23 @@ class Execution:
             if key and key not in self._emptied:
                 self._emptied.add(key)
                 await self._cache.discard(key)
+
+
+def _check_layers(result: graph.Tree, bases: Mapping[graph.Tree, Snapshot]) -> None:
+    """Raises InvalidArgument for the step that would be one layer too many."""
+    layers = {tree: base.layers for tree, base in bases.items()}
+    for last in keys.steps_of(result):
+        tree: graph.Tree = last
+        uncounted = []
+        while isinstance(tree, graph.Step) and tree not in layers:
+            uncounted.append(tree)
+            tree = tree.parent
+        below = 1 if isinstance(tree, Fetched) else layers.get(tree, 0)
+        for count, step in enumerate(reversed(uncounted), below + 1):
+            if count > MAX_LAYERS:
+                problem = f"a stage can have at most {MAX_LAYERS} layers, with those of its base; join some steps"
+                raise InvalidArgument(printable(f"{step.location}: {problem}"))
+            layers[step] = count
 
 
 def _as_root(tree: graph.Tree) -> graph.Tree:
