@@ -42,7 +42,7 @@ def write_own_addresses(hosts: Path, hostname: str, addresses: Iterable[str]) ->
         hosts.write_text("\n".join([*kept, *own]) + "\n")
 
 
-def create_source(source: Path) -> None:
+def _create_source(source: Path) -> None:
     """Creates the directory of a bind mount, unless something is there. Raises InvalidArgument."""
     try:
         source.mkdir(parents=True, exist_ok=True)
@@ -52,7 +52,7 @@ def create_source(source: Path) -> None:
         raise InvalidArgument(f"{source} cannot be created on this host: {error.strerror}") from error
 
 
-async def check_source(subject: str, source: Path, advice: str, timeout: float) -> None:
+async def check_source(subject: str, source: Path, advice: str, timeout: float, *, create: bool = False) -> None:
     """Raises InvalidArgument with the `advice` if the source of a mount does not exist. The check has its own thread that
     can be abandoned: it hangs forever if the path is on a file server that is gone."""
     found: Future[bool] = Future()
@@ -60,8 +60,10 @@ async def check_source(subject: str, source: Path, advice: str, timeout: float) 
 
     def check() -> None:
         try:
+            if create:
+                _create_source(source)
             found.set_result(source.exists())
-        except OSError as error:
+        except (OSError, InvalidArgument) as error:
             found.set_exception(error)
 
     threading.Thread(target=check, daemon=True).start()

@@ -138,9 +138,9 @@ async def provide_mounts(launch: Launch) -> None:
     for mount in container.mounts:
         if mount.type in (types.MOUNT_TYPE_BIND, types.MOUNT_TYPE_UNSPECIFIED):
             source = Path(mount.source)
-            if mount.create_source:
-                await asyncio.to_thread(host_files.create_source, source)
-            await host_files.check_source(f"the bind mount {mount.source}", source, advice, timeout)
+            await host_files.check_source(
+                f"the bind mount {mount.source}", source, advice, timeout, create=mount.create_source
+            )
     for volume in settings.volumes_of(launch.id, container, launch.image.config):
         spec = types.VolumeSpec()
         spec.CopyFrom(volume.options.spec)

@@ -337,13 +337,15 @@ class _Service:
         return iter(())
 
     def _restart(self, node: Node) -> Iterator[tuple[str, Any]]:
-        if (self._node.get("deploy") or {}).get("restart_policy"):
+        """`restart_policy` has priority. Without a condition it already restarts always."""
+        policy = (self._node.get("deploy") or {}).get("restart_policy") or {}
+        if "condition" in policy or (policy and _RESTARTS.get(node.value) == "any"):
             return
         condition, _, attempts = node.value.partition(":")
         if condition not in _RESTARTS:
             raise InvalidArgument(f"{node.value!r} is not known; write {', '.join(_RESTARTS)}")
         yield "restart-condition", _RESTARTS[condition]
-        if attempts:
+        if attempts and "max_attempts" not in policy:
             yield "restart-max-attempts", attempts
 
     def _scale(self, node: Node) -> Iterator[tuple[str, Any]]:

@@ -93,7 +93,7 @@ VOLUME = syntaxes.Volume(
         "bind": Record(
             {
                 "propagation": Text().refused("the swarm mounts with rprivate only", "rprivate", "private"),
-                "create_host_path": Boolean().ignored("the path must be there on the nodes", True, False),
+                "create_host_path": Boolean(),
                 "selinux": Text().ignored("the swarm sets no SELinux labels"),
                 "recursive": Text().refused("the swarm does not support this option"),
             }

@@ -41,6 +41,8 @@ class Mounts:
                 self._problems.warn(
                     mount, "only nodes that run Docker, or `swarmctl docker-api` with this --socket, have this socket"
                 )
+            elif (mount.get("bind") or {}).get("create_host_path"):  # a directory would block the socket
+                fields["bind-create-src"] = True
             return joined({**fields, "source": source})
         if kind != "volume":
             raise InvalidArgument(f"a mount of type {kind} is not possible; write volume, bind or tmpfs")

@@ -20,6 +20,12 @@ from swarm.errors import InvalidArgument
 from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems
 
 MAX_SPLIT = 1 << 16  # ports that the ranges of one file name together
+EXTENSIONS = {  # the swarm's own keys, and where they belong
+    "x-domains": "beside image",
+    "x-schedule": "under deploy",
+    "x-copies": "in a volume of the top-level volumes",
+    "x-backups": "in a volume of the top-level volumes",
+}
 MAX_SHOWN = 12  # keys that an error lists
 _TRUTHS = {
     **dict.fromkeys(("true", "yes", "on", "y", "1"), True),
@@ -373,6 +379,8 @@ class Record(Shape):
         for key, child in {**{key: node.with_value(text) for key, text in self._defaults.items()}, **value}.items():
             with context.problems.at(child):
                 shape = self.shape_of(key)
+                if key not in self.fields and (advice := self._meant_extension(key)):
+                    context.problems.warn(child, f"ignored: {advice}")
                 if child.tag == RESET or (child.value is None and shape.keeps_null):
                     found[key] = child
                 elif child.value is not None:
@@ -380,6 +388,17 @@ class Record(Shape):
                 elif isinstance(shape, Items):
                     raise InvalidArgument("a list must not be empty here; leave the key out, or write []")
         return node.with_value(found)
+
+    def _meant_extension(self, key: str) -> str:
+        """Advice if a key is nearly one of the swarm's extensions. At the top of a file, such keys hold YAML anchors."""
+        if "services" in self.fields:
+            return ""
+        for near in difflib.get_close_matches(key.lower(), EXTENSIONS, 1, cutoff=0.7):
+            if near in self.fields and not self.fields[near].refusal:
+                return f"do you mean {near}?"
+            if difflib.SequenceMatcher(None, key.lower(), near).ratio() >= 0.85:
+                return f"write {near} {EXTENSIONS[near]}"
+        return ""
 
     def shape_of(self, key: str) -> Shape:
         if key in self.fields:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-import difflib
 import io
 import re
 import shlex
@@ -75,13 +74,15 @@ def volume(text: str) -> Mapping[str, Any]:
     found: dict[str, Any] = {"type": "bind" if is_path else "volume", "target": target}
     if source:
         found["source"] = source
+    if is_path:
+        found["bind"] = {"create_host_path": "true"}
     for option in filter(None, options.split(",")):
         if option in _MODES:
             found.update(_MODES[option])
         elif option in _PROPAGATIONS and is_path:
-            found.setdefault("bind", {})["propagation"] = option
+            found["bind"]["propagation"] = option
         elif option in ("z", "Z") and is_path:
-            found.setdefault("bind", {})["selinux"] = option
+            found["bind"]["selinux"] = option
         elif option not in ("z", "Z"):
             raise InvalidArgument(f"{text!r}: {option!r} is not an option; write ro, nocopy or a propagation")
     return found
@@ -115,11 +116,7 @@ class Declaration(Record):
         external = node.value.get("external") if isinstance(node.value, dict) else None
         if external is not None and isinstance(external.value, dict):
             node = node.with_value({**node.value, **external.value, "external": external.with_value("true")})
-        found, ours = super().read(node, context), [key for key in self.fields if key.startswith("x-")]
-        for key, child in found.value.items():
-            if key not in self.fields and (near := difflib.get_close_matches(key, ours, 1, cutoff=0.7)):
-                context.problems.warn(child, f"ignored: do you mean {near[0]}?")
-        return found
+        return super().read(node, context)
 
 
 class Retention(Text):

@@ -161,6 +161,8 @@ def show_mount(mount: types.Mount) -> str:
     parts = [f"{kind} {mount.source or '-'} on {mount.target}"]
     if mount.read_only:
         parts.append("ro")
+    if mount.create_source:
+        parts.append("created if missing")
     if mount.tmpfs_size_bytes:
         parts.append(f"size {wording.memory(mount.tmpfs_size_bytes)}")
     if mount.tmpfs_mode or mount.tmpfs_mode_is_zero:

@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 _MOUNT_TYPES = {"bind": types.MOUNT_TYPE_BIND, "volume": types.MOUNT_TYPE_VOLUME, "tmpfs": types.MOUNT_TYPE_TMPFS}
 _VOLUME_KEYS = ("volume-nocopy", "volume-subpath", "volume-driver", "volume-label", "volume-opt")
 _TMPFS_KEYS = ("tmpfs-size", "tmpfs-mode", "tmpfs-uid", "tmpfs-gid", "tmpfs-exec")
-_MOUNT_KEYS = ("type", "source", "target", "readonly", *_TMPFS_KEYS, *_VOLUME_KEYS)
+_MOUNT_KEYS = ("type", "source", "target", "readonly", "bind-create-src", *_TMPFS_KEYS, *_VOLUME_KEYS)
 _MOUNT_ALIASES = {"src": "source", "destination": "target", "dst": "target", "ro": "readonly"}
 
 
@@ -113,7 +113,12 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
     """Parses `type=volume,source=data,target=/data,readonly`. The default type is volume."""
     lists: dict[str, list[str]] = {"volume-label": [], "volume-opt": []}
     given = pairs(
-        text, where, _MOUNT_KEYS, _MOUNT_ALIASES, bare=("readonly", "volume-nocopy", "tmpfs-exec"), lists=lists
+        text,
+        where,
+        _MOUNT_KEYS,
+        _MOUNT_ALIASES,
+        bare=("readonly", "bind-create-src", "volume-nocopy", "tmpfs-exec"),
+        lists=lists,
     )
     kind = given.get("type", "volume")
     if kind not in _MOUNT_TYPES:
@@ -123,6 +128,8 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
         raise InvalidArgument(f"{where} {text!r} needs target=/PATH, an absolute path inside the container")
     if kind == "bind" and not source.startswith("/"):
         raise InvalidArgument(f"{where} {text!r}: a bind mount needs source=/PATH, an absolute path on the host")
+    if kind != "bind" and "bind-create-src" in given:
+        raise InvalidArgument(f"{where} {text!r}: bind-create-src belongs to type=bind")
     if kind == "tmpfs" and source:
         raise InvalidArgument(f"{where} {text!r}: a tmpfs has no source; leave it out")
     if kind != "tmpfs" and not given.keys().isdisjoint(_TMPFS_KEYS):
@@ -133,6 +140,7 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
         source=source,
         target=target,
         read_only=truth(given.get("readonly", "false"), f"{where} {text!r}:"),
+        create_source=truth(given.get("bind-create-src", "false"), f"{where} {text!r}:"),
         tmpfs_size_bytes=byte_count(given["tmpfs-size"], where) if "tmpfs-size" in given else 0,
         tmpfs_mode=mode or 0,
         tmpfs_mode_is_zero=mode == 0,

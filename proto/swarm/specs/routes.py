@@ -10,7 +10,8 @@ from __future__ import annotations
 import graphlib
 import itertools
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from copy import deepcopy
 from typing import Any, NamedTuple
 
 from swarm.errors import FailedPrecondition, InvalidArgument
@@ -22,6 +23,7 @@ from swarm.specs.fields import pairs
 from swarm.specs.modes import is_job
 from swarm.specs.networks import SHARED, target_of
 from swarm.specs.route_conflicts import certificate_choice
+from swarm.specs.route_guards import Prefix, prefix_of
 from swarm.specs.setting import Flag, Given, Many, SettingContext, exclude, unique, value_at
 from swarm.specs.values import Count, Number, Span, Text
 from swarm.v1 import routes_pb2
@@ -35,6 +37,10 @@ MAX_RATE = 1_000_000  # requests a second
 MAX_TIMEOUT = 24 * 3600.0  # seconds
 MAX_SECRET_NAME = 64  # characters
 _MAX_QUOTED = 100  # characters of the user's text in an error
+_NO_DOMAIN = (
+    "the domain is missing; write it first, as in shop.example.com,port=8080; "
+    "in a YAML list, put the whole route in quotes"
+)
 _SEGMENT = re.compile(r"[A-Za-z0-9._~@+-]+")
 
 
@@ -201,7 +207,7 @@ def _parsed(text: str) -> Route:
         raise InvalidArgument(str(error).removeprefix(f" {named!r}").lstrip(": ")) from None
     given = {key: value.strip() for key, value in given.items()}
     if not given.get("name"):
-        raise InvalidArgument("the domain is missing; write it first, as in shop.example.com,port=8080")
+        raise InvalidArgument(_NO_DOMAIN)
     domain, path = _parse_name(given.pop("name"))
     if path and "path" in given:
         raise InvalidArgument("it has two paths; write one route for each")
@@ -235,12 +241,13 @@ def check_route(field: str, route: Route) -> None:
         check_stored(route.path, _parse_path(route.path))
     with in_field(f"{field}[{route_name(route)}]"):
         _check_options(route)
-        if route.label and not (is_route_label(route.label) and _same(parse_route(route.label_text, "label"), route)):
+        if route.label and not (is_route_label(route.label) and matches_label(route)):
             raise InvalidArgument(f"it differs from its label {route.label[:80]!r}; change the label, or clear it")
 
 
-def _same(route: Route, other: Route) -> bool:
-    return show_route(route) == show_route(other)
+def matches_label(route: Route) -> bool:
+    """Whether the text of the route's label describes it. Raises InvalidArgument."""
+    return show_route(parse_route(route.label_text, "label")) == show_route(route)
 
 
 def _check_options(route: Route) -> None:
@@ -293,6 +300,14 @@ def _drop(spec: ServiceSpec, unwanted: Callable[[Route], bool]) -> None:
             del spec.routes[place]
 
 
+def without_routes(spec: ServiceSpec, prefixes: Container[Prefix]) -> ServiceSpec:
+    made = deepcopy(spec)
+    _drop(made, lambda route: prefix_of(route) in prefixes)
+    if not needs_default_port(made):
+        del made.image_ports[:]
+    return made
+
+
 def route_labels(spec: ServiceSpec) -> dict[str, str]:
     """The routes as labels, for Docker's clients. `take_labels` does the reverse."""
     labels = {route.label: route.label_text for route in spec.routes if route.label}
@@ -329,6 +344,10 @@ class Routes(Many):
         super().apply(spec, given, context)
 
     def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
+        texts = list(texts)
+        for text in texts:  # only here, so that a stored route of such a name can still be read and removed
+            if text.strip().lower().replace("_", "-") in _OPTIONS:
+                raise InvalidArgument(f"{where} {text!r}: this is an option, and {_NO_DOMAIN}")
         routes = super().parsed(texts, where, context)
         unique(where, map(route_name, routes), "{} is named twice")
         return routes

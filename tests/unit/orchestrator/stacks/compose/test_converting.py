@@ -537,3 +537,55 @@ def test_keys_of_volumes_that_will_not_work_as_meant_are_named(key: str, warning
     problems = Problems()
     stack("services: {db: {image: x, volumes: ['rows:/rows']}}\nvolumes:\n rows:\n  x-owner: ann\n  " + key, problems)
     assert warning in str(problems.warnings) and "x-owner" not in str(problems.warnings)
+
+
+@pytest.mark.parametrize(
+    ("mount", "is_created"),
+    [
+        ("'/srv:/srv:ro'", True),
+        ("{type: bind, source: /srv, target: /srv, bind: {create_host_path: true}}", True),
+        ("{type: bind, source: /srv, target: /srv, bind: {create_host_path: false}}", False),
+        ("{type: bind, source: /srv, target: /srv}", False),
+        ("'/var/run/docker.sock:/s'", False),
+    ],
+)
+def test_a_missing_host_directory_is_created_as_in_compose(mount: str, is_created: bool) -> None:
+    assert service(f"volumes: [{mount}]").task.container.mounts[0].create_source == is_created
+
+
+@pytest.mark.parametrize(
+    ("restart", "policy", "meant"),
+    [
+        ("no", "delay: 1s", "delay: 1s, condition: none"),
+        ("on-failure:3", "delay: 1s", "delay: 1s, condition: on-failure, max_attempts: 3"),
+        ("on-failure:3", "max_attempts: 5", "condition: on-failure, max_attempts: 5"),
+        ("no", "condition: any", "condition: any"),
+        ("always", "delay: 1s", "delay: 1s"),
+    ],
+)
+def test_restart_fills_in_a_policy_without_a_condition(restart: str, policy: str, meant: str) -> None:
+    deploy = "deploy: {restart_policy: {%s}}"
+    assert service(f"restart: '{restart}'\n{deploy % policy}") == service(deploy % meant)
+
+
+@pytest.mark.parametrize("option", ["strip-path", "Sticky", "basic-auth=staff", "allow=192.0.2.1", "port=80"])
+def test_an_option_that_yaml_split_from_its_route_is_refused(option: str) -> None:
+    with pytest.raises(InvalidArgument, match="put the whole route in quotes"):
+        service(f"x-domains: [a.test/api,{option}]")
+
+
+@pytest.mark.parametrize(
+    ("keys", "others", "advice"),
+    [
+        ("x-domain: [a.test]", "", "do you mean x-domains?"),
+        ("x-schedule: '@daily'", "", "write x-schedule under deploy"),
+        ("deploy: {x-shedule: '@daily'}", "", "do you mean x-schedule?"),
+        ("deploy: {x-domain: a.test}", "", "write x-domains beside image"),
+        ("x-backups: {to: /b}", "", "write x-backups in a volume"),
+        ("x-common: 1\nx-logging: 1\nx-options: 1\nx-ports: 1", "x-domains: &domains [a.test]", ""),
+    ],
+)
+def test_a_misspelt_or_misplaced_extension_gets_a_warning(keys: str, others: str, advice: str) -> None:
+    problems = Problems()
+    service(keys, others, problems)
+    assert [advice in warning for warning in problems.warnings] == [True] * bool(advice)

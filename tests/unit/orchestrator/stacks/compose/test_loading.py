@@ -219,7 +219,12 @@ def test_mounts() -> None:
         others="volumes: {data: }", environment={"HOME": "/home/me"},
     )["volumes"]  # fmt: skip
     assert found[0] == {"type": "volume", "target": "/d", "source": "data", "read_only": True}
-    assert found[1] == {"type": "bind", "target": "/x", "source": "/p/x", "bind": {"propagation": "rslave"}}
+    assert found[1] == {
+        "type": "bind",
+        "target": "/x",
+        "source": "/p/x",
+        "bind": {"create_host_path": True, "propagation": "rslave"},
+    }
     assert (found[2], found[3]["source"]) == ({"type": "volume", "target": "/anonymous"}, "/home/me/h")
     assert found[4]["tmpfs"] == {"size": "1m", "mode": "01777"}
     assert "is a variable blank?" in refusal("volumes: ['$A:/x']")
