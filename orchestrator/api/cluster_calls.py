@@ -16,6 +16,7 @@ from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.encryption import check_encryption_change
 from orchestrator.api.hidden import shown
 from orchestrator.api.images import saving
+from orchestrator.api.services.guard_warnings import trusted_warnings
 from orchestrator.api.site_calls import check_acme_change
 from orchestrator.api.volumes import backups
 from orchestrator.findings.encryption import mesh_progress
@@ -55,6 +56,8 @@ class ClusterCalls(Calls):
         self, request: control_pb2.UpdateClusterRequest, context: Context
     ) -> control_pb2.UpdateClusterResponse:
         check_cluster_spec(request.spec)
+        trusted = require_cluster(self.store.snapshot()).spec.proxy.trusted
+        added = [subnet for subnet in request.spec.proxy.trusted if subnet not in trusted]
 
         def decide(snapshot: Snapshot) -> list[Change]:
             cluster = copy_of(require_cluster(snapshot))
@@ -72,7 +75,8 @@ class ClusterCalls(Calls):
             return [Update(unlock_key.renewed(cluster))]
 
         written = await self._write(types_pb2.Cluster, request.request_id, decide)
-        return control_pb2.UpdateClusterResponse(cluster=shown(require_written(written)))
+        warnings = trusted_warnings(self.store.snapshot(), added)
+        return control_pb2.UpdateClusterResponse(cluster=shown(require_written(written)), warnings=warnings)
 
     async def GetJoinTokens(
         self, request: control_pb2.GetJoinTokensRequest, context: Context

@@ -89,6 +89,7 @@ def change_service(
     login: types.LoginSpec | None = None,
     canary_tasks: int = 0,
     canary_percent: int | None = None,
+    take_routes: bool = False,
 ) -> Changed:
     """Reads a service, calls `change` on its spec, and writes it. Repeats this if another client wrote the service
     meanwhile. `login`: the service's new login for the image's registry; without it, the service keeps its logins."""
@@ -104,6 +105,7 @@ def change_service(
             login=login,
             canary_tasks=canary_tasks,
             canary_percent=canary_percent,
+            take_routes=take_routes,
         )
         return Changed(read, managers.call(lambda stub: stub.UpdateService, request, timeout=RESOLVE_TIMEOUT))
 

@@ -19,6 +19,7 @@ from orchestrator.cli.acme_flags import AcmeFlags
 from orchestrator.cli.encryption_flags import EncryptionFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, retry_conflicts
+from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.proxy_flags import ProxyFlags
 from orchestrator.client.session import Session
 
@@ -145,7 +146,7 @@ def edit_cluster(managers: Managers, edit: Callable[[types.ClusterSpec], None]) 
         read = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
         request = control.UpdateClusterRequest(spec=read.spec, version=read.meta.version)
         edit(request.spec)
-        managers.call(lambda stub: stub.UpdateCluster, request)
+        show_warnings(managers.call(lambda stub: stub.UpdateCluster, request).warnings)
         return read.spec
 
     return retry_conflicts(attempt)

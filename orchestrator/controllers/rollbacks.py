@@ -1,18 +1,22 @@
 """The spec to which a rollback returns, for requested and automatic rollbacks alike. Pure.
 
 A rollback restores the task spec, and undoes the changes of routes that came with the update. Routes that users changed
-since then stay, like all other settings: a rollback must not remove a password that was added later.
+since then stay, like all other settings.
+
+A rollback never removes or changes a guard (`basic-auth`, `allow`), even if it came with the update. It can bring a guard
+back, and then takes the newest version of its secret, so that a removed user stays removed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from copy import deepcopy
 
 from swarm.errors import InvalidArgument
 from swarm.specs.proxies import publishes_proxy_port
 from swarm.specs.route_conflicts import route_conflicts
-from swarm.specs.routes import Routes, needs_default_port, route_name, route_secrets
+from swarm.specs.route_guards import changed_guards, guards_of, prefix_of, table_with, with_guards_of
+from swarm.specs.routes import Routes, matches_label, needs_default_port, route_secrets, show_route
 from swarm.v1.routes_pb2 import ProxySpec, Route
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, ServiceRevision, ServiceSpec
 
@@ -32,15 +36,57 @@ def restored_spec(snapshot: Snapshot, service: Service, target: ServiceRevision)
     kept.task.CopyFrom(target.spec.task)
     ports = target.spec.image_ports or service.spec.image_ports
     _set_routes(kept, service.spec.routes, ports)
-    current = snapshot.revisions.get(service.revision_id) or ServiceRevision()
-    before, updated, now = (
-        {route_name(route): route for route in spec.routes} for spec in (target.spec, current.spec, service.spec)
-    )
-    chosen = ((before if now.get(name) == updated.get(name) else now).get(name) for name in {**now, **before})
     restored = deepcopy(kept)
-    _set_routes(restored, [route for route in chosen if route is not None], ports)
+    _set_routes(restored, _restored_routes(snapshot, service, target), ports)
+    _match_labels(restored.routes)
     problem = _problem(snapshot, service, restored) if restored.routes else ""
     return (kept if problem else restored), problem
+
+
+def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevision) -> Iterator[Route]:
+    current = snapshot.revisions.get(service.revision_id) or ServiceRevision()
+    before, updated, now = (
+        {prefix_of(route): route for route in spec.routes} for spec in (target.spec, current.spec, service.spec)
+    )
+    revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number)
+    last = {prefix_of(route): route for revision in revisions for route in revision.spec.routes}
+    table = table_with(service.spec, snapshot.services.routed())
+    for prefix in {**now, **before}:
+        present, route = now.get(prefix), before.get(prefix)
+        serving = table.serving(prefix) or Route()
+        if _changed_since(updated.get(prefix), present):
+            route = present
+        elif route is None or route.redirect:  # neither can have guards
+            route = present if present is not None and guards_of(present) else route
+        else:
+            if present is None or present.redirect:
+                route = with_guards_of(route, last.get(prefix, route))
+            route = with_guards_of(route, serving)
+            newest = snapshot.table(kinds.SECRET).by_name(route.basic_auth.name)
+            if newest is not None and not serving.basic_auth.name:
+                route.basic_auth.id = newest.id
+        if route is not None:
+            yield route
+
+
+def _changed_since(updated: Route | None, present: Route | None) -> bool:
+    """Whether users changed a route after the update. New guards do not count, because they stay in any case."""
+    if updated is None or present is None:
+        return updated != present
+    expected = with_guards_of(updated, present)
+    return (show_route(expected), expected.certificate) != (show_route(present), present.certificate)
+
+
+def _match_labels(routes: Iterable[Route]) -> None:
+    """A label must show the guards that its route kept. A route that stayed may have the label of one that returned."""
+    used = set()
+    for route in routes:
+        if route.label in used:
+            route.label = route.label_text = ""
+        elif route.label:
+            used.add(route.label)
+            if not matches_label(route):
+                route.label_text = show_route(route)
 
 
 def _set_routes(spec: ServiceSpec, routes: Iterable[Route], ports: Iterable[int]) -> None:
@@ -59,7 +105,10 @@ def _problem(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> str:
     for secret in route_secrets(spec.routes):
         if snapshot.get(kinds.SECRET, secret.id) is None:
             return f'secret "{secret.name}" of a route was removed'
-    holders = [other.spec for other in snapshot.services.routed()]
+    routed = snapshot.services.routed()
+    for prefix, _, _ in changed_guards(table_with(service.spec, routed), table_with(spec, routed)):
+        return f"{prefix} would lose its basic-auth or allow"
+    holders = [other.spec for other in routed]
     if not holders:
         proxy = snapshot.cluster.spec.proxy if snapshot.cluster else ProxySpec()
         for other in snapshot.services:

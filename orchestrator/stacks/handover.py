@@ -16,6 +16,7 @@ from swarm.specs.ports import PortKey, port_key
 from swarm.specs.proxies import PROXY_PORTS
 from swarm.specs.route_conflicts import RouteConflict, route_conflicts
 from swarm.v1 import types_pb2 as types
+from swarm.v1.routes_pb2 import Route
 
 from orchestrator.stacks.model import in_order
 
@@ -65,6 +66,12 @@ def proxy_ports(spec: types.ServiceSpec) -> set[PortKey]:
     return set(map(port_key, spec.ports)) & {("tcp", port) for port in PROXY_PORTS}
 
 
+def clear_certificate(route: Route) -> None:
+    """Leaves the choice of the certificate to other routes. The label goes too, because its text may name one."""
+    for field in ("certificate", "issuer", "label", "label_text"):
+        route.ClearField(field)
+
+
 def interim(
     stored: types.ServiceSpec,
     ports: Collection[PortKey],
@@ -84,8 +91,7 @@ def interim(
     made.routes.extend(route for route in stored.routes if route not in taken)
     for route in made.routes:
         if route in differing:
-            for field in ("certificate", "issuer", "label", "label_text"):
-                route.ClearField(field)
+            clear_certificate(route)
     if uses(stored, network_ids):
         del made.task.networks[:], made.depends_on[:]
         made.task.networks.extend(config for config in stored.task.networks if config.network not in network_ids)

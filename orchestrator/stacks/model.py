@@ -73,6 +73,10 @@ class Present:
     configs: Sequence[types.Config] = ()
     services: Sequence[types.Service] = ()
     same_content: Collection[tuple[Kind, str]] = ()
+    feature_level: int | None = None  # None: the swarm has all features
+
+    def has_level(self, level: int) -> bool:
+        return self.feature_level is None or self.feature_level >= level
 
     def objects(self, kind: Kind) -> Sequence[Any]:
         objects: Sequence[Any] = getattr(self, f"{kind}s")

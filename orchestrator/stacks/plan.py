@@ -6,18 +6,22 @@ keeps no state: after an interruption or a conflict, the caller reads the object
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
-from swarm.errors import SwarmError
+from swarm.errors import FailedPrecondition, SwarmError
+from swarm.feature_levels import CREATES_BIND_SOURCES, FINISH_UPGRADE, TAKES_ROUTES
 from swarm.specs.ports import PortKey
 from swarm.specs.route_conflicts import RouteConflict, route_conflicts
-from swarm.specs.routes import needs_default_port, route_secrets
+from swarm.specs.route_guards import Prefix
+from swarm.specs.routes import needs_default_port, route_secrets, without_routes
 from swarm.v1 import types_pb2 as types
+from swarm.v1.routes_pb2 import Route
 
 from orchestrator.stacks import checks
+from orchestrator.stacks.guards import Transition
 from orchestrator.stacks.handover import deployment_order, interim, overlap, port_conflicts, proxy_ports, uses
 from orchestrator.stacks.model import Kind, Present, Stack
 
@@ -28,6 +32,7 @@ BUILT = "com.docker.stack.built"  # label with the id of an image that stays on 
 class Create:
     kind: Kind
     spec: Any
+    taken: Sequence[Prefix] = ()  # routes that a service takes from others of its stack
 
 
 @dataclass(frozen=True)
@@ -42,6 +47,7 @@ class Update:
     spec: Any
     result: Any
     new_version: bool = False
+    taken: Sequence[Prefix] = ()  # as for `Create`
 
     @property
     def is_change(self) -> bool:
@@ -59,9 +65,10 @@ class Release:
     ports: Collection[PortKey]
     network_ids: Collection[str]
     conflicts: Collection[RouteConflict] = ()
+    placeholders: Sequence[Route] = ()
 
     def applied_to(self, stored: types.ServiceSpec) -> types.ServiceSpec:
-        return interim(stored, self.ports, self.network_ids, self.conflicts)
+        return _with_routes(interim(stored, self.ports, self.network_ids, self.conflicts), self.placeholders)
 
     @property
     def spec(self) -> types.ServiceSpec:
@@ -80,7 +87,19 @@ class Remove:
     stored: Any
 
 
-Step = Create | Update | Release | Remove
+@dataclass(frozen=True)
+class DropRoutes:
+    """Takes routes from a service. `guards` explains why they need a step of their own."""
+
+    kind: ClassVar[Kind] = "service"
+    name: str
+    prefixes: Collection[Prefix]
+
+    def applied_to(self, stored: types.ServiceSpec) -> types.ServiceSpec:
+        return without_routes(stored, self.prefixes)
+
+
+Step = Create | Update | Release | DropRoutes | Remove
 
 
 @dataclass(frozen=True)
@@ -104,20 +123,28 @@ def plan(stack: Stack, present: Present, *, prune: bool = False) -> Plan:
     services = present.by_name("service")
     ordered = deployment_order(stack.services, [service.spec for service in services.values()])
     unused = removals(stack, present) if prune else []
-    handover = list(_handover(stack, ordered, services, unused))
+    if not present.has_level(CREATES_BIND_SOURCES):
+        ordered = [_without_created_sources(spec) for spec in ordered]
+    routes = _transition(present, ordered, unused)
+    handover = list(_handover(stack, ordered, services, unused, routes))
     objects = list(_object_steps(stack, present))
     # Subnets must be free before networks are created. Ports are freed as late as possible, so that they close only briefly.
     steps = [*handover, *objects] if any(step.kind == "network" for step in handover) else [*objects, *handover]
     ids = _ids_after(objects, present)
+    moved: list[Prefix] = []
     for spec in ordered:
+        taken = routes.taken_by(spec)
+        moved += taken
+        written = _with_routes(spec, routes.write(spec.name, spec.routes))
         if (stored := services.get(spec.name)) is None:
-            steps.append(Create("service", spec))
+            steps.append(Create("service", written, taken))
         else:
-            steps.append(Update("service", stored, spec, _with_ids(merged(spec, stored.spec), ids)))
+            steps.append(Update("service", stored, written, _with_ids(merged(spec, stored.spec), ids), taken=taken))
+    pruned = [step for step in unused if step not in handover]
     return Plan(
-        steps,
-        pruned=[step for step in unused if step not in handover],
-        refusals=list(checks.refusals(stack, present, prune=prune)),
+        [*steps, *_drops(routes, pruned)],
+        pruned,
+        refusals=list(checks.refusals(stack, present, prune=prune)) or list(_unsafe_moves(present, moved)),
         warnings=list(checks.warnings(stack, present)),
         notes=list(checks.notes(stack, present)),
     )
@@ -131,8 +158,52 @@ def removals(stack: Stack, present: Present) -> list[Remove]:
     return [Remove(kind, stored) for kind in kinds for stored in present.unused(stack, kind)]
 
 
+def before_removals(present: Present, removed: Sequence[Remove]) -> list[DropRoutes]:
+    """The steps that keep requests guarded while services are removed one by one."""
+    return _drops(_transition(present, (), removed), removed)
+
+
+def _transition(present: Present, wanted: Iterable[types.ServiceSpec], removed: Sequence[Remove]) -> Transition:
+    return Transition(
+        (service.spec for service in present.by_name("service").values()),
+        {**dict.fromkeys(_service_names(removed), ()), **{spec.name: spec.routes for spec in wanted}},
+        guards_new_routes=present.has_level(TAKES_ROUTES),
+    )
+
+
+def _drops(routes: Transition, removed: Sequence[Remove]) -> list[DropRoutes]:
+    return [DropRoutes(name, prefixes) for name, prefixes in routes.leftovers(_service_names(removed))]
+
+
+def _service_names(removed: Sequence[Remove]) -> list[str]:
+    return [step.stored.spec.name for step in removed if step.kind == "service" and not step.stored.removing]
+
+
+def _unsafe_moves(present: Present, moved: Sequence[Prefix]) -> Iterator[SwarmError]:
+    for prefix in () if present.has_level(TAKES_ROUTES) else moved:
+        yield FailedPrecondition(f"{prefix} would be open while it moves to another service; {FINISH_UPGRADE}")
+
+
+def _with_routes(spec: types.ServiceSpec, more: Iterable[Route]) -> types.ServiceSpec:
+    made = deepcopy(spec)
+    made.routes.extend(more)
+    return made
+
+
+def _without_created_sources(spec: types.ServiceSpec) -> types.ServiceSpec:
+    """Older managers would refuse the stack. A task whose host directory is missing says so."""
+    made = deepcopy(spec)
+    for mount in made.task.container.mounts:
+        mount.create_source = False
+    return made
+
+
 def _handover(
-    stack: Stack, ordered: Sequence[types.ServiceSpec], services: Mapping[str, types.Service], unused: Sequence[Remove]
+    stack: Stack,
+    ordered: Sequence[types.ServiceSpec],
+    services: Mapping[str, types.Service],
+    unused: Sequence[Remove],
+    routes: Transition,
 ) -> Iterator[Step]:
     """Frees the ports, routes and subnets that the stack's old objects hold."""
     networks = [
@@ -154,10 +225,19 @@ def _handover(
         found = Release(holder, needed_ports(holder, specs), network_ids, conflicts)
         return found if found.ports or conflicts or found.stops_tasks else None
 
-    yield from (step for step in unused if step.kind == "service" and release(step.stored, ordered))
+    def guarded(step: Release) -> Release:
+        return replace(step, placeholders=routes.write(step.stored.spec.name, step.spec.routes))
+
+    for step in unused:
+        if step.kind == "service" and (needed := release(step.stored, ordered)):
+            if routes.can_remove([step.stored.spec.name]):
+                routes.write(step.stored.spec.name, ())
+                yield step
+            else:
+                yield guarded(needed)
     for place, spec in enumerate(ordered):
         if spec.name in services and (needed := release(services[spec.name], ordered[:place])):
-            yield needed
+            yield guarded(needed)
     yield from networks
 
 

@@ -20,6 +20,8 @@ DATA_PATH = 5  # agents send tunnel packets to `NodePeer.data_path_address`
 IPV6_PORTS = 5  # `PortConfig.host_ip` may be an IPv6 address
 FIREWALL = 5  # agents apply `ClusterSpec.firewall`
 ENCRYPTED_NETWORKS = 5  # older managers store the option `encrypted`, and ignore it
+CREATES_BIND_SOURCES = 4  # `Mount.create_source`
+TAKES_ROUTES = 6  # managers move a route to another service in one transaction
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; the level does not rise while it is set

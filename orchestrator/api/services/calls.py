@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
 
-from swarm.errors import InUse, SwarmError
+from swarm.errors import InUse, InvalidArgument, SwarmError
 from swarm.feature_levels import check_managers
 from swarm.specs.ports import port_key
 from swarm.specs.proxies import PROXY_PORTS
@@ -28,10 +28,11 @@ from orchestrator.api.progress import comparison, shown_progress, summarize
 from orchestrator.api.services import changes as services
 from orchestrator.api.services import port_conflicts
 from orchestrator.api.services.canaries import as_promoted, canary_warnings, with_canary_tasks
+from orchestrator.api.services.guard_warnings import guard_warnings
 from orchestrator.api.services.image_ports import set_image_ports
 from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image
 from orchestrator.api.services.port_conflicts import check_ports_free
-from orchestrator.api.services.routes import check_proxy_ports, check_routes, check_secrets
+from orchestrator.api.services.routes import check_proxy_ports, check_routes, check_secrets, release_routes
 from orchestrator.api.services.stacks import check_stack
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
@@ -48,6 +49,7 @@ from orchestrator.store.threads import in_thread
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
 WATCH_DELAY_PER_TASK = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
+SpecRequest = control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest
 
 
 def _writer_warnings(snapshot: Snapshot, request: control_pb2.UpdateServiceRequest) -> list[str]:
@@ -60,6 +62,11 @@ def _writer_warnings(snapshot: Snapshot, request: control_pb2.UpdateServiceReque
             else writer_warnings(snapshot, with_canary_tasks(spec, request.canary_tasks), service.spec)
         )
     return []
+
+
+def _released(snapshot: Snapshot, request: SpecRequest) -> Snapshot:
+    """The state in which the routes that the request takes are free."""
+    return snapshot.with_changes(release_routes(snapshot, request.spec)) if request.take_routes else snapshot
 
 
 class ServiceCalls(Calls):
@@ -105,10 +112,10 @@ class ServiceCalls(Calls):
         self._check_spec(request.spec)
         warnings = []
         if self._replayed(types_pb2.Service, request.request_id) is None:  # find errors before asking the registry
-            snapshot = self.store.snapshot()
+            snapshot = _released(self.store.snapshot(), request)
             services.create_service(snapshot, request.spec, ids=self.ids)
             await check_ports_free(snapshot, request.spec.ports, self.agent_channel)
-            warnings += await self._check_routes(request.spec, types_pb2.ServiceSpec())
+            warnings += await self._check_routes(request, types_pb2.ServiceSpec())
         warnings += self._check_login(request)
         warnings += await self._pin(request, None)
         warnings += writer_warnings(self.store.snapshot(), request.spec, None)
@@ -117,8 +124,10 @@ class ServiceCalls(Calls):
             changes = services.create_service(snapshot, request.spec, ids=self.ids)
             return with_service_login(snapshot, changes, "", request.login) if request.login.name else changes
 
-        written = await self._write(types_pb2.Service, request.request_id, decide)
-        return control_pb2.CreateServiceResponse(service=require_written(written), warnings=warnings)
+        snapshot = self.store.snapshot()
+        service = require_written(await self._write_spec(request, decide))
+        warnings += guard_warnings(snapshot, types_pb2.Service(), service)
+        return control_pb2.CreateServiceResponse(service=service, warnings=warnings)
 
     async def ListServices(
         self, request: control_pb2.ListRequest, context: Context
@@ -137,20 +146,24 @@ class ServiceCalls(Calls):
         self, request: control_pb2.UpdateServiceRequest, context: Context
     ) -> control_pb2.UpdateServiceResponse:
         warnings = self._check_login(request)
+        if request.take_routes and (request.rollback or request.promote or not request.version):
+            raise InvalidArgument("take_routes: only an update with a spec and a version can take routes")
         current = find_service(self.store.snapshot(), request.reference)
         if request.version and not (request.rollback or request.promote):
             if request.canary_tasks and current.HasField("canary"):  # so that its image stays pinned
                 current = as_promoted(self.store.snapshot(), current)
             self._check_spec(request.spec)
-            warnings += await self._check_routes(request.spec, current.spec)
+            warnings += await self._check_routes(request, current.spec)
             warnings += await self._pin(request, current)
             new_ports = [port for port in request.spec.ports if port not in current.spec.ports]
             await check_ports_free(self.store.snapshot(), new_ports, self.agent_channel)
         now = self.clock.wall()
         warnings += _writer_warnings(self.store.snapshot(), request)
+        of_guards = partial(guard_warnings, self.store.snapshot(), current, rollback=request.rollback)
         if request.dry_run:
             preview = partial(services.preview_change, request=request, now=now, ids=self.ids)
-            response = await in_thread(await self._read(), preview)
+            response = await in_thread(_released(await self._read(), request), preview)
+            warnings += of_guards(response.service)
             response.warnings.extend([*warnings, *canary_warnings(current, response.service, request)])
             return response
 
@@ -159,9 +172,9 @@ class ServiceCalls(Calls):
             service_id = find_service(snapshot, request.reference).id
             return with_service_login(snapshot, changes, service_id, request.login) if request.login.name else changes
 
-        written = await self._write(types_pb2.Service, request.request_id, decide)
+        written = await self._write_spec(request, decide)
         service = written or find_service(self.store.snapshot(), request.reference)
-        warnings += canary_warnings(current, service, request)
+        warnings += [*of_guards(service), *canary_warnings(current, service, request)]
         if service.spec.routes != current.spec.routes:
             await self.until_served(service.spec)
         return control_pb2.UpdateServiceResponse(service=service, warnings=warnings)
@@ -230,9 +243,23 @@ class ServiceCalls(Calls):
             check_managers(spec, self.forwarder.level())
         check_service_spec(spec)
 
-    async def _check_routes(self, spec: types_pb2.ServiceSpec, before: types_pb2.ServiceSpec) -> list[str]:
+    async def _write_spec(
+        self, request: SpecRequest, decide: Callable[[Snapshot], list[Change]]
+    ) -> types_pb2.Service | None:
+        """Like `_write`. Other services lose the routes that the request takes in the same transaction."""
+        if not request.take_routes:
+            return await self._write(types_pb2.Service, request.request_id, decide)
+
+        def take(snapshot: Snapshot) -> list[Change]:
+            released = release_routes(snapshot, request.spec)
+            return [*released, *decide(snapshot.with_changes(released))]
+
+        await self._write(types_pb2.Service, request.request_id, take)  # returns a service that lost a route
+        return self.store.snapshot().services.by_name(request.spec.name)
+
+    async def _check_routes(self, request: SpecRequest, before: types_pb2.ServiceSpec) -> list[str]:
         """Returns warnings."""
-        snapshot = self.store.snapshot()
+        snapshot, spec = _released(self.store.snapshot(), request), request.spec
         check_routes(snapshot, spec, before)
         if any(route_secrets(spec.routes)):
             await asyncio.to_thread(check_secrets, snapshot, spec, before)
@@ -243,7 +270,7 @@ class ServiceCalls(Calls):
 
     async def _pin(
         self,
-        request: control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest,
+        request: SpecRequest,
         current: types_pb2.Service | None,
     ) -> list[str]:
         snapshot, task = self.store.snapshot(), request.spec.task
@@ -296,7 +323,7 @@ class ServiceCalls(Calls):
 
         return resolve if takes_names(self.store.snapshot()) else None
 
-    def _check_login(self, request: control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest) -> list[str]:
+    def _check_login(self, request: SpecRequest) -> list[str]:
         return check_service_login(self.store.snapshot(), request.login) if request.HasField("login") else []
 
     async def RemoveService(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:

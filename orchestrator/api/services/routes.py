@@ -5,18 +5,20 @@ from __future__ import annotations
 from collections.abc import Container
 
 from swarm.errors import AlreadyExists, InUse, NotFound
+from swarm.names import STACK_LABEL
 from swarm.specs.checks import in_field
 from swarm.specs.proxies import PROXY_PORTS, is_proxy_node, publishes_proxy_port
 from swarm.specs.route_conflicts import route_conflicts
+from swarm.specs.route_guards import prefix_of
 from swarm.specs.route_secrets import check_contents
-from swarm.specs.routes import route_secrets
+from swarm.specs.routes import route_secrets, without_routes
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
 from orchestrator.api.lookup import find
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.services.port_conflicts import port_users
-from orchestrator.store import Snapshot, kinds
+from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
 
 
 def name_secrets(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
@@ -45,6 +47,19 @@ def check_secrets(
         users = [route for route in new.routes if id_ in (route.certificate.id, route.basic_auth.id)]
         with in_field(f'service "{spec.name}"'):
             check_contents(users, {secret.spec.name: secret.spec})
+
+
+def release_routes(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
+    """Takes the routes of `spec` from the other services of its stack, for the transaction that writes `spec`."""
+    stack, wanted = spec.labels.get(STACK_LABEL), set(map(prefix_of, spec.routes))
+    changes: list[Change] = []
+    for other in snapshot.services.routed() if stack else ():
+        is_sibling = other.spec.name != spec.name and other.spec.labels.get(STACK_LABEL) == stack
+        if is_sibling and not wanted.isdisjoint(map(prefix_of, other.spec.routes)):
+            changed = copy_of(other)
+            changed.spec.CopyFrom(without_routes(other.spec, wanted))
+            changes.append(Update(changed))
+    return changes
 
 
 def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> None:

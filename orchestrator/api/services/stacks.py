@@ -18,7 +18,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api import generic, networks
 from orchestrator.api.services import changes as services
-from orchestrator.api.services.routes import check_secrets
+from orchestrator.api.services.routes import check_secrets, release_routes
 from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds
 from orchestrator.validation.files import MAX_CONFIG_BYTES
 from orchestrator.validation.networks import check_network_spec
@@ -68,6 +68,8 @@ def check_stack(
         except SwarmError as error:
             response.problems.append(str(error))
         else:
+            if request.take_routes:
+                snapshot = snapshot.with_changes(release_routes(snapshot, service))
             attempt(service)
     return response
 

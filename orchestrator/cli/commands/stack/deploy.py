@@ -88,8 +88,8 @@ def deploy(context: typer.Context, name: StackName, *, options: DeployFlags) -> 
     running = retry_conflicts(attempt, AlreadyExists)
     for note in first.notes:
         output.note(note)
-    for one, service in () if options.quiet else running.items():
-        note_routes(service.spec, present.by_name("service").get(one, types.Service()).spec)
+    for spec in () if options.quiet else stack.services:
+        note_routes(spec, present.by_name("service").get(spec.name, types.Service()).spec)
     deadline = None if seconds is None else time.monotonic() + seconds
 
     def wait(one: str) -> None:

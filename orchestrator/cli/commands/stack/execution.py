@@ -17,7 +17,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.objects import change_service
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, show_warnings
-from orchestrator.stacks.plan import Create, Release, Remove, Step, Update, merged
+from orchestrator.stacks.plan import Create, DropRoutes, Release, Remove, Step, Update, merged
 
 LEAVE_TIMEOUT = 60.0  # seconds for tasks to leave a network, in addition to draining and their stop grace period
 RETRY_DELAY = 0.25  # seconds between attempts to remove the network
@@ -46,6 +46,8 @@ def execute(
                 change_service(managers, step.stored.spec.name, step.applied_to, no_resolve_image=True)
                 if step.stops_tasks:
                     output.line(f"Stopping the tasks of service {step.stored.spec.name}")
+            case DropRoutes():
+                drop_routes(managers, step)
             case Create(kind="service") | Update(kind="service"):
                 name = step.spec.name
                 services[name] = _write_service(managers, step, resolving[name], logins.get(name))
@@ -54,6 +56,11 @@ def execute(
             case Update():
                 _update(managers, step)
     return services
+
+
+def drop_routes(managers: Managers, step: DropRoutes) -> None:
+    with suppress(NotFound):  # another client removed the service
+        change_service(managers, step.name, step.applied_to, no_resolve_image=True)
 
 
 def remove(managers: Managers, step: Remove) -> None:
@@ -108,7 +115,9 @@ def _write_service(
 ) -> types.Service:
     spec = step.spec
     if isinstance(step, Create):
-        request = control.CreateServiceRequest(spec=spec, no_resolve_image=resolve == "never", login=login)
+        request = control.CreateServiceRequest(
+            spec=spec, no_resolve_image=resolve == "never", login=login, take_routes=bool(step.taken)
+        )
         created = managers.call(lambda stub: stub.CreateService, request, timeout=RESOLVE_TIMEOUT)
         output.line(f"Creating service {spec.name}")
         show_warnings(created.warnings)
@@ -118,7 +127,7 @@ def _write_service(
         return merged(spec, stored, keep_digest=resolve != "always")
 
     before, response = change_service(
-        managers, step.stored.id, change, no_resolve_image=resolve == "never", login=login
+        managers, step.stored.id, change, no_resolve_image=resolve == "never", login=login, take_routes=bool(step.taken)
     )
     is_changed = response.service.meta.version != before.meta.version
     output.line(f"Updating service {spec.name}" if is_changed else f"Service {spec.name} is up to date")

@@ -8,13 +8,13 @@ from typing import Annotated
 import typer
 from swarm.errors import SwarmError
 
-from orchestrator.cli.commands.stack.execution import remove
+from orchestrator.cli.commands.stack.execution import drop_routes, remove
 from orchestrator.cli.commands.stack.present import of_stack, read_present
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.objects import list_services, wait_until_gone
 from orchestrator.stacks.model import Present, Stack
-from orchestrator.stacks.plan import Remove, removals
+from orchestrator.stacks.plan import Remove, before_removals, removals
 
 
 def rm(
@@ -37,7 +37,10 @@ def rm(
 
 def begin_removal(managers: Managers, stack: Stack) -> list[Remove]:
     """Starts to remove the services that `stack` does not name, and returns these steps."""
-    steps = removals(stack, Present(services=list_services(managers, [of_stack(stack.name)])))
+    present = Present(services=list_services(managers, [of_stack(stack.name)]))
+    steps = removals(stack, present)
+    for drop in before_removals(present, steps):
+        drop_routes(managers, drop)
     for step in steps:
         remove(managers, step)
     return steps

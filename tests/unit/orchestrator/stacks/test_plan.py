@@ -17,8 +17,9 @@ from swarm.v1 import types_pb2 as types
 from orchestrator import store
 from orchestrator.api import generic, networks
 from orchestrator.api.services import changes as services
+from orchestrator.api.services.routes import release_routes
 from orchestrator.stacks.model import Present, Stack
-from orchestrator.stacks.plan import Create, Plan, Release, Remove, Step, Update, merged, plan, removals
+from orchestrator.stacks.plan import Create, DropRoutes, Plan, Release, Remove, Step, Update, merged, plan, removals
 from orchestrator.store import kinds
 from tests.support.https.secrets import certificate_pem
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
@@ -63,15 +64,20 @@ class Swarm:
         assert not planned.refusals
         self.execute([*planned.steps, *planned.pruned])
 
-    def execute(self, steps: Sequence[Step]) -> None:
+    def execute(self, steps: Sequence[Step], *, compare: bool = True) -> None:
         for step in steps:
+            if isinstance(step, Create | Update) and step.taken:
+                self.snapshot = self.snapshot.with_changes(release_routes(self.snapshot, step.spec))
             changes = self._changes(step)
-            if isinstance(step, Update):
+            if compare and isinstance(step, Update):
                 assert bool(changes) == step.is_change, f"the plan and the managers disagree about {step}"
             self.snapshot = self.snapshot.with_changes(changes)
 
     def _changes(self, step: Step) -> list[store.Change]:
         snapshot, kind, ids = self.snapshot, KINDS[step.kind], self._ids
+        if isinstance(step, DropRoutes):
+            stored = snapshot.services.by_name(step.name)
+            return services.update_service(snapshot, stored, step.applied_to(stored.spec), stored.meta.version, ids=ids)
         stored = None if isinstance(step, Create) else snapshot.table(kind)[step.stored.id]
         match step:
             case Create(kind="network"):

@@ -38,16 +38,13 @@ AWKWARD = st.text("an #'\"\\$=:é", max_size=12)
         ("KEY=é\r", "utf-16", "é"),
     ],
 )
-def test_secrets_and_env_files_are_read_alike(
-    line: str, encoding: str, value: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_secrets_and_env_files_are_read_alike(line: str, encoding: str, value: str, tmp_path: Path) -> None:
     def saved(key: str, more: str = "") -> bytes:
         return f"{line.replace('KEY', key)}\n\n# note\n{more}".encode(encoding)
 
     assert credentials(PLAN, saved("RESTIC_PASSWORD")).variables == {"RESTIC_PASSWORD": value}
-    monkeypatch.setattr(dns_provider, "Client", lambda config: config)  # it would download the list of public suffixes
-    config = dns_provider.provider(AcmeJob(dns_settings=saved("auth_token", "provider=cloudflare")), "*.example.com")
-    assert config.resolve("lexicon:cloudflare:auth_token") == value
+    job = AcmeJob(dns_settings=saved("auth_token", "provider=cloudflare"))
+    assert dns_provider._settings(job)["auth_token"] == value  # its public functions ask name servers
     (tmp_path / ".env").write_bytes(saved("A"))
     assert environment_file(read_text(str(tmp_path / ".env")), ".env", {}, Problems()) == {"A": value}
 

@@ -1,0 +1,113 @@
+"""Keeps requests guarded between the steps of a deployment. Pure.
+
+The invariant: after each step, a request meets the guards that it had before the deployment, or those that it will have
+after it, or it reaches no task. So an interrupted deployment is safe too.
+
+If a step would break that, the service that it writes also gets a *placeholder*: a guarded route for these requests. The
+route's new service later takes it in one transaction. Routes that nobody takes are dropped last, the widest first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from copy import deepcopy
+from itertools import chain, groupby
+
+from swarm.specs.route_guards import (
+    Prefix,
+    RouteTable,
+    guards_of,
+    has_guards_of,
+    prefix_of,
+    prefixes,
+    widest_first,
+    with_guards_of,
+)
+from swarm.specs.routes import default_port
+from swarm.v1.routes_pb2 import Route
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.stacks.handover import clear_certificate
+
+CLOSED_PORT = 9  # of the discard protocol: no task serves it, so a request that passes the guards gets 503
+Routes = Mapping[str, Sequence[Route]]  # by the name of their service
+
+
+class Transition:
+    """The routes of all services while the steps of a plan run. Call `write` for each step, in their order."""
+
+    def __init__(self, present: Iterable[ServiceSpec], wanted: Routes, *, guards_new_routes: bool = True) -> None:
+        """`wanted` has no routes for a service that is removed. `guards_new_routes`: also protect the requests that reach no
+        task yet."""
+        self._present = {spec.name: spec for spec in present}
+        self._routes: Routes = {name: spec.routes for name, spec in self._present.items()}
+        self._wanted = wanted
+        self._ends: dict[Prefix, list[Route]] = {}  # the old and the new route of guarded requests
+        before, after = _table(self._routes), _table({**self._routes, **wanted})
+        for prefix in prefixes(before, after):
+            old, new = before.serving(prefix), after.serving(prefix)
+            ends = [route for route in (old, new) if route is not None]
+            if ends and all(map(guards_of, ends)) and (guards_new_routes or old is not None):
+                self._ends[prefix] = ends
+
+    def taken_by(self, spec: ServiceSpec) -> list[Prefix]:
+        """The routes of `spec` that other services have now."""
+        wanted = set(map(prefix_of, spec.routes))
+        others = (route for name, routes in self._routes.items() if wanted and name != spec.name for route in routes)
+        return [prefix for prefix in map(prefix_of, others) if prefix in wanted]
+
+    def write(self, name: str, routes: Sequence[Route]) -> list[Route]:
+        """Gives a service these routes. Returns the placeholders that it needs besides."""
+        if not (routes or self._routes.get(name)):
+            return []
+        own, placeholders = set(map(prefix_of, routes)), list[Route]()
+        others = {
+            other: [route for route in held if prefix_of(route) not in own] for other, held in self._routes.items()
+        }
+        self._routes = {**others, name: routes}
+        table = _table(self._routes)
+        while exposed := self._exposed(table):
+            placeholders.append(self._placeholder(name, exposed))
+            table.add(placeholders[-1])
+        self._routes = {**others, name: [*routes, *placeholders]}
+        return placeholders
+
+    def can_remove(self, names: Iterable[str]) -> bool:
+        """Whether the invariant holds while these services are removed, one after the other."""
+        routes = dict(self._routes)
+        return not any(routes.pop(name, None) and self._exposed(_table(routes)) for name in names)
+
+    def leftovers(self, removed: Sequence[str]) -> list[tuple[str, list[Prefix]]]:
+        """The routes to drop from each service, in a safe order, before the services in `removed` are removed."""
+        holders = {
+            prefix: name
+            for name, wanted in self._wanted.items()
+            for prefix in set(map(prefix_of, self._routes.get(name, ()))) - set(map(prefix_of, wanted))
+        }
+        if set(holders.values()) <= set(removed) and self.can_remove(removed):
+            return []
+        return [(name, list(some)) for name, some in groupby(sorted(holders, key=widest_first), holders.__getitem__)]
+
+    def _exposed(self, table: RouteTable) -> Prefix | None:
+        for prefix, ends in self._ends.items():
+            route = table.serving(prefix)
+            if route is not None and not any(has_guards_of(route, end) for end in ends):
+                return prefix
+        return None
+
+    def _placeholder(self, name: str, prefix: Prefix) -> Route:
+        """A service goes on serving its own route. It must not get the requests of another."""
+        guarded, present = self._ends[prefix][0], self._present.get(name, ServiceSpec())
+        if prefix_of(guarded) == prefix and guarded in present.routes:
+            made = deepcopy(guarded)
+            made.port = guarded.port or default_port(present)  # the next image may expose none
+            clear_certificate(made)
+        else:
+            made = with_guards_of(Route(domain=prefix.domain, path=prefix.path, port=CLOSED_PORT), guarded)
+        if made.basic_auth.name:
+            made.basic_auth.id = ""  # the newest users
+        return made
+
+
+def _table(routes: Routes) -> RouteTable:
+    return RouteTable(chain.from_iterable(routes.values()))
