@@ -53,6 +53,7 @@ from agent.node.routing import Routing
 from agent.proxy.snapshot import ProxySnapshot
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
+from agent.tasks.closed_ports import ClosedPorts
 from agent.tasks.host import TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
@@ -164,6 +165,9 @@ class Member:
         self._host_problems = HostProblems()
         self._routing = Routing()
         self._paths = PathWatch(self.session.describe)
+        self._closed_ports = ClosedPorts(
+            lambda: self.assigned.mirror, self.tasks.pids, self.session.describe, self.clock
+        )
         self._repair: types.NetworkRepair | None = None
 
     # ------------------------------------------------------------------------------------------------------- running
@@ -215,6 +219,7 @@ class Member:
             "kept images": partial(self.kept_images.run, self.assigned.ready.wait),
             "volume leases": self._leases.run,
             "port conflicts": self._watch_ports,
+            "closed ports": self._closed_ports.run,
             "host checks": self._watch_host,
             "failure reports": self._report_failed_loops,
         }
@@ -307,6 +312,7 @@ class Member:
         description.mesh.MergeFrom(self.data_plane.mesh_status())
         description.host_networks.extend(self._routing.networks)
         description.closed_paths.extend(self._paths.closed.values())
+        description.closed_tasks.extend(self._closed_ports.reports)
         if self._repair is not None:
             description.last_repair.CopyFrom(self._repair)
         add_contents(description, self.volumes.contents())

@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, InternalError, SwarmError, Unavailable
+from swarm.names import NO_PROXY
 from swarm.rpc.cancellation import carried_through
 from swarm.v1.types_pb2 import HostProblem
 
@@ -125,7 +126,7 @@ class Proxy:
 
     def problems(self) -> list[HostProblem]:
         if self._error is not None:
-            text = f"cannot {'update' if self._process else 'run'} its proxy: {self._error}"
+            text = f"{'cannot update its proxy' if self._process else NO_PROXY}: {self._error}"
             advice = _ADVICE.get(type(self._error), "the log of swarmd on that host says more; swarmd keeps trying")
         elif self._left_out:
             more = f" (and {len(self._left_out) - 1} more)" if self._left_out[1:] else ""

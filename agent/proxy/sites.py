@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 
 from swarm.errors import InvalidArgument
+from swarm.routing import task_port
 from swarm.specs.domains import WILDCARD, check_stored, parse_domain, parse_subnet
 from swarm.specs.proxies import INTERNAL_ISSUER
 from swarm.specs.route_secrets import users_of
@@ -140,8 +141,7 @@ def _data(snapshot: ProxySnapshot, secret: RouteSecret) -> bytes:
 def _targets(service: RoutedService, route: Route, endpoints: Sequence[Endpoint]) -> list[Target]:
     found = []
     for endpoint in endpoints:
-        earlier = service.earlier_ports.get(f"{endpoint.revision_id} {route_name(route)}")
-        port = earlier or route.port or service.default_ports.get(endpoint.revision_id, 0)
+        port = task_port(service, route, endpoint.revision_id)
         if endpoint.serving and 0 < port < 1 << 16 and not route.redirect:
             canary = service.HasField("canary") and endpoint.revision_id == service.canary.revision_id
             found.append((_word(endpoint.task_id), f"{_address(endpoint.address)}:{port}", canary))

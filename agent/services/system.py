@@ -72,6 +72,12 @@ class SystemService(NodeSystemServicer):
             findings.append(found)
         return system.NodeDiagnosis(findings=findings, asked_at=asked_at, answered_at=timestamp(member.clock.wall()))
 
+    async def GetRunning(self, request: system.RunningRequest, context: Any) -> system.Running:
+        member = self._member()
+        if not member.recovered.is_set():
+            raise FailedPrecondition("this node has not adopted its tasks yet")
+        return system.Running(task_ids=member.tasks.pids(), proxy=member.proxy.is_running())
+
     async def ExchangeProbes(self, request: system.ProbesRequest, context: Any) -> system.ProbesResponse:
         from agent.network.overlay import probes
 

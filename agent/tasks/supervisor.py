@@ -244,6 +244,11 @@ class TaskSupervisor:
             if worker.machine.state in (types.TASK_STATE_STARTING, types.TASK_STATE_RUNNING)
         ]
 
+    def pids(self) -> dict[str, int]:
+        """The processes of the tasks in the state RUNNING, by task id."""
+        running = (worker for worker in self.workers.values() if worker.machine.state == types.TASK_STATE_RUNNING)
+        return {worker.task_id: worker.status.container.pid for worker in running}
+
     def partner(self, sidecar: types.Task, name: str) -> Partner | None:
         """A running container for a sidecar. `name` is its name or id, or the name of its service.
 

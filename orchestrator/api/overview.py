@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -23,11 +24,13 @@ from orchestrator.api import views
 from orchestrator.api.events import list_events
 from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.nodes.agents import AgentChannel
+from orchestrator.api.nodes.running import ask_what_runs
 from orchestrator.api.services.explain import explain_service
 from orchestrator.api.traffic import read_traffic
 from orchestrator.consensus import Consensus, Member
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.findings import Observed, all_findings
+from orchestrator.findings.leaderless import missing_tasks
 from orchestrator.findings.managers import voters
 from orchestrator.findings.observer import Observer
 from orchestrator.notifications.notifier import Notifier
@@ -68,7 +71,10 @@ class OverviewService(OverviewServicer):
         self, request: overview_pb2.GetStatusRequest, context: Context
     ) -> overview_pb2.GetStatusResponse:
         snapshot = self.store.snapshot() if request.stale else await self._read()
-        return await in_thread(snapshot, partial(status_of, observed=self.observer.observed(), now=self.clock.wall()))
+        observed = self.observer.observed()
+        if not observed.consensus.leader_id:
+            observed = replace(observed, answers=await ask_what_runs(snapshot, self.agent_channel))
+        return await in_thread(snapshot, partial(status_of, observed=observed, now=self.clock.wall()))
 
     async def GetTraffic(self, request: traffic_pb2.TrafficRequest, context: Context) -> traffic_pb2.Traffic:
         return await read_traffic(self.store.snapshot(), self.agent_channel, request.seconds, request.service_ids)
@@ -147,12 +153,13 @@ def status_of(snapshot: Snapshot, observed: Observed, now: float) -> overview_pb
     """`now` is the wall-clock time."""
     counts = TaskCounts(snapshot)
     services = [service for service in snapshot.services if not service.removing]
+    missing = Counter(task.service_id for task in missing_tasks(snapshot, observed.answers))
     return overview_pb2.GetStatusResponse(
         findings=all_findings(snapshot, observed, now)[:MAX_FINDINGS],
         leader=snapshot.nodes.name_of(observed.consensus.leader_id),
         managers=len(voters(observed.consensus)),
         nodes=len(snapshot.nodes),
         services=len(services),
-        running_tasks=sum(counts.of(service).running for service in services),
+        running_tasks=sum(counts.of(service).running - missing[service.id] for service in services),
         encryption=views.encryption(snapshot),
     )

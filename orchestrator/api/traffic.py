@@ -8,24 +8,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.errors import SwarmError
-from swarm.specs.proxies import is_proxy_node
-from swarm.traffic import WINDOW, add_service
-from swarm.v1 import types_pb2 as types
+from swarm.traffic import PLACEHOLDER, WINDOW, add_service
 from swarm.v1.traffic_pb2 import Traffic, TrafficRequest
 from swarm.v1.traffic_pb2_grpc import NodeProxyStub
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
+from orchestrator.findings.proxies import proxy_nodes
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
 TIMEOUT = 2.0  # seconds for one proxy
-
-
-def proxy_nodes(snapshot: Snapshot) -> list[types.Node]:
-    """The nodes that must run a proxy, also those that are down."""
-    if snapshot.cluster is None or not snapshot.services.routed():
-        return []
-    return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster.spec.proxy, node)]
 
 
 async def read_traffic(
@@ -43,5 +35,6 @@ async def read_traffic(
             continue
         found.seconds = max(found.seconds, response.seconds)
         for service_id, traffic in response.services.items():
+            traffic.tasks.pop(PLACEHOLDER, None)  # older agents count it
             add_service(found.services[service_id], traffic)
     return found

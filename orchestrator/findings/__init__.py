@@ -13,6 +13,8 @@ from orchestrator.findings.backups import backup_findings
 from orchestrator.findings.encryption import encryption_findings
 from orchestrator.findings.finding import SEVERITIES, Observed
 from orchestrator.findings.images import image_findings
+from orchestrator.findings.leaderless import leaderless_findings
+from orchestrator.findings.listeners import listener_findings
 from orchestrator.findings.managers import manager_findings
 from orchestrator.findings.nodes import node_findings
 from orchestrator.findings.paths import path_findings, reported_paths
@@ -32,11 +34,13 @@ __all__ = ["Observed", "all_findings"]
 def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Finding]:
     """The most urgent first. `now` is the wall-clock time."""
     found = [
-        *manager_findings(snapshot, observed.consensus, now),
+        *manager_findings(snapshot, observed, now),
+        *leaderless_findings(snapshot, observed.answers),
         *node_findings(snapshot, observed, now),
         *path_findings(snapshot, reported_paths(snapshot, now)),
         *encryption_findings(snapshot, now),
         *service_findings(snapshot, now),
+        *listener_findings(snapshot),
         *traffic_findings(snapshot, observed.failing),
         *proxy_findings(snapshot),
         *site_findings(snapshot, now),

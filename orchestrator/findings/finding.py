@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from swarm.clock import timestamp
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.system_pb2 import Running
 from swarm.v1.types_pb2 import HostProblem
 
 from orchestrator.consensus import ConsensusStatus
@@ -17,6 +18,8 @@ CRITICAL = "critical"  # a service, data or the control of the swarm is lost, or
 WARNING = "warning"
 NOTE = "note"
 SEVERITIES = (CRITICAL, WARNING, NOTE)
+
+Answers = Mapping[str, Running | None]  # what agents run, by node id; None: the node does not answer
 
 
 class Failing(NamedTuple):
@@ -32,12 +35,14 @@ class Failing(NamedTuple):
 
 @dataclass(frozen=True)
 class Observed:
-    """What only the leader knows."""
+    """What a manager knows besides the store."""
 
     consensus: ConsensusStatus
     losses: Mapping[str, int] = field(default_factory=dict)  # node id → how often the node went down recently
     undelivered: str = ""  # why notifications do not arrive
     failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
+    reached_at: Mapping[str, float] = field(default_factory=dict)  # node id → when that manager was last reachable
+    answers: Answers = field(default_factory=dict)  # only without a leader
     # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
     problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)
 

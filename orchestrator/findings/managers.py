@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from swarm.clock import seconds_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.consensus import ConsensusStatus
-from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
 JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the others and become a voter
 
 
-def manager_findings(snapshot: Snapshot, consensus: ConsensusStatus, now: float) -> Iterator[Finding]:
+def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
+    consensus = observed.consensus
     if not consensus.members:
         return
-    yield from _lost(snapshot, consensus)
+    if not consensus.leader_id and not lost_managers(consensus):
+        problem = "The managers have no leader, so the swarm cannot be changed and replaces no tasks"
+        advice = "if this lasts, see on their hosts why: /var/lib/swarm/logs/manager.log"
+        yield finding("manager", "", "no-leader", problem, advice, severity=CRITICAL)
+    yield from _lost(snapshot, consensus, observed.reached_at)
     yield from _without_vote(snapshot, consensus, now)
     yield from _too_few(snapshot, consensus)
 
@@ -34,7 +39,7 @@ def lost_managers(consensus: ConsensusStatus) -> set[str]:
     return {member.member.node_id for member in consensus.members if not member.learner and not member.reachable}
 
 
-def _lost(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
+def _lost(snapshot: Snapshot, consensus: ConsensusStatus, reached_at: Mapping[str, float]) -> Iterator[Finding]:
     count, lost = len(voters(consensus)), lost_managers(consensus)
     needed, left = count // 2 + 1, count - len(lost)
     remaining = f"{left} of {count} managers {'is' if left == 1 else 'are'} left, and {needed} are needed"
@@ -44,7 +49,7 @@ def _lost(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
         remaining += "; if another manager fails, the swarm cannot be changed"
     for node_id in sorted(lost, key=snapshot.nodes.name_of):
         name, node = snapshot.nodes.name_of(node_id), snapshot.nodes.get(node_id)
-        since = 0.0
+        since = reached_at.get(node_id, 0.0)
         # If its agent responds, its host is up. Only a leader checks this.
         if consensus.leader_id and node is not None and node.status.state == types.NODE_STATE_READY:
             if snapshot.cluster is not None and snapshot.cluster.spec.autolock:
@@ -58,7 +63,8 @@ def _lost(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
                 else "swarmctl swarm recover, on a manager that is left"
             )
             advice = f"start swarmd there. If the host is lost: {final}"
-            since = seconds_of(node.status.since) if node is not None and node.status.HasField("since") else 0.0
+            if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
+                since = seconds_of(node.status.since)
         yield finding(
             "manager",
             name,
@@ -93,8 +99,11 @@ def _without_vote(snapshot: Snapshot, consensus: ConsensusStatus, now: float) ->
 def _too_few(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
     count, cluster = len(voters(consensus)), snapshot.cluster
     left_behind = [] if cluster is None else [each for each in cluster.revoked_nodes if each.epoch == cluster.epoch]
-    advice, severity = "swarmctl node promote NODE", NOTE
-    since = 0.0
+    can_promote = any(map(_can_be_promoted, snapshot.nodes))
+    advice = (
+        "swarmctl node promote NODE" if can_promote else "add a host as a manager: swarmctl swarm join-token manager"
+    )
+    severity, since = NOTE, 0.0
     if count == 1 and len(left_behind) > 1:
         problem = "has had a single manager since it was recovered: if that host is lost, so is the swarm"
         severity, since = WARNING, min(seconds_of(each.at) for each in left_behind)
@@ -110,3 +119,8 @@ def _too_few(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding
     else:
         return
     yield finding("manager", "", "few-managers", f"The swarm {problem}", advice, severity=severity, since=since)
+
+
+def _can_be_promoted(node: types.Node) -> bool:
+    is_worker = (node.spec.desired_role or node.role) != types.NODE_ROLE_MANAGER
+    return is_worker and not node.behind_nat and node.status.state != types.NODE_STATE_DOWN

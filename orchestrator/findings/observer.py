@@ -20,6 +20,7 @@ from orchestrator.store import Snapshot, Store
 from orchestrator.store.threads import in_thread
 
 TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
+MANAGERS_INTERVAL = 2.0  # seconds between two looks at the other managers
 
 
 class Observer:
@@ -38,6 +39,7 @@ class Observer:
         self._clock = clock
         self.undelivered = ""
         self._failing: dict[str, Failing] = {}
+        self._reached_at: dict[str, float] = {}
 
     def observed(self) -> Observed:
         lost = losses(self._store.history, self._clock.wall())
@@ -46,6 +48,7 @@ class Observer:
             losses=lost,
             undelivered=self.undelivered,
             failing=self._failing,
+            reached_at=self._reached_at,
             problems=self._problems(),
         )
 
@@ -56,6 +59,16 @@ class Observer:
             decide = partial(failing_services, traffic=traffic, before=self._failing, now=self._clock.wall())
             self._failing = await in_thread(self._store.snapshot(), decide)
             await asyncio.sleep(TRAFFIC_INTERVAL)
+
+    async def watch_managers(self) -> None:
+        """Notes when each manager was last reachable. Without a quorum, the store cannot record that."""
+        while True:
+            now, before = self._clock.wall(), self._reached_at
+            self._reached_at = {
+                each.member.node_id: now if each.reachable else before.get(each.member.node_id, 0.0)
+                for each in self._consensus.status().members
+            }
+            await asyncio.sleep(MANAGERS_INTERVAL)
 
     async def findings(self) -> list[Finding]:
         """The most urgent first."""

@@ -5,19 +5,44 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.feature_levels import level_of_node
-from swarm.names import some_of
+from swarm.names import NO_PROXY, some_of
 from swarm.specs.proxies import DEFAULT_CONSTRAINTS, is_proxy_node
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_STATE_DOWN
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
 from orchestrator.findings.finding import CRITICAL, finding
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
 
 
+def proxy_nodes(snapshot: Snapshot) -> list[Node]:
+    """The nodes that must run a proxy, also those that are down."""
+    if snapshot.cluster is None or not snapshot.services.routed():
+        return []
+    return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster.spec.proxy, node)]
+
+
 def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    if snapshot.services.routed():
-        yield from missing_proxies(snapshot)
+    if not snapshot.services.routed():
+        return
+    missing = list(missing_proxies(snapshot))
+    yield from missing
+    alive = [node for node in proxy_nodes(snapshot) if node.status.state != NODE_STATE_DOWN]
+    if missing or (alive and all(map(_cannot_run_proxy, alive))):
+        yield from unserved_routes(snapshot, "")  # the finding about the nodes has the advice
+
+
+def unserved_routes(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
+    """Names the services that are affected while no proxy runs."""
+    for service in sorted(snapshot.services.routed(), key=lambda service: service.spec.name):
+        if not service.stopped and not service.removing:
+            domains = some_of(sorted({route.domain for route in service.spec.routes}))
+            problem = f"is not reachable at {domains}: no proxy is known to run"
+            yield finding("service", service.spec.name, "unreachable", problem, advice, severity=CRITICAL)
+
+
+def _cannot_run_proxy(node: Node) -> bool:
+    return any(each.problem.startswith(NO_PROXY) for each in node.description.problems)
 
 
 def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:

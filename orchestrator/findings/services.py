@@ -1,4 +1,4 @@
-"""Services that lack tasks, keep failing, or are stalled."""
+"""Services that are stopped or down, lack tasks, keep failing, or are stalled."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.restarts import STABLE_AFTER, exited_by_itself, failures_up_to, running_seconds
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.findings.outages import start_timeout, why_down
 from orchestrator.findings.volumes import has_conflict, other_contents
 from orchestrator.scheduler.volumes import placement, remedies
 from orchestrator.scheduler.volumes.primaries import local_volumes
@@ -25,7 +26,6 @@ from orchestrator.store.states import has_run, is_live, is_paused, is_wanted, wa
 CRASHES = 3  # failures in a row from which a service counts as crashing
 RESTARTS = 3  # failures of tasks that had been running for a while, within RESTART_WINDOW
 RESTART_WINDOW = 3600.0  # seconds
-STALLED_AFTER = 600.0  # seconds that a starting task may stay in one state
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
 MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is mentioned
 
@@ -36,6 +36,9 @@ def service_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
         if not service.removing:
             yield from _service(snapshot, counts, service, now)
+            if service.stopped:
+                name = service.spec.name
+                yield finding("service", name, "stopped", "is stopped", f"swarmctl service start {name}", severity=NOTE)
             if service.HasField("canary"):
                 yield _canary(snapshot, counts, service, now)
 
@@ -44,9 +47,8 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
     name, found = service.spec.name, counts.of(service)
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
     missing = found.running < found.left
-    unplaced = [task for task in tasks if is_live(task) and task.status.state == types.TASK_STATE_PENDING]
-    waits_since = min((seconds_of(task.meta.created_at) for task in unplaced), default=0.0)
-    severity = CRITICAL if missing and not found.running and not is_job(service.spec) else WARNING
+    unplaced, severity = _unplaced(tasks), _severity(service, found)
+    waits_since = _oldest(unplaced)
     if is_paused(service):
         yield finding(
             "service",
@@ -94,22 +96,42 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             severity=severity,
             since=waits_since,
         )
-    elif (missing or _is_updating(service)) and (reason := stall_reason(snapshot, service, now)):
-        stuck = bool(unplaced) or _is_stalled(service, tasks, now)
-        verb = ("cannot continue its update" if _is_updating(service) else "does not start") if stuck else "is starting"
-        yield finding(
-            "service",
-            name,
-            "stalled" if stuck else "starting",
-            f"{verb} ({_running(found)}): {reason}",
-            f"swarmctl service {'explain' if unplaced else 'ps'} {name}",
-            severity=severity if stuck else NOTE,
-            since=waits_since,
-        )
+    else:
+        yield from _progress(snapshot, service, tasks, found, now)
+    yield from _history(snapshot, service, tasks, now)
+
+
+def _progress(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float
+) -> Iterator[Finding]:
+    """A service whose tasks have not failed, but do not all run."""
+    name, missing, unplaced = service.spec.name, found.running < found.left, _unplaced(tasks)
+    reason = stall_reason(snapshot, service, now) if missing or _is_updating(service) else ""
+    advice, since = f"swarmctl service {'explain' if unplaced else 'ps'} {name}", _oldest(unplaced)
+    if reason and (unplaced or _is_stalled(service, tasks, now)):
+        verb = "cannot continue its update" if _is_updating(service) else "does not start"
+        problem = f"{verb} ({_running(found)}): {reason}"
+        yield finding("service", name, "stalled", problem, advice, severity=_severity(service, found), since=since)
+    elif why := why_down(snapshot, service, tasks, found, now):
+        advice = advice if found.desired else f"swarmctl service explain {name}"
+        yield finding("service", name, "down", f"is down: {why}", advice, severity=CRITICAL)
+    elif reason:
+        yield finding("service", name, "starting", f"is starting ({_running(found)}): {reason}", advice, severity=NOTE)
     elif missing and not is_job(service.spec):  # a job may wait for its time, or run a few tasks at a time
         waits = "waits for another service" if service.waiting else f"is starting ({_running(found)})"
-        yield finding("service", name, "starting", waits, f"swarmctl service ps {name}", severity=NOTE)
-    yield from _history(snapshot, service, tasks, now)
+        yield finding("service", name, "starting", waits, advice, severity=NOTE)
+
+
+def _unplaced(tasks: Sequence[types.Task]) -> list[types.Task]:
+    return [task for task in tasks if is_live(task) and task.status.state == types.TASK_STATE_PENDING]
+
+
+def _oldest(tasks: Sequence[types.Task]) -> float:
+    return min((seconds_of(task.meta.created_at) for task in tasks), default=0.0)
+
+
+def _severity(service: types.Service, found: Counts) -> str:
+    return CRITICAL if found.left and not found.running and not is_job(service.spec) else WARNING
 
 
 def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Finding:
@@ -251,7 +273,7 @@ def _is_updating(service: types.Service) -> bool:
 
 def _is_stalled(service: types.Service, tasks: Sequence[types.Task], now: float) -> bool:
     """Whether a task has been starting for very long."""
-    timeout = STALLED_AFTER + seconds_of(service.spec.task.container.health.start_period)
+    timeout = start_timeout(service)
     return any(
         is_live(task)
         and task.status.state < types.TASK_STATE_RUNNING

@@ -357,6 +357,7 @@ class Manager:
             "health samples": partial(self._health.watch, self.store, self._clock),
             "health history": self._health.keep,
             "traffic": partial(self._observer.watch_traffic, read),
+            "other managers": self._observer.watch_managers,
             "garbage collection": footprint.keep_small,
             "leader alerts": partial(self._notifier.watch_leader, self._node_id),
             "autolock": AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run,

@@ -11,6 +11,7 @@ MAX_WINDOW = 300.0  # seconds that agents remember
 BOUNDS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10000, 30000)  # of the latency buckets, in milliseconds
 UNBOUNDED = 2**32 - 1  # the bucket above them
 MIN_REQUESTS = 20  # in the window; fewer cannot show that a service fails
+PLACEHOLDER = "wait"  # no task, but a server that refuses connections, so that requests are retried until a task serves
 
 
 def count(responses: Responses) -> int:

@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 from tests.support.lab import TestLab
+from tests.support.truth import reachable_or_reported
 from tests.support.waiting import eventually
 
 PORT = 8091
@@ -19,11 +20,17 @@ def create_web(lab: TestLab, replicas: int, *options: str) -> None:
     )
 
 
+def check_status(lab: TestLab, host: str, manager: str = "") -> None:
+    """Clients of this host reach `web`, or `status` says so."""
+    reachable_or_reported(lab, "web", lambda: all(lab.who(host, PORT) for _ in range(10)), manager)
+
+
 @pytest.mark.exclusive
 @pytest.mark.essential
 def test_a_cut_host_is_seen_down_and_its_tasks_are_replaced(lab: TestLab) -> None:
     create_web(lab, 5)
     lab.cut("w2")
+    check_status(lab, "w1")
 
     def replaced() -> bool:
         tasks = lab.running("web")
@@ -50,6 +57,7 @@ def test_killing_the_leader_loses_nothing_and_the_cluster_continues(lab: TestLab
     assert set(lab.services()) == {"web", "after"}
     survivors = {task.id for task in lab.running("web")}
     assert len(before & survivors) >= 2, "tasks on the other hosts are not disturbed"
+    check_status(lab, "w1")
     lab.wait_running("after", 1)
     lab.wait_running("web", 3, timeout=40)
     lab.start(leader)
@@ -132,6 +140,7 @@ def test_without_a_quorum_writes_are_refused_with_a_reason_and_running_tasks_con
     # No manager can notify the workers that two hosts are gone. Some connections go to them and fail; the others are
     # answered.
     eventually(lambda: lab.who("w1", PORT))
+    check_status(lab, "w1", "m1")
     for name in others:
         lab.heal(name)
     lab.wait_ready()
@@ -142,6 +151,7 @@ def test_a_host_that_lost_power_comes_back(lab: TestLab) -> None:
     create_web(lab, 5)
     lab.kill("w1")
     eventually(lambda: len([t for t in lab.running("web") if t.node != "w1"]) == 5, timeout=40)
+    check_status(lab, "w2")
     lab.start("w1")
     lab.wait_ready("w1")
     lab.swarmctl("service", "scale", "web=8")

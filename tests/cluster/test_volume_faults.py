@@ -8,6 +8,7 @@ from pathlib import Path
 
 from tests.cluster.test_attachable_networks import docker
 from tests.support.lab import SWARMCTL, TestLab
+from tests.support.truth import reachable_or_reported
 from tests.support.waiting import eventually
 
 
@@ -70,6 +71,7 @@ def test_a_disk_from_an_older_image_waits_for_a_choice_and_the_copy_survives(lab
 
     assert f"swarmctl volume promote --node {keeper} ledger" in problem(lab, "lacks writes of the copy")
     assert not lab.running("ledger")
+    reachable_or_reported(lab, "ledger", lambda: lab.run("exec", "ledger", "cat", "/data/rows").stdout)
     lab.swarmctl("volume", "promote", "--node", keeper, "ledger")
     assert rows(lab, "ledger") == ["monday", "tuesday"]
 

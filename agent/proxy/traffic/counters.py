@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from swarm.traffic import BOUNDS, UNBOUNDED
+from swarm.traffic import BOUNDS, PLACEHOLDER, UNBOUNDED
 
 BUCKETS_FILE = "latency.map"
 BUCKETS = "".join(f":{bound} {bound}\n" for bound in BOUNDS) + f"{BOUNDS[-1]}: {UNBOUNDED}\n"  # the first match counts
@@ -77,7 +77,7 @@ def parse_servers(text: str) -> dict[Series, int]:
     return {
         Series(backend, task_id, 5): failed
         for backend, task_id, unconnected, unanswered in _SERVER_ERRORS.findall(text)
-        if (failed := int(unconnected) + int(unanswered))
+        if task_id != PLACEHOLDER and (failed := int(unconnected) + int(unanswered))
     }
 
 

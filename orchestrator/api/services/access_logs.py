@@ -7,7 +7,7 @@ from swarm.v1.node_pb2 import AccessFilter
 
 from orchestrator.api.lookup import find_service
 from orchestrator.api.services.logs import LogStream, NodeLogs
-from orchestrator.api.traffic import proxy_nodes
+from orchestrator.findings.proxies import proxy_nodes
 from orchestrator.store import Snapshot
 
 

@@ -19,6 +19,7 @@ _TEXTS = {
     for kind, names in {
         "Canary": "revision_id image failure",
         "ClosedPath": "node_id error",
+        "ClosedTask": "task_id",
         "ContainerSpec": "image image_digest stop_signal capabilities_add capabilities_drop",
         "ContainerStatus": "container_id image_digest",
         "Event": "type action id",
@@ -26,6 +27,7 @@ _TEXTS = {
         "DiagnoseResponse": "nodes",
         "GetStatusResponse": "leader",
         "HostProblem": "kind problem advice",
+        "Listener": "address",
         "LocalState": "state node_id cluster_id address managers message version",
         "LogDriver": "name",
         "ManagerInfo": "address",

@@ -18,6 +18,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from swarm.names import task_name
+from swarm.routing import route_ports
 from swarm.specs.templates import expanded, values_of
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -123,12 +124,13 @@ def _hostname(task: types.Task, node: types.Node | None, revision: types.Service
 def service_endpoints_of(
     service: types.Service, ingress_id: str, default_network_id: str
 ) -> Iterator[dispatcher.ServiceEndpoint]:
-    """The service's name and virtual IP on each of its networks. On the ingress network, also its published ports."""
+    """The service's name and virtual IP on each of its networks. On the ingress network, also its ports."""
     virtual_ips = {vip.network_id: vip.address for vip in service.virtual_ips}
     aliases = {config.network: list(config.aliases) for config in service.spec.task.networks}
     networks = set(virtual_ips) | (set(aliases) or {default_network_id})
     published = [port for port in service.published_ports if port.mode != types.PUBLISH_MODE_HOST]
-    if published:
+    routed = route_ports(service.spec)
+    if published or routed:
         networks.add(ingress_id)
     for network_id in sorted(networks - {""}):
         yield dispatcher.ServiceEndpoint(
@@ -138,6 +140,7 @@ def service_endpoints_of(
             aliases=aliases.get(network_id, ()),
             virtual_ip=virtual_ips.get(network_id, ""),
             ports=published if network_id == ingress_id else (),
+            route_ports=routed if network_id == ingress_id else (),
         )
 
 

@@ -10,11 +10,11 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from swarm.feature_levels import level_of_node
-from swarm.specs.modes import canary_percent
+from swarm.routing import routed_service
 from swarm.specs.proxies import is_proxy_node
-from swarm.specs.routes import default_port, route_name, route_secrets
+from swarm.specs.routes import route_secrets
 from swarm.v1 import types_pb2 as types
-from swarm.v1.proxy_pb2 import CanaryTraffic, ProxySettings, RoutedService
+from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
 from swarm.v1.routes_pb2 import ProxySpec
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 
@@ -109,28 +109,6 @@ class Proxies:
         change = self._held.put(key, wire.changed_other(message, memory_only=True) if message is not None else None)
         if change is not None:
             self._changes[key] = change
-
-
-def routed_service(service: types.Service, revisions: Iterable[types.ServiceRevision]) -> RoutedService:
-    routed = RoutedService(id=service.id, name=service.spec.name, routes=service.spec.routes)
-    if service.HasField("canary"):
-        routed.canary.CopyFrom(CanaryTraffic(revision_id=service.canary.revision_id, percent=canary_percent(service)))
-    ports = {route_name(route): route.port for route in routed.routes if not route.redirect}
-    for revision in revisions:
-        # Tasks may be older than the route. Their revision need not know the ports of its image.
-        if 0 in ports.values() and (port := default_port(revision.spec) or default_port(service.spec)):
-            routed.default_ports[revision.id] = port
-        for route in revision.spec.routes if _program(revision.spec) != _program(service.spec) else ():
-            name, port = route_name(route), route.port or default_port(revision.spec)
-            if port and ports.get(name, route.port) != route.port:
-                routed.earlier_ports[f"{revision.id} {name}"] = port
-    return routed
-
-
-def _program(spec: types.ServiceSpec) -> object:
-    """The settings that can change the port on which tasks listen."""
-    container = spec.task.container
-    return container.image, container.image_digest, container.command, container.args, container.env, container.configs
 
 
 def _runs_proxy(cluster: types.Cluster, node: types.Node) -> bool:

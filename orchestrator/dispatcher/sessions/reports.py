@@ -62,6 +62,8 @@ def _words(description: types.NodeDescription) -> Iterator[tuple[str, str]]:
     yield "repair", description.last_repair.reason
     for path in description.closed_paths:
         yield "closed path", path.error
+    for task in description.closed_tasks:
+        yield "listening address", " ".join(each.address for each in task.listeners)
     for key, value in description.engine_labels.items():
         yield "label", f"{key}={value}"
     for request in description.attachments:

@@ -154,6 +154,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
         "/swarm.v1.NodeSystem/" + method: _MANAGER_OR_LOCAL
         for method in (
             "FindPortConflicts", "GetDiskUsage", "Prune", "Diagnose", "ExchangeProbes", "TryConnections", "GetReport",
+            "GetRunning",
         )
     },
     **{_IMAGES + method: _MANAGER_OR_LOCAL for method in (*_IMAGE_CALLS, "CheckLogin", "ListBuildCache", "PruneBuildCache")},

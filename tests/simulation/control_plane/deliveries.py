@@ -7,6 +7,7 @@ from typing import Any, cast
 
 from swarm.packing import unpacked
 from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, Task
 
 from orchestrator.dispatcher.assignments.tracker import Mirrors
@@ -49,9 +50,8 @@ class Deliveries:
 
     def _receive(self, node_id: str, fragments: list[bytes]) -> None:
         message = dispatcher.Assignments.FromString(b"".join(fragments))
-        self.held[node_id].update(
-            cast("Any", unpacked(change.other)).id for change in message.changes if change.HasField("other")
-        )
+        objects = (cast("Any", unpacked(change.other)) for change in message.changes if change.HasField("other"))
+        self.held[node_id].update(each.id for each in objects if not isinstance(each, ProxySettings | RoutedService))
         self.held[node_id].difference_update(removal.key.rpartition("/")[2] for removal in message.removals)
 
 

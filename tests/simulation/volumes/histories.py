@@ -112,7 +112,9 @@ class Operator:
                 declarations.check_dispensable(world.snapshot, world.snapshot.nodes[node_id], name)
                 kept = world.hosts[node_id].disk.copies.get(name, (None, frozenset()))[1]
                 lost = (world.files(node_id, name) & world.needed(name)) - world.needed(name, but=node_id) - kept
-                is_chosen = any(finding.severity == "critical" for finding in world.findings())
+                is_chosen = any(
+                    finding.severity == "critical" and finding.kind != "down" for finding in world.findings()
+                )
                 assert not lost or is_chosen, f"volume rm destroys the only {name} with {len(lost)} writes"
                 world.given_up[name] |= lost
                 if name in world.hosts[node_id].disk.volumes:

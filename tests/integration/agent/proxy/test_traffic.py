@@ -7,6 +7,7 @@ import json
 import re
 import socket
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
@@ -17,18 +18,21 @@ from swarm.monitoring.exposition import Page
 from swarm.rpc.cancellation import cancelled
 from swarm.traffic import count, percentile
 from swarm.v1.node_pb2 import AccessFilter
-from swarm.v1.traffic_pb2 import ServiceTraffic
+from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
 
 from agent.logs.files import size_and_time
 from agent.proxy import process
 from agent.proxy.traffic.access_log import AccessLines, AccessLog
 from agent.proxy.traffic.counters import Series, increase
 from agent.proxy.traffic.meter import Meter
-from tests.integration.agent.proxy.support import Node, service, snapshot, task
+from orchestrator.findings.traffic import failing_services
+from tests.integration.agent.proxy.support import Node, reserved_port, service, snapshot, task
 from tests.integration.orchestrator.web.test_example import EXAMPLE, promtool
 from tests.support.clock import ManualClock
 from tests.support.metrics import check_format, samples
 from tests.support.waiting import eventually
+from tests.unit.orchestrator.findings.test_findings import NOW
+from tests.unit.orchestrator.findings.test_traffic import running
 
 pytestmark = pytest.mark.root
 
@@ -87,6 +91,18 @@ def test_responses_are_counted_by_route_task_and_revision(node: Node, one: int, 
     assert set(metered.of("shop", seconds=10).revisions) == {str(two)}
     metered.clock.advance(300)
     assert not metered.of("shop", seconds=9999).routes
+
+
+@pytest.mark.slow
+def test_requests_that_wait_in_vain_count_for_no_task_and_become_a_finding(node: Node) -> None:
+    metered = Metered(node)
+    metered.clock.advance(3600)
+    with reserved_port() as closed, ThreadPoolExecutor(4) as visitors:
+        node.apply(snapshot([service("db", "db.test")], [task("db", "t", closed)]))
+        assert list(visitors.map(lambda _: statuses(node, "db.test", "/"), range(4))) == [[503]] * 4
+    found = metered.of("db")
+    assert set(found.tasks) <= {"t"}
+    assert failing_services(running(str(closed)), Traffic(services={"db": found}), {}, NOW)["db"].errors == 4
 
 
 def test_counters_survive_reloads_and_go_with_their_routes(node: Node, one: int, tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -59,6 +60,7 @@ def kinds(found: Sequence[Finding]) -> list[str]:
 
 def service(name: str = "db", *, volume: str = "", image: str = "db") -> types.Service:
     made = types.Service(id=name, spec=types.ServiceSpec(name=name), revision_id="r")
+    made.meta.created_at.CopyFrom(timestamp(NOW))
     made.spec.mode.replicated.replicas = 1
     made.spec.task.container.image = image
     if volume:
@@ -335,3 +337,48 @@ def test_only_an_automatic_rollback_is_a_finding(previous: str, kinds: list[str]
     db.update_status.message = "rolled back: 1 failed, first db.1: exit code 3"
     db.update_status.completed_at.CopyFrom(timestamp(NOW - 60))
     assert [found.kind for found in of_service(db, task("t1", types.TASK_STATE_RUNNING, ran=60))] == kinds
+
+
+@pytest.mark.parametrize("count", [1, 2, 4])
+def test_promotion_is_advised_only_if_a_worker_can_be_promoted(count: int) -> None:
+    names = [f"m{number}" for number in range(count)]
+    down, hidden = node("down"), node("hidden")
+    down.status.state, hidden.behind_nat = types.NODE_STATE_DOWN, True
+
+    def advice(*workers: types.Node) -> str:
+        found = all_findings(swarm(*(node(name, manager=True) for name in names), *workers), managers(*names), NOW)
+        return next(each.advice for each in found if each.kind == "few-managers")
+
+    assert "promote" not in advice()
+    assert "join-token manager" in advice(down, hidden)
+    assert advice(node("w1")) == "swarmctl node promote NODE"
+
+
+def test_a_new_service_cannot_wait_for_another_one_forever() -> None:
+    waiting = service()
+    waiting.waiting = True
+    assert kinds(list(service_findings(swarm(waiting), NOW + 60))) == ["note db starting"]
+    assert kinds(list(service_findings(swarm(waiting), NOW + 3600))) == ["critical db down"]
+
+
+def test_a_stopped_service_is_a_note() -> None:
+    stopped = service()
+    stopped.stopped = True
+    (found,) = service_findings(swarm(stopped), NOW)
+    assert (found.note, found.problem, found.advice) == (True, "is stopped", "swarmctl service start db")
+
+
+@pytest.mark.parametrize(
+    ("last", "expected"),
+    [(types.TASK_STATE_SHUTDOWN, "critical db down"), (types.TASK_STATE_COMPLETE, "note db starting")],
+)
+def test_a_service_that_ran_is_down_unless_it_pauses_between_runs(
+    last: types.TaskState.ValueType, expected: str
+) -> None:
+    snapshot = swarm(service(), task("t1", last, ran=90, ended=20), task("t2", types.TASK_STATE_PREPARING, ended=20))
+    assert kinds(list(service_findings(snapshot, NOW))) == [expected]
+
+
+def test_without_a_leader_a_nodes_last_start_is_not_the_time_of_its_loss() -> None:
+    consensus = replace(managers("m1", "m2", "m3", lost=["m2", "m3"]).consensus, leader_id="")
+    assert not any(each.HasField("since") for each in all_findings(swarm(*three()), Observed(consensus), NOW))

@@ -277,7 +277,7 @@ def test_the_managers_read_the_labels_of_older_clients(swarm: Swarm) -> None:
 
 def test_proxy_settings_are_checked_and_routes_without_a_proxy_are_a_problem(swarm: Swarm) -> None:
     def problems() -> list[str]:
-        return [each.problem.partition(": ")[2] for each in proxy_findings(swarm.served.api.snapshot)]
+        return [each.problem.partition(": ")[2] for each in proxy_findings(swarm.served.api.snapshot) if not each.name]
 
     assert "name them with --proxy-trusted" in swarm.run("swarm update --proxy-protocol", fails=True)
     assert "not an address or subnet" in swarm.run("swarm update --proxy-trusted lb", fails=True)

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from swarm.packing import unpacked
+from swarm.routing import routed_service
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.proxy_pb2 import ProxySettings
@@ -17,7 +18,6 @@ from agent.proxy.sites import sites_of
 from agent.proxy.snapshot import ProxySnapshot
 from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
-from orchestrator.dispatcher.assignments.proxies import routed_service
 from orchestrator.dispatcher.assignments.tracker import Mirrors
 from orchestrator.store import Change, Create, Remove, Snapshot, Update, copy_of, features, kinds
 from tests.unit.orchestrator.dispatcher.assignments.test_tracker import complete

@@ -53,7 +53,9 @@ def test_the_exit_code_says_whether_the_swarm_is_healthy(managers: ServedApi, ru
 def test_without_a_leader_any_manager_says_what_it_knows(managers: ServedApi, run: Run) -> None:
     managers.api.log.lose_leadership()
     code, out = run("status")
-    assert code == 0 and "1 manager (no leader, so this may be outdated)" in out
+    assert (
+        code == 1 and "! The managers have no leader" in out and "1 manager (no leader, so this may be outdated)" in out
+    )
 
 
 def test_a_screen_shows_what_fits_and_how_to_see_the_rest() -> None:

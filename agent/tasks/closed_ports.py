@@ -1,0 +1,99 @@
+"""Finds running tasks that do not listen where their routes or published ports lead.
+
+The node's description has only these tasks, so healthy ones cost the managers nothing. The managers decide what is a
+problem: only they know that a task of an earlier revision is reached at another port.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from swarm.clock import Clock, timestamp
+from swarm.listeners import accepts, address_on, closed_targets, tcp_targets
+from swarm.v1 import types_pb2 as types
+from swarm.v1.dispatcher_pb2 import ServiceEndpoint
+
+from agent.containers.listeners import read_listeners
+from agent.session.mirror import Mirror
+
+INTERVAL = 5.0  # seconds between two checks, at least
+INTERVAL_PER_TASK = 0.25  # seconds; the kernel may walk its whole table of connections for each task
+GRACE_PERIOD = 10.0  # seconds that a port may be closed, because the program starts or reloads
+MAX_TASKS, MAX_LISTENERS = 32, 16  # in a description, whose size is limited
+_MAY_FORWARD = {"NET_ADMIN", "ALL"}  # with these capabilities, a task can serve a port by rules instead of a socket
+
+
+@dataclass(frozen=True)
+class ExpectedPorts:
+    """Where clients connect to a task. Proxies use `address`."""
+
+    address: str
+    routed: frozenset[int]
+    published: frozenset[int]
+
+    def are_open(self, listeners: Sequence[types.Listener]) -> bool:
+        is_routable = all(accepts(listeners, port, self.address) for port in self.routed)
+        return is_routable and not closed_targets(listeners, self.published)
+
+    def most_relevant(self, listeners: Sequence[types.Listener]) -> list[types.Listener]:
+        ranked = sorted(listeners, key=lambda each: (each.port not in self.routed, each.port not in self.published))
+        return ranked[:MAX_LISTENERS]
+
+
+def expected_ports(mirror: Mirror) -> Iterator[tuple[str, ExpectedPorts]]:
+    """For each task that should listen, with its id."""
+    ingress_id = next((network.id for network in mirror.networks.values() if network.spec.ingress), "")
+    for task in mirror.tasks.values():
+        spec = mirror.spec_of(task)
+        if spec is None or task.desired_state != types.TASK_STATE_RUNNING:
+            continue
+        service = mirror.services.get(f"{ingress_id}/{task.service_id}") or ServiceEndpoint()
+        routed, published = frozenset(service.route_ports), frozenset(tcp_targets([*service.ports, *task.host_ports]))
+        capabilities = {name.upper().removeprefix("CAP_") for name in spec.task.container.capabilities_add}
+        if (routed or published) and not capabilities & _MAY_FORWARD:
+            yield task.id, ExpectedPorts(address_on(task, ingress_id), routed, published)
+
+
+@dataclass(eq=False)
+class ClosedPorts:
+    """`pids` returns the processes of the running tasks, by task id. `changed` is called when `reports` has changed."""
+
+    mirror: Callable[[], Mirror]
+    pids: Callable[[], Mapping[str, int]]
+    changed: Callable[[], None]
+    clock: Clock
+    read: Callable[[int], list[types.Listener] | None] = read_listeners
+    reports: list[types.ClosedTask] = field(default_factory=list)
+    _since: dict[str, float] = field(default_factory=dict)  # wall-clock time, by task id
+
+    async def run(self) -> None:
+        while True:
+            checked = await self.check()
+            await asyncio.sleep(max(INTERVAL, INTERVAL_PER_TASK * checked))
+
+    async def check(self) -> int:
+        """Returns how many tasks it has looked at."""
+        pids, now = self.pids(), self.clock.wall()
+        expected = {task_id: ports for task_id, ports in expected_ports(self.mirror()) if task_id in pids}
+        closed = await asyncio.to_thread(self._closed, expected, pids) if expected else {}
+        self._since = {task_id: self._since.get(task_id, now) for task_id in closed}
+        reports = [
+            types.ClosedTask(task_id=task_id, listeners=closed[task_id], since=timestamp(since))
+            for task_id, since in sorted(self._since.items())
+            if now - since >= GRACE_PERIOD
+        ][:MAX_TASKS]
+        if reports != self.reports:
+            self.reports = reports
+            self.changed()
+        return len(expected)
+
+    def _closed(
+        self, expected: Mapping[str, ExpectedPorts], pids: Mapping[str, int]
+    ) -> dict[str, list[types.Listener]]:
+        return {
+            task_id: ports.most_relevant(listeners)
+            for task_id, ports in expected.items()
+            if (listeners := self.read(pids[task_id])) is not None and not ports.are_open(listeners)
+        }

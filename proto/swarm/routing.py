@@ -1,0 +1,44 @@
+"""To which port of a task a route leads. Pure. The proxies and the findings must agree on this."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.specs.modes import canary_percent
+from swarm.specs.routes import default_port, route_name
+from swarm.v1 import types_pb2 as types
+from swarm.v1.proxy_pb2 import CanaryTraffic, RoutedService
+from swarm.v1.routes_pb2 import Route
+
+
+def route_ports(spec: types.ServiceSpec) -> list[int]:
+    """The ports of all routes, for the tasks of this spec."""
+    return sorted({route.port or default_port(spec) for route in spec.routes if not route.redirect} - {0})
+
+
+def task_port(service: RoutedService, route: Route, revision_id: str) -> int:
+    """The route's port for the tasks of any revision. 0 if it is not known."""
+    earlier = service.earlier_ports.get(f"{revision_id} {route_name(route)}")
+    return earlier or route.port or service.default_ports.get(revision_id, 0)
+
+
+def routed_service(service: types.Service, revisions: Iterable[types.ServiceRevision]) -> RoutedService:
+    routed = RoutedService(id=service.id, name=service.spec.name, routes=service.spec.routes)
+    if service.HasField("canary"):
+        routed.canary.CopyFrom(CanaryTraffic(revision_id=service.canary.revision_id, percent=canary_percent(service)))
+    ports = {route_name(route): route.port for route in routed.routes if not route.redirect}
+    for revision in revisions:
+        # Tasks may be older than the route. Their revision need not know the ports of its image.
+        if 0 in ports.values() and (port := default_port(revision.spec) or default_port(service.spec)):
+            routed.default_ports[revision.id] = port
+        for route in revision.spec.routes if _program(revision.spec) != _program(service.spec) else ():
+            name, port = route_name(route), route.port or default_port(revision.spec)
+            if port and ports.get(name, route.port) != route.port:
+                routed.earlier_ports[f"{revision.id} {name}"] = port
+    return routed
+
+
+def _program(spec: types.ServiceSpec) -> object:
+    """The settings that can change the port on which tasks listen."""
+    container = spec.task.container
+    return container.image, container.image_digest, container.command, container.args, container.env, container.configs
