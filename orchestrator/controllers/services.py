@@ -11,7 +11,6 @@ from orchestrator.controllers.canaries import reconcile_canary
 from orchestrator.controllers.dependencies import unmet_dependency
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.modes import mode_of
-from orchestrator.controllers.modes.mode import Arrangement
 from orchestrator.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.controllers.pace import HandoverLimiter
 from orchestrator.controllers.reaper import reap_service
@@ -52,9 +51,8 @@ def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
             released = copy_of(service)
             released.waiting = False
             return Decision((Update(released),))  # the next round deploys the service
-        # While the service waits, keep its previous tasks running, but start no new tasks for a job.
         replicas = [slot for slot in slots if slot.current and not slot.is_canary]
-        changes, stay, wake_at = Arrangement([], replicas if mode.updates_slots else [])
+        changes, stay, wake_at = mode.hold(view, replicas)
         update = UpdateDecision()
     else:
         changes, stay, wake_at = mode.arrange(view, slots)

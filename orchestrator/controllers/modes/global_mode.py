@@ -43,6 +43,18 @@ class Global(Mode):
         changes += [view.new_task(node_id, opens_slot=True) for node_id in sorted(running - used - leaving)]
         return Arrangement(changes, [slot for slot in slots if slot.current and slot.key in running])
 
+    def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+        """A task on a node that is gone, drained or down gets no successor, which would be on the same node."""
+        changes: list[Change] = []
+        stay = []
+        for slot in slots:
+            node = view.snapshot.nodes.get(str(slot.key))
+            if node is None or node.spec.availability == AVAILABILITY_DRAIN:
+                changes += map(stop, slot.current)
+            elif node.status.state == NODE_STATE_READY:
+                stay.append(slot)
+        return Arrangement(changes, stay)
+
 
 def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotKey]) -> list[str]:
     """The ids of the nodes that should have a task now. `used` contains the nodes that have one."""

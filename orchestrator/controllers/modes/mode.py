@@ -44,6 +44,10 @@ class Mode(ABC):
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         """Adds or removes slots to reach the desired number. `slots` contains those that the round looks at."""
 
+    def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+        """Replaces `arrange` while the service waits for another one. Its tasks keep running, but a job starts none."""
+        return Arrangement([], list(slots) if self.updates_slots else [])
+
     def has_arrived(self, task: Task) -> bool:
         """Whether a task has reached its goal: healthy, or for a job, complete. The service has converged when all have."""
         return is_healthy(task)
