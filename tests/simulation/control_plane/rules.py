@@ -186,8 +186,9 @@ class Rules:
     def started(self, world: World, task: Task) -> None:
         """A container starts: how many others of its slot run, on hosts that the managers can reach?"""
         service = world.snapshot.services.get(task.service_id)
-        if service is None:
-            return
+        node = world.snapshot.nodes.get(task.node_id)
+        if service is None or node is None or node.status.state != NODE_STATE_READY:
+            return  # a host that is cut off cannot know that its task was replaced
         others = [
             other
             for other in world.snapshot.tasks.in_slot(task.service_id, slot_key(task))
