@@ -37,8 +37,7 @@ def service_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         if not service.removing:
             yield from _service(snapshot, counts, service, now)
             if service.stopped:
-                name = service.spec.name
-                yield finding("service", name, "stopped", "is stopped", f"swarmctl service start {name}", severity=NOTE)
+                yield _stopped(service)
             if service.HasField("canary"):
                 yield _canary(snapshot, counts, service, now)
 
@@ -132,6 +131,13 @@ def _oldest(tasks: Sequence[types.Task]) -> float:
 
 def _severity(service: types.Service, found: Counts) -> str:
     return CRITICAL if found.left and not found.running and not is_job(service.spec) else WARNING
+
+
+def _stopped(service: types.Service) -> Finding:
+    name = service.spec.name
+    if service.HasField("restore_stop"):  # a start now would disturb the restore
+        return finding("service", name, "stopped", "is stopped for the restore of a volume", "", severity=NOTE)
+    return finding("service", name, "stopped", "is stopped", f"swarmctl service start {name}", severity=NOTE)
 
 
 def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Finding:

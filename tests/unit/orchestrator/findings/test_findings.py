@@ -366,6 +366,9 @@ def test_a_stopped_service_is_a_note() -> None:
     stopped.stopped = True
     (found,) = service_findings(swarm(stopped), NOW)
     assert (found.note, found.problem, found.advice) == (True, "is stopped", "swarmctl service start db")
+    stopped.restore_stop.until.CopyFrom(timestamp(NOW + 30))
+    (found,) = service_findings(swarm(stopped), NOW)
+    assert "restore" in found.problem and not found.advice
 
 
 @pytest.mark.parametrize(
