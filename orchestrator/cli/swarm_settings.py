@@ -79,6 +79,13 @@ class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
             help="Whether administrators may save snapshots from other hosts than managers (default no)",
         ),
     ] = None
+    safe_updates: Annotated[
+        bool | None,
+        typer.Option(
+            "--safe-updates/--no-safe-updates",
+            help="Whether stacks and services with domains roll back and start first by default (on in new swarms)",
+        ),
+    ] = None
     firewall: Annotated[
         bool | None,
         typer.Option(
@@ -119,6 +126,8 @@ class ClusterFlags(AcmeFlags, ProxyFlags, EncryptionFlags):
             spec.default_registry = self.default_registry
         if self.remote_snapshots is not None:
             spec.remote_snapshots = self.remote_snapshots
+        if self.safe_updates is not None:
+            spec.safe_updates = self.safe_updates
         if self.firewall is not None:
             spec.firewall = self.firewall
         removed = {parse_source(each, "--allow-from-rm") for each in self.allow_from_rm or ()}

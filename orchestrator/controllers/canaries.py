@@ -27,6 +27,7 @@ from orchestrator.controllers.modes.replicated import victims_first
 from orchestrator.controllers.pace import HandoverLimiter
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.controllers.slots import reconcile_slot
+from orchestrator.controllers.update_defaults import failure_action
 from orchestrator.controllers.updates import failures
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.store.states import is_serving
@@ -85,7 +86,7 @@ def _lingers(view: ServiceView, slot: Slot) -> bool:
 def _failed(view: ServiceView, what: str) -> Service:
     """The service after the failure action: its canary is paused or has ended."""
     service = copy_of(view.service)
-    if service.spec.update.failure_action != FAILURE_ACTION_ROLLBACK:
+    if failure_action(view.snapshot, service.spec) != FAILURE_ACTION_ROLLBACK:
         service.canary.failure = what
         return service
     status = UpdateStatus(

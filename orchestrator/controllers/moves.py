@@ -17,6 +17,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.rebalancing import Move, plan_moves
+from orchestrator.controllers.update_defaults import effective_update
 from orchestrator.store import Create, Decision, Snapshot
 
 SETTLE_DELAY = 30.0  # seconds without a change of any node before automatic rebalancing begins
@@ -40,7 +41,7 @@ def begin_moves(snapshot: Snapshot, moves: Iterable[Move], now: float, new_id: C
 
 def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task:
     service = snapshot.services[move.task.service_id]
-    stop_first = service.spec.update.order == UPDATE_ORDER_STOP_FIRST
+    stop_first = effective_update(snapshot, service).order == UPDATE_ORDER_STOP_FIRST
     return Task(
         id=task_id,
         service_id=service.id,

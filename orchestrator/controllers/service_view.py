@@ -32,9 +32,11 @@ from swarm.v1.types_pb2 import (
     TaskSpec,
     TaskState,
     TaskStatus,
+    UpdateOrder,
 )
 
 from orchestrator.controllers.losses import ReplacementBudget
+from orchestrator.controllers.update_defaults import default_order
 from orchestrator.scheduler.volumes.contents import conflict_on
 from orchestrator.scheduler.volumes.placement import has_slot_volumes, volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import local_volumes
@@ -87,6 +89,10 @@ class ServiceState:
     is_canary: bool = field(default=False, kw_only=True)  # see `canaries.canary_state`
     _dirty: dict[str, bool] = field(default_factory=dict, init=False)
     _conditions: dict[tuple[str, int], NodeCondition] = field(default_factory=dict, init=False)
+
+    @cached_property
+    def default_order(self) -> UpdateOrder.ValueType:
+        return default_order(self.snapshot, self.service)
 
     @cached_property
     def _host_ports(self) -> list[PortConfig]:

@@ -190,7 +190,7 @@ def _replace_draining(view: ServiceView, slot: Slot, newest: Task, older: list[T
 def _drain_order(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
     """The service's order. If it names none and the host shuts down, the successor starts first, so that a single replica
     keeps serving. But two tasks of a slot must not write to the same files, or do the work of a job twice."""
-    order = config_of(view.service).order
+    order = config_of(view.service).order or view.default_order
     if order or not view.is_shutting_down(task) or is_job(view.service.spec):
         return order
     mounts = (view.snapshot.revisions.get(task.revision_id) or view.revision).spec.task.container.mounts

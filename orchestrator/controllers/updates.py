@@ -45,6 +45,7 @@ from orchestrator.controllers.restarts import exited_by_itself, restart_at, runn
 from orchestrator.controllers.rollbacks import restored_spec
 from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.controllers.slots import begin_update, policy_of
+from orchestrator.controllers.update_defaults import failure_action
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.store.states import is_ended, is_healthy, is_unplaceable
 from orchestrator.store.task_table import SlotKey
@@ -107,12 +108,12 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
     config, total = config_of(service), len(slots) + len(view.idle)
     progress = _measure(view, service, config, slots)
     if what := _too_many(progress.failed, config, total):
-        return UpdateDecision((Update(_act_on_failure(view, service, config, what, slots)),), has_failed=True)
+        return UpdateDecision((Update(_act_on_failure(view, service, what, slots)),), has_failed=True)
     if progress.dirty:
         room = max(0, parallelism(config, total) - progress.in_flight) if progress.unplaced < MAX_UNPLACED else 0
         chosen = sorted(progress.dirty, key=lambda slot: (is_healthy(slot.newest), slot.key))[:room]
         for slot in chosen:
-            changes += begin_update(view, slot, config.order)
+            changes += begin_update(view, slot, config.order or view.default_order)
         return UpdateDecision(tuple(changes), earliest(progress.settling), frozenset(slot.key for slot in chosen))
     if progress.unfinished or progress.in_flight or progress.watched:
         return UpdateDecision(tuple(changes), earliest([*progress.settling, *progress.watched]))
@@ -205,13 +206,11 @@ def _too_many(failed: Sequence[Task], config: UpdateConfig, slots: int) -> str:
     return f"{len(failed)} failed, first {task_name(task.service_name, task.slot, task.node_id)}: {why}"
 
 
-def _act_on_failure(
-    view: ServiceView, service: Service, config: UpdateConfig, what: str, slots: Sequence[Slot]
-) -> Service:
+def _act_on_failure(view: ServiceView, service: Service, what: str, slots: Sequence[Slot]) -> Service:
     """The changed service after too many failures: paused or rolling back."""
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:
         return _with_status(view, service, UPDATE_STATE_ROLLBACK_PAUSED, f"rollback paused: {what}")
-    if config.failure_action == FAILURE_ACTION_ROLLBACK:
+    if failure_action(view.snapshot, service.spec) == FAILURE_ACTION_ROLLBACK:
         previous, why_not = _rollback_target(view, service, slots)
         if previous is not None:
             back = _with_status(view, service, UPDATE_STATE_ROLLBACK_STARTED, f"{_ROLLING_BACK}: {what}")

@@ -179,6 +179,7 @@ def updated_spec(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.Se
     is_new = spec.task.container.image_digest != before.task.container.image_digest
     if is_new and spec.hides_platforms and spec.task.placement.platforms:
         del spec.task.placement.platforms[:]  # they belong to the old image
+    spec.docker_defaults |= spec.task != before.task
     addresses = {port_key(port): port.host_ip for port in before.ports}
     for port in spec.ports:
         port.host_ip = addresses.get(port_key(port), "")

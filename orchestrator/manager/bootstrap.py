@@ -50,6 +50,8 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
             f"{paths.state} holds the state of a swarm already; leave that swarm first (`swarmctl swarm leave`)"
         )
     spec = _read_spec(options.spec)
+    if not spec.HasField("safe_updates"):
+        spec.safe_updates = True
     cluster_id, node_id = ids(), ids()
     authority = RootAuthority.create(cluster_id, clock.wall())
     changes = bootstrap_objects(

@@ -37,6 +37,7 @@ from orchestrator.api.services.stacks import check_stack
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
 from orchestrator.api.volumes.single_writers import writer_warnings
+from orchestrator.controllers.downtime import downtime_warnings
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.progress import TaskCounts, measure, measure_canary
 from orchestrator.controllers.stall_reason import SLOW
@@ -159,11 +160,13 @@ class ServiceCalls(Calls):
             await check_ports_free(self.store.snapshot(), new_ports, self.agent_channel)
         now = self.clock.wall()
         warnings += _writer_warnings(self.store.snapshot(), request)
-        of_guards = partial(guard_warnings, self.store.snapshot(), current, rollback=request.rollback)
+        before = self.store.snapshot()
+        of_guards = partial(guard_warnings, before, current, rollback=request.rollback)
         if request.dry_run:
             preview = partial(services.preview_change, request=request, now=now, ids=self.ids)
             response = await in_thread(_released(await self._read(), request), preview)
             warnings += of_guards(response.service)
+            warnings += [] if request.canary_tasks else downtime_warnings(before, response.service.spec)
             response.warnings.extend([*warnings, *canary_warnings(current, response.service, request)])
             return response
 
@@ -175,6 +178,8 @@ class ServiceCalls(Calls):
         written = await self._write_spec(request, decide)
         service = written or find_service(self.store.snapshot(), request.reference)
         warnings += [*of_guards(service), *canary_warnings(current, service, request)]
+        if service.revision_id != current.revision_id and not request.rollback:
+            warnings += downtime_warnings(before, service.spec)
         if service.spec.routes != current.spec.routes:
             await self.until_served(service.spec)
         return control_pb2.UpdateServiceResponse(service=service, warnings=warnings)

@@ -61,6 +61,7 @@ async def create(call: Call) -> Json:
     body = await call.json()
     spec = read_spec(body)
     spec.hides_platforms = not spec.task.placement.platforms
+    spec.docker_defaults = True
     if not spec.name:
         spec.name = f"{name_of_image(spec.task.container.image)}-{secrets.token_hex(3)}"
     request = control.CreateServiceRequest(

@@ -35,6 +35,10 @@ OURS = (
     "task.container.devices",
     "task.container.image_in_swarm",
     "hides_platforms",
+    "docker_defaults",
+    "task.container.health.url",
+    "task.container.readiness",
+    "task.container.start_timeout",
     "image_ports",
     "routes",  # written as labels: tests/unit/orchestrator/api/services/test_routes.py
 )

@@ -1,0 +1,120 @@
+"""The update settings of services that have none, if the swarm has safe updates. Pure.
+
+A failed update rolls back. The new task starts first if the service serves requests and two of its tasks cannot get in each
+other's way. Specs stay as users wrote them, so a change of the swarm's setting applies to all services at once.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator
+from copy import deepcopy
+
+from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
+from swarm.specs.modes import is_job
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.store import Snapshot, kinds
+from orchestrator.store.states import is_serving
+from orchestrator.store.task_networks import is_ingress
+
+# SQL Server, Oracle, MQTT, ZooKeeper, etcd, MySQL, NATS, PostgreSQL, AMQP, CouchDB, Redis, Neo4j, Cassandra, Kafka,
+# Elasticsearch, Memcached, Beanstalk, CockroachDB, MongoDB
+DATABASE_PORTS = frozenset(
+    (1433, 1521, 1883, 2181, 2379, 3306, 4222, 5432, 5672, 5984, 6379, 7687, 9042, 9092, 9200, 11211, 11300, 26257, 27017)
+)  # fmt: skip
+METRICS_PORTS = range(9100, 10000)  # of Prometheus's exporters; workers have them too
+
+
+def has_safe_updates(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+    """Whether the swarm's setting is on and may apply to this service."""
+    is_on = snapshot.cluster is not None and snapshot.cluster.spec.safe_updates
+    return is_on and not spec.docker_defaults and not is_job(spec)
+
+
+def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+    """A monitor period does not count as an update setting: users raise it to be safer."""
+    is_tuned = any(field.name != "monitor" for field, _ in spec.update.ListFields())
+    return bool(spec.routes or STACK_LABEL in spec.labels) and not is_tuned and has_safe_updates(snapshot, spec)
+
+
+def failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.FailureAction.ValueType:
+    """What a failed update leads to."""
+    return types.FAILURE_ACTION_ROLLBACK if has_safe_defaults(snapshot, spec) else spec.update.failure_action
+
+
+def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
+    """Of updates, rollbacks and moves. Unspecified if the service has Docker's defaults."""
+    if not has_safe_defaults(snapshot, service.spec):
+        return types.UPDATE_ORDER_UNSPECIFIED
+    is_safe = not why_not_twice(snapshot, service) and serves_requests(snapshot, service)
+    return types.UPDATE_ORDER_START_FIRST if is_safe else types.UPDATE_ORDER_STOP_FIRST
+
+
+def effective_update(snapshot: Snapshot, service: types.Service) -> types.UpdateConfig:
+    """The service's update settings with the swarm's defaults."""
+    config = deepcopy(service.spec.update)
+    config.failure_action = failure_action(snapshot, service.spec)
+    config.order = config.order or default_order(snapshot, service)
+    return config
+
+
+def serving_task(snapshot: Snapshot, service: types.Service) -> types.Task | None:
+    """Any one that is no canary."""
+    return next((task for task in snapshot.tasks.of_service(service.id) if is_serving(task) and not task.canary), None)
+
+
+def open_ports(snapshot: Snapshot, service: types.Service) -> set[int]:
+    """The TCP ports on which the service accepts connections now, except for metrics."""
+    task = serving_task(snapshot, service) or types.Task()
+    return {port for port in task.status.open_ports if port in DATABASE_PORTS or port not in METRICS_PORTS}
+
+
+def why_not_twice(snapshot: Snapshot, service: types.Service) -> str:
+    """Why an old and a new task should not run together. Empty if they may."""
+    spec = service.spec
+    old = snapshot.revisions.get((serving_task(snapshot, service) or types.Task()).revision_id)
+    for task in (spec.task, *([old.spec.task] if old else [])):
+        for mount in task.container.mounts:
+            if mount.source and not mount.read_only:
+                return f"it writes to {mount.source}"
+        if task.container.devices:
+            return "it uses a device"
+        if any(each.network in PREDEFINED_NETWORKS for each in task.networks):
+            return "it has no network of its own"
+    if not all(map(is_ingress, spec.ports)):
+        return "it uses a host port"
+    if found := DATABASE_PORTS & {*open_ports(snapshot, service), *(port.target_port for port in spec.ports)}:
+        return f"port {min(found)} is that of a database"
+    return ""
+
+
+def serves_requests(snapshot: Snapshot, service: types.Service) -> bool:
+    """An open port alone does not show this: a worker may have one for its health check."""
+    is_published = any(port.target_port not in METRICS_PORTS for port in service.spec.ports)
+    return bool(service.spec.routes) or is_published or any(clients_of(snapshot, service))
+
+
+def clients_of(snapshot: Snapshot, service: types.Service) -> Iterator[types.Service]:
+    """If the service accepts connections: the others of its stack that depend on it, or that name its address."""
+    name, stack = service.spec.name, service.spec.labels.get(STACK_LABEL)
+    if not stack or not (ports := open_ports(snapshot, service)):
+        return
+    address = _address_pattern(service.spec, ports)
+    for other in snapshot.services:
+        if other.id != service.id and other.spec.labels.get(STACK_LABEL) == stack:
+            depends = any(each.service == name for each in other.spec.depends_on)
+            if depends or any(map(address.search, _settings(snapshot, other.spec.task.container))):
+                yield other
+
+
+def _address_pattern(spec: types.ServiceSpec, ports: Collection[int]) -> re.Pattern[bytes]:
+    """Matches `web:8000` and `http://web/`."""
+    names = "|".join(map(re.escape, (spec.name, *(alias for each in spec.task.networks for alias in each.aliases))))
+    numbers = "|".join(map(str, ports))
+    return re.compile(rf"(?<![\w.-])({names}):({numbers})\b|://({names})(?![\w.:-])".encode())
+
+
+def _settings(snapshot: Snapshot, container: types.ContainerSpec) -> Iterator[bytes]:
+    yield from (text.encode() for text in (*container.command, *container.args, *container.env))
+    yield from (config.spec.data for each in container.configs if (config := snapshot.get(kinds.CONFIG, each.id)))
