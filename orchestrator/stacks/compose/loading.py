@@ -33,6 +33,7 @@ class Project:
     model: Node
     local_paths: frozenset[str] = frozenset()  # mounts whose path is relative, so on the user's machine
     variables: Mapping[str, str] = field(default_factory=dict)  # of the environment and of the project's .env
+    has_own_name: bool = True  # False: it is named after its directory
 
 
 @dataclass(frozen=True)
@@ -60,8 +61,8 @@ def load(
     directory = workspace.directory if paths[0] == "-" else Path(paths[0]).parent
     variables = {**_variables(directory / ".env", workspace, variables, problems), **variables}
     loader = _Loader(workspace, problems)
-    name = name or variables.get("COMPOSE_PROJECT_NAME", "") or loader.name(paths, variables)
-    name = name or re.sub(r"[^a-z0-9_-]", "", directory.name.lower()).lstrip("_-")
+    own_name = name or variables.get("COMPOSE_PROJECT_NAME", "") or loader.name(paths, variables)
+    name = own_name or re.sub(r"[^a-z0-9_-]", "", directory.name.lower()).lstrip("_-")
     if not _NAME.fullmatch(name):
         raise InvalidArgument(f"{name!r} cannot be the name of a stack: write lower-case letters, digits, '-' and '_'")
     variables["COMPOSE_PROJECT_NAME"] = name
@@ -71,7 +72,7 @@ def load(
         model = finished(
             model, name, variables=variables, profiles=chosen, read_text=workspace.read_text, problems=problems
         )
-    return Project(name, str(directory), model, frozenset(loader.local_paths), variables)
+    return Project(name, str(directory), model, frozenset(loader.local_paths), variables, bool(own_name))
 
 
 def _paths(files: Sequence[str], workspace: Workspace, variables: Mapping[str, str]) -> list[str]:

@@ -13,7 +13,7 @@ from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, In
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.stack.execution import execute
-from orchestrator.cli.commands.stack.files import FileFlags, StackName, read_stack
+from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
 from orchestrator.cli.commands.stack.images import build_images, check_images, check_pinning, note_build
 from orchestrator.cli.commands.stack.present import check_with_managers, read_present
 from orchestrator.cli.commands.stack.removal import begin_removal, finish_removal
@@ -54,12 +54,12 @@ class DeployFlags(FileFlags, WaitFlags):
 
 
 @takes(DeployFlags)
-def deploy(context: typer.Context, name: StackName, *, options: DeployFlags) -> None:
+def deploy(context: typer.Context, name: ProjectName = "", *, options: DeployFlags) -> None:
     """Create a stack, or change what differs from its Compose files.
 
     A service starts when those that it depends on run and are healthy.
     """
-    seconds, stack = wait_seconds(options), read_stack(options, name, builds=not options.no_build)
+    seconds, stack = wait_seconds(options), read_stack(context, options, name, builds=not options.no_build)
     if not (stack.services or stack.networks or stack.secrets or stack.configs):
         raise InvalidArgument(
             "the files name nothing to deploy; if their services have profiles, choose one with --profile"

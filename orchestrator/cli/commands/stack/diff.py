@@ -13,7 +13,7 @@ from swarm.escaping import visible
 from swarm.packing import unpacked
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.cli.commands.stack.files import FileFlags, StackName, read_stack
+from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
 from orchestrator.cli.commands.stack.present import check_with_managers, read_present
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.spec_diff import shown_differences
@@ -30,12 +30,12 @@ class DiffFlags(FileFlags):
 
 
 @takes(DiffFlags)
-def diff(context: typer.Context, name: StackName, *, options: DiffFlags) -> None:
+def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) -> None:
     """Show what `deploy` would change, and change nothing.
 
     Images are neither built nor looked up.
     """
-    stack = read_stack(options, name)
+    stack = read_stack(context, options, name)
     managers = session(context).control()
     present = read_present(managers)
     checked = _checked(managers, stack, plan(stack, present, prune=options.prune))

@@ -15,6 +15,8 @@ from swarm.errors import InvalidArgument
 
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.text_files import read_content, read_text_if_there
+from orchestrator.client import contexts
+from orchestrator.client.target import Target
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Project, Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
@@ -22,6 +24,9 @@ from orchestrator.stacks.compose.project_files import MAX_FILES, Files
 from orchestrator.stacks.model import Stack
 
 StackName = Annotated[str, typer.Argument(metavar="STACK", help="Name of the stack")]
+ProjectName = Annotated[
+    str, typer.Argument(metavar="[STACK]", help="Name of the stack (default: `name:` in the files)", show_default=False)
+]
 
 
 @dataclass
@@ -57,11 +62,36 @@ def read_project(options: FileFlags, problems: Problems, name: str = "") -> Proj
     return load(options.compose_file or (), workspace, problems, name=name, profiles=options.profile or ())
 
 
-def read_stack(options: FileFlags, name: str, *, builds: bool = True) -> Stack:
+def read_stack(context: typer.Context, options: FileFlags, name: str, *, builds: bool = True) -> Stack:
     """Prints the warnings. Raises InvalidArgument with all errors in the files."""
     with reported_problems() as problems:
         project = read_project(options, problems, name)
+        if not project.has_own_name:
+            problems.check()
+            raise InvalidArgument(
+                "the stack needs a name; give it as an argument, or write `name:` in the Compose file"
+            )
+        _check_context(project, context.find_root().obj, problems)
         return converted(project, os.environ, Files(read_content, find_files), problems, builds=builds)
+
+
+def _check_context(project: Project, target: Target, problems: Problems) -> None:
+    """`x-context` names the only contexts in which the stack may be deployed."""
+    node, value = project.model.value.get("x-context"), project.model.get("x-context")
+    if node is None:
+        return
+    names = value if isinstance(value, list) else [value or ""]
+    if not any(names):
+        problems.error(node, "is empty; write the name of a context")
+    elif not all(isinstance(name, str) and contexts.is_name(name) for name in names):
+        problems.warn(node, "ignored: it does not name a context")  # it may hold a YAML anchor
+    elif target.context_name not in names:
+        used = target.host or (f"the lab {target.lab}" if target.lab else f"the context {target.context_name}")
+        problems.error(
+            node,
+            f"the stack belongs in the context {' or '.join(names)}, but this command talks to {used}; "
+            f"run it with `swarmctl --context {names[0]}`",
+        )
 
 
 @contextmanager
