@@ -35,7 +35,7 @@ from orchestrator.store.threads import in_thread
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 WRITE_TIMEOUT = 10.0  # seconds to commit
-_CONFLICTS = Backoff(first=0.005, attempts=5)
+CONFLICTS = Backoff(first=0.005, attempts=5)
 
 ObjectT = TypeVar("ObjectT", bound=StoreObject)
 ShownT = TypeVar(
@@ -52,6 +52,7 @@ ShownT = TypeVar(
     control_pb2.ListObjectsResponse,
     control_pb2.ListRoutesResponse,
     control_pb2.ObjectResponse,
+    control_pb2.GetStackResponse,
 )
 _Read = control_pb2.ListRequest | control_pb2.ListTasksRequest | control_pb2.GetRequest
 Decide = Callable[[Snapshot], list[Change]]
@@ -122,7 +123,7 @@ class Calls(ControlServicer):
             known = self._replayed(kind, request_id)
             if known is not None:
                 return known[0]
-            objects = await retry(attempt, backoff=_CONFLICTS, rng=self.rng, on=(Conflict,))
+            objects = await retry(attempt, backoff=CONFLICTS, rng=self.rng, on=(Conflict,))
         return next((obj for obj in objects if isinstance(obj, kind)), None)
 
     def _replayed(self, kind: type[ObjectT], request_id: str) -> tuple[ObjectT | None] | None:

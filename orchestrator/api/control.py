@@ -1,7 +1,7 @@
 """The gRPC service `Control`, which users and tools call to manage the cluster.
 
-The calls about the cluster, images and services have their own modules; the others are here. They only read and commit (see
-`calls`): the other modules of this package decide what to change.
+The calls about the cluster, images, services and stacks have their own modules; the others are here. They only read and
+commit (see `calls`): the other modules of this package decide what to change.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from orchestrator.api.hidden import shown
 from orchestrator.api.images.calls import ImageCalls
 from orchestrator.api.lookup import find, find_network, find_node, find_task
 from orchestrator.api.nodes import changes as nodes
-from orchestrator.api.services.calls import ServiceCalls
 from orchestrator.api.site_calls import SiteCalls
+from orchestrator.api.stacks.calls import StackCalls
 from orchestrator.api.volumes import backups, moves
 from orchestrator.store import Change, Snapshot, kinds
 from orchestrator.validation.clusters import check_node_spec
@@ -35,11 +35,12 @@ _ROUTES = {
     "GetInfo": Route.ANYWHERE,
     "ListServiceHealth": Route.ANYWHERE,
     "WatchService": Route.LEADER_RESUMED,
+    "WatchRelease": Route.LEADER_RESUMED,
     "ServiceLogs": Route.ANYWHERE_IF_FOUND,
 }
 
 
-class ControlService(ClusterCalls, ImageCalls, ServiceCalls, SiteCalls):
+class ControlService(ClusterCalls, ImageCalls, StackCalls, SiteCalls):
     """The servicer."""
 
     def register(self, server: RpcServer) -> None:

@@ -102,6 +102,8 @@ GROUPS: dict[str, Group] = {
             "ps": Entry(".stack.listing:ps", "List the tasks of a stack"),
             "logs": Entry(".stack.listing:logs", "Show the logs of a stack"),
             "diff": Entry(".stack.diff:diff", "Show what a deployment would change"),
+            "history": Entry(".stack.releases:history", "List the releases of a stack"),
+            "rollback": Entry(".stack.releases:rollback", "Return a stack to a release that served"),
             "config": Entry(".stack.listing:config", "Print the merged Compose files"),
             "rm": Entry(".stack.removal:rm", "Remove stacks"),
         },

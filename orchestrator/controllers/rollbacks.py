@@ -16,7 +16,7 @@ from swarm.errors import InvalidArgument
 from swarm.specs.proxies import publishes_proxy_port
 from swarm.specs.route_conflicts import route_conflicts
 from swarm.specs.route_guards import changed_guards, guards_of, prefix_of, table_with, with_guards_of
-from swarm.specs.routes import Routes, matches_label, needs_default_port, route_secrets, show_route
+from swarm.specs.routes import Routes, match_labels, needs_default_port, route_secrets, show_route
 from swarm.v1.routes_pb2 import ProxySpec, Route
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, ServiceRevision, ServiceSpec
 
@@ -38,7 +38,7 @@ def restored_spec(snapshot: Snapshot, service: Service, target: ServiceRevision)
     _set_routes(kept, service.spec.routes, ports)
     restored = deepcopy(kept)
     _set_routes(restored, _restored_routes(snapshot, service, target), ports)
-    _match_labels(restored.routes)
+    match_labels(restored.routes)
     problem = _problem(snapshot, service, restored) if restored.routes else ""
     return (kept if problem else restored), problem
 
@@ -75,18 +75,6 @@ def _changed_since(updated: Route | None, present: Route | None) -> bool:
         return updated != present
     expected = with_guards_of(updated, present)
     return (show_route(expected), expected.certificate) != (show_route(present), present.certificate)
-
-
-def _match_labels(routes: Iterable[Route]) -> None:
-    """A label must show the guards that its route kept. A route that stayed may have the label of one that returned."""
-    used = set()
-    for route in routes:
-        if route.label in used:
-            route.label = route.label_text = ""
-        elif route.label:
-            used.add(route.label)
-            if not matches_label(route):
-                route.label_text = show_route(route)
 
 
 def _set_routes(spec: ServiceSpec, routes: Iterable[Route], ports: Iterable[int]) -> None:

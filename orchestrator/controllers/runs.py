@@ -30,7 +30,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.controllers.service_view import ServiceState
 from orchestrator.controllers.updates import end_rollback
-from orchestrator.store import copy_of
+from orchestrator.store import Snapshot, copy_of
 
 MAX_CONCURRENT_RUNS = 20  # keeps a job that never ends from filling the cluster
 
@@ -54,7 +54,7 @@ def open_runs(service: Service) -> list[JobRun]:
     """The runs that may get new tasks.
 
     The last run of a job without a schedule stays open. It continues if the job gets more replicas or the swarm more nodes."""
-    last = 0 if is_scheduled(service) or not service.runs else service.runs[-1].number
+    last = 0 if is_scheduled(service) or not service.runs or service.runs[-1].skipped else service.runs[-1].number
     return [run for run in service.runs if not run.replaced and (run.number == last or not run.HasField("ended_at"))]
 
 
@@ -67,6 +67,24 @@ def is_run_requested(state: ServiceState) -> bool:
         ran = state.snapshot.revisions.get(last.revision_id) if last is not None else None
         return state.service.spec.task.force_update != (ran.spec.task.force_update if ran is not None else 0)
     return last is None or state.spec_is_old(last.revision_id)
+
+
+def skip_run(snapshot: Snapshot, service: Service, now: float) -> None:
+    """Changes a job so that its spec counts as done. Its active runs stop."""
+    if not is_scheduled(service) and not _last_run_is_current(snapshot, service):
+        _start(now, service, None, replaces=True)
+        service.runs[-1].skipped = True
+        service.runs[-1].ended_at.CopyFrom(timestamp(now))
+
+
+def is_skipped(snapshot: Snapshot, service: Service) -> bool:
+    """Whether the job's present spec needs no run."""
+    return bool(service.runs) and service.runs[-1].skipped and _last_run_is_current(snapshot, service)
+
+
+def _last_run_is_current(snapshot: Snapshot, service: Service) -> bool:
+    ran = snapshot.revisions.get(service.runs[-1].revision_id) if service.runs else None
+    return ran is not None and ran.spec.task == service.spec.task
 
 
 def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) -> Runs:
@@ -85,7 +103,7 @@ def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) 
             run.ended_at.CopyFrom(timestamp(state.now))
     wake_at = None
     if is_run_requested(state):
-        _start(state, service, None, replaces=service.spec.schedule.concurrency != CONCURRENCY_POLICY_ALLOW)
+        _start(state.now, service, None, replaces=service.spec.schedule.concurrency != CONCURRENCY_POLICY_ALLOW)
     elif is_scheduled(service):
         wake_at = _follow_schedule(state, service)
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:  # no running task changes
@@ -96,18 +114,18 @@ def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) 
     return Runs(service, wake_at)
 
 
-def _start(state: ServiceState, service: Service, planned: float | None, *, replaces: bool) -> None:
+def _start(now: float, service: Service, planned: float | None, *, replaces: bool) -> None:
     last = last_run(service)
     for run in service.runs if replaces else ():
         if not run.HasField("ended_at"):
-            run.ended_at.CopyFrom(timestamp(state.now))
+            run.ended_at.CopyFrom(timestamp(now))
             run.replaced = True
     service.runs.append(
         JobRun(
             number=last.number + 1 if last is not None else 1,
             revision_id=service.revision_id,
             planned_at=timestamp(planned) if planned is not None else None,
-            started_at=timestamp(state.now),
+            started_at=timestamp(now),
         )
     )
 
@@ -137,5 +155,5 @@ def _follow_schedule(state: ServiceState, service: Service) -> float | None:
     while replaces and (later := after(planned)) is not None and later <= now:
         planned = later
     status.decided_until.CopyFrom(timestamp(planned))
-    _start(state, service, planned, replaces=replaces)
+    _start(state.now, service, planned, replaces=replaces)
     return None

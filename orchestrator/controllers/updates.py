@@ -227,8 +227,10 @@ def _act_on_failure(view: ServiceView, service: Service, what: str, slots: Seque
 def _rollback_target(view: ServiceView, service: Service, slots: Sequence[Slot]) -> tuple[ServiceRevision | None, str]:
     """The revision to roll back to, or None and the reason why there is none."""
     previous = view.snapshot.revisions.get(service.previous_revision_id)
-    if previous is None or not _found_another_spec(view, service, slots):
+    if not _found_another_spec(view, service, slots):
         return None, "only ports changed"
+    if previous is None:
+        return None, "no earlier revision has served"
     gone = view.snapshot.missing(previous.spec.task)
     if gone:
         return None, f"{gone} of the previous version was removed"

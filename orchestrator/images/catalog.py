@@ -89,6 +89,11 @@ def revisions_of(snapshot: Snapshot, image: Image) -> list[ServiceRevision]:
     return [revision for digest in sorted(digests_of(image)) for revision in snapshot.revisions.with_image(digest)]
 
 
+def is_used(snapshot: Snapshot, image: Image) -> bool:
+    """Whether a revision or the release of a stack has the image."""
+    return bool(revisions_of(snapshot, image)) or any(map(snapshot.releases.with_image, digests_of(image)))
+
+
 def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
     """The services that run the image or can roll back to it, by name."""
     found = map(snapshot.services.get, {revision.service_id for revision in revisions_of(snapshot, image)})
@@ -110,8 +115,11 @@ def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
 
 
 def used_as(snapshot: Snapshot, image: Image) -> str:
-    """The name under which a revision uses the image. Empty if none does."""
-    references = (each.spec.task.container.image for each in revisions_of(snapshot, image))
+    """The name under which a revision or a release uses the image. Empty if none does."""
+    references = [each.spec.task.container.image for each in revisions_of(snapshot, image)]
+    for digest in digests_of(image):
+        released = (each for release in snapshot.releases.with_image(digest) for each in release.images)
+        references += [each.name for each in released if each.digest == digest]
     return min((swarm_name(each) or tagged_name(each) for each in references), default="")
 
 

@@ -1,6 +1,6 @@
 """Chooses the nodes that keep the swarm's own images, and removes the images that nothing names. Pure.
 
-An image that a revision uses has `COPIES` holders; one that only has a name has one. A new holder fetches the image and
+An image that is in use has `COPIES` holders; one that only has a name has one. A new holder fetches the image and
 confirms it. A holder is released only when enough others have confirmed, so a lost, drained or full node keeps its copy until
 then.
 
@@ -17,6 +17,7 @@ from itertools import chain, islice
 
 from swarm.clock import seconds_of, timestamp
 from swarm.names import DISK_FULL
+from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     TASK_STATE_RUNNING,
@@ -56,9 +57,9 @@ class ImageHolders:
         images, obj = catalog.table(snapshot), change.old if change.new is None else change.new
         if isinstance(obj, Image):
             self._touched.add(obj.id)
-        elif isinstance(obj, ServiceRevision):
-            digest = obj.spec.task.container.image_digest
-            self._touched.update(each.id for each in (images.get(digest), *images.with_variant(digest)) if each)
+        elif isinstance(obj, ServiceRevision | Release):
+            for digest in (*_digests(change.old), *_digests(change.new)):
+                self._touched.update(each.id for each in (images.get(digest), *images.with_variant(digest)) if each)
         elif isinstance(obj, Node) and images and _traits(change.old) != _traits(change.new):
             self._touched.update(self._short, (each.id for each in images.held_by(obj.id)))
 
@@ -138,7 +139,7 @@ class _Nodes:
 
 def _decide(nodes: _Nodes, stored: Image, now: float) -> Decision:
     image = copy_of(stored)
-    image.used = bool(catalog.revisions_of(nodes.snapshot, image))
+    image.used = catalog.is_used(nodes.snapshot, image)
     for variant in image.variants:
         _set_holders(variant, list(_reported(nodes.snapshot, variant, now)))
     if not image.used and not any(holder.confirmed for variant in image.variants for holder in variant.holders):
@@ -213,6 +214,12 @@ def _set_holders(variant: ImageVariant, holders: Sequence[ImageHolder]) -> None:
     kept = ImageVariant(holders=holders)
     del variant.holders[:]
     variant.MergeFrom(kept)
+
+
+def _digests(obj: object) -> list[str]:
+    if isinstance(obj, Release):
+        return [image.digest for image in obj.images]
+    return [obj.spec.task.container.image_digest] if isinstance(obj, ServiceRevision) else []
 
 
 def _traits(obj: object) -> object:

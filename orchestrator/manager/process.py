@@ -132,11 +132,15 @@ class Manager:
         self._backups = Backups(self.consensus, paths.manager)
         has_image = partial(agent_has_image, self._channels.to_agent)
         self._tracker = TrackerService(self.store.snapshot, has_image, clock=self._clock)
+        self._health = HealthHistory(options.paths.manager / "health.jsonl")
+        self._control = self._make_control()
         self._leader_work = LeaderWork(
             self.consensus.leadership,
             self._prepare_to_lead,
             {
                 "scheduling": self._control_loop,
+                "releases": self._control.carry_out_releases,
+                "release history": self._control.reap_releases,
                 "leader event": self._record_leadership,
                 "roles": RoleKeeper(self.store, self._transactions, self.consensus, self._node_id).run,
                 "feature level": self._make_feature_keeper().run,
@@ -167,7 +171,6 @@ class Manager:
             ids=id_source(),
             rng=self._rng,
         )
-        self._health = HealthHistory(options.paths.manager / "health.jsonl")
         self._cluster, self._enrolment, self._local = self._make_servers()
 
     def _make_consensus(self) -> RaftNode:
@@ -203,16 +206,7 @@ class Manager:
         cluster = self.store.snapshot().cluster
         return features.SUPPORTED if cluster is None else features.level_of(cluster)
 
-    def _make_servers(self) -> tuple[RpcServer, RpcServer, RpcServer]:
-        """The servers of the cluster port, the enrolment port and the local socket, with their services."""
-        cluster = RpcServer(
-            is_revoked=self._is_revoked,
-            is_demoted=lambda peer: is_demoted(
-                self.store.snapshot(), peer, self._informed_until(), leading=self.consensus.leadership().ready
-            ),
-            call_priority=self._transactions.call_priority,
-        )
-        enrolment, local = RpcServer(anonymous=True), RpcServer(call_priority=self._transactions.call_priority)
+    def _make_control(self) -> ControlService:
         channels = self._channels
         forwarder = Forwarder(
             self.consensus,
@@ -220,7 +214,7 @@ class Manager:
             rng=self._rng,
             level=self._level,
         )
-        control = ControlService(
+        return ControlService(
             self.store,
             self._transactions,
             self.consensus,
@@ -237,6 +231,18 @@ class Manager:
             health=self._health,
             enrolment_port=self._options.enrolment_port,
         )
+
+    def _make_servers(self) -> tuple[RpcServer, RpcServer, RpcServer]:
+        """The servers of the cluster port, the enrolment port and the local socket, with their services."""
+        cluster = RpcServer(
+            is_revoked=self._is_revoked,
+            is_demoted=lambda peer: is_demoted(
+                self.store.snapshot(), peer, self._informed_until(), leading=self.consensus.leadership().ready
+            ),
+            call_priority=self._transactions.call_priority,
+        )
+        enrolment, local = RpcServer(anonymous=True), RpcServer(call_priority=self._transactions.call_priority)
+        channels, forwarder = self._channels, self._control.forwarder
         overview = OverviewService(
             self.store,
             self._transactions,
@@ -259,7 +265,7 @@ class Manager:
         )
         renewing = CertificatesService(self.store, self._transactions, clock=self._clock)
         for server in (cluster, local):
-            control.register(server)
+            self._control.register(server)
             overview.register(server, forwarder)
             add_InsideServicer_to_server(inside, server.server)
             add_SystemServicer_to_server(system, server.server)

@@ -13,7 +13,7 @@ from swarm.specs.volumes import binds
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.handover import overlap, port_conflicts
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import Present, Stack, becomes_attachable
 
 _PRUNE = "the files no longer name that one, so --prune removes it"
 
@@ -95,7 +95,7 @@ def _network_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterato
                 f'network "{spec.name}" was created without the option encrypted, and networks cannot change; name '
                 "another network, or leave the option out and run `swarmctl swarm update --encrypted`"
             )
-        elif fields:
+        elif fields and not becomes_attachable(spec, stored, present):
             yield FailedPrecondition(
                 f'network "{spec.name}" differs from the files in {" and ".join(fields)}, and networks cannot change; '
                 "remove the stack first, or name another network"

@@ -67,7 +67,7 @@ class Transition:
         self._routes = {**others, name: routes}
         table = _table(self._routes)
         while exposed := self._exposed(table):
-            placeholders.append(self._placeholder(name, exposed))
+            placeholders.append(placeholder(self._present.get(name, ServiceSpec()), exposed, self._ends[exposed][0]))
             table.add(placeholders[-1])
         self._routes = {**others, name: [*routes, *placeholders]}
         return placeholders
@@ -95,18 +95,18 @@ class Transition:
                 return prefix
         return None
 
-    def _placeholder(self, name: str, prefix: Prefix) -> Route:
-        """A service goes on serving its own route. It must not get the requests of another."""
-        guarded, present = self._ends[prefix][0], self._present.get(name, ServiceSpec())
-        if prefix_of(guarded) == prefix and guarded in present.routes:
-            made = deepcopy(guarded)
-            made.port = guarded.port or default_port(present)  # the next image may expose none
-            clear_certificate(made)
-        else:
-            made = with_guards_of(Route(domain=prefix.domain, path=prefix.path, port=CLOSED_PORT), guarded)
-        if made.basic_auth.name:
-            made.basic_auth.id = ""  # the newest users
-        return made
+
+def placeholder(present: ServiceSpec, prefix: Prefix, guarded: Route) -> Route:
+    """A service goes on serving its own route. It must not get the requests of another."""
+    if prefix_of(guarded) == prefix and guarded in present.routes:
+        made = deepcopy(guarded)
+        made.port = guarded.port or default_port(present)  # the next image may expose none
+        clear_certificate(made)
+    else:
+        made = with_guards_of(Route(domain=prefix.domain, path=prefix.path, port=CLOSED_PORT), guarded)
+    if made.basic_auth.name:
+        made.basic_auth.id = ""  # the newest users
+    return made
 
 
 def _table(routes: Routes) -> RouteTable:

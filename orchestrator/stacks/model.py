@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from swarm.feature_levels import STACK_RELEASES
 from swarm.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
@@ -43,6 +45,7 @@ class Stack:
     """The specs of a project. `external`: (kind, name) of objects that must exist already."""
 
     name: str
+    directory: str = ""  # of the project, on the user's machine
     builds: list[Build] = field(default_factory=list)  # each after those whose images it uses
     networks: list[types.NetworkSpec] = field(default_factory=list)
     volumes: list[types.VolumeSpec] = field(default_factory=list)  # only those with x-copies or x-backups
@@ -90,6 +93,13 @@ class Present:
         """The objects of the stack that its files no longer name, not even as external."""
         named = {spec.name for spec in stack.specs(kind)} | {name for of, name in stack.external if of == kind}
         return [one for one in self.objects(kind) if stack.owns(one.spec) and one.spec.name not in named]
+
+
+def becomes_attachable(spec: types.NetworkSpec, stored: types.NetworkSpec, present: Present) -> bool:
+    """Whether that is the only change of a network. It is the only one that a release can make."""
+    changed = deepcopy(stored)
+    changed.attachable = True
+    return stored != spec == changed and present.has_level(STACK_RELEASES)
 
 
 def in_order(waits_for: Mapping[str, Collection[str]]) -> list[str]:

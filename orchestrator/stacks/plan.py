@@ -1,6 +1,6 @@
 """Plans the steps that turn the present objects of the swarm into a stack.
 
-`stack deploy` executes the plan and `stack diff` prints it. The order of the steps makes each one valid when it runs. A plan
+A release executes the plan and `stack diff` prints it. The order of the steps makes each one valid when it runs. A plan
 keeps no state: after an interruption or a conflict, the caller reads the objects again and plans again.
 """
 
@@ -23,7 +23,7 @@ from swarm.v1.routes_pb2 import Route
 from orchestrator.stacks import checks
 from orchestrator.stacks.guards import Transition
 from orchestrator.stacks.handover import deployment_order, interim, overlap, port_conflicts, proxy_ports, uses
-from orchestrator.stacks.model import Kind, Present, Stack
+from orchestrator.stacks.model import Kind, Present, Stack, becomes_attachable
 
 BUILT = "com.docker.stack.built"  # label with the id of an image that stays on the host that built it
 
@@ -57,7 +57,7 @@ class Update:
 
 
 @dataclass(frozen=True)
-class Release:
+class Vacate:
     """Takes ports, routes and networks from a service until its own update, because earlier steps need them."""
 
     kind: ClassVar[Kind] = "service"
@@ -99,7 +99,7 @@ class DropRoutes:
         return without_routes(stored, self.prefixes)
 
 
-Step = Create | Update | Release | DropRoutes | Remove
+Step = Create | Update | Vacate | DropRoutes | Remove
 
 
 @dataclass(frozen=True)
@@ -220,23 +220,23 @@ def _handover(
             needed |= proxy_ports(holder.spec).difference(*kept)
         return needed
 
-    def release(holder: types.Service, specs: Sequence[types.ServiceSpec]) -> Release | None:
+    def vacate(holder: types.Service, specs: Sequence[types.ServiceSpec]) -> Vacate | None:
         conflicts = [each for spec in specs for each in route_conflicts(spec, [holder.spec])]
-        found = Release(holder, needed_ports(holder, specs), network_ids, conflicts)
+        found = Vacate(holder, needed_ports(holder, specs), network_ids, conflicts)
         return found if found.ports or conflicts or found.stops_tasks else None
 
-    def guarded(step: Release) -> Release:
+    def guarded(step: Vacate) -> Vacate:
         return replace(step, placeholders=routes.write(step.stored.spec.name, step.spec.routes))
 
     for step in unused:
-        if step.kind == "service" and (needed := release(step.stored, ordered)):
+        if step.kind == "service" and (needed := vacate(step.stored, ordered)):
             if routes.can_remove([step.stored.spec.name]):
                 routes.write(step.stored.spec.name, ())
                 yield step
             else:
                 yield guarded(needed)
     for place, spec in enumerate(ordered):
-        if spec.name in services and (needed := release(services[spec.name], ordered[:place])):
+        if spec.name in services and (needed := vacate(services[spec.name], ordered[:place])):
             yield guarded(needed)
     yield from networks
 
@@ -248,6 +248,8 @@ def _object_steps(stack: Stack, present: Present) -> Iterator[Step]:
     for network in sorted(stack.networks, key=lambda spec: not spec.subnet):
         if network.name not in networks:
             yield Create("network", network)
+        elif becomes_attachable(network, networks[network.name].spec, present):
+            yield Update("network", networks[network.name], network, network)
     for volume in stack.volumes:
         stored = volumes.get(volume.name)
         spec = _merged_volume(volume, types.VolumeSpec() if stored is None else stored.spec)
@@ -289,7 +291,7 @@ def merged(spec: types.ServiceSpec, stored: types.ServiceSpec, *, keep_digest: b
     made = deepcopy(spec)
     made.task.force_update = stored.task.force_update
     old, new, placement = stored.task.container, made.task.container, stored.task.placement
-    if new.image == old.image and keep_digest:
+    if new.image == old.image and keep_digest and not new.image_digest:
         new.image_digest, new.image_in_swarm = old.image_digest, old.image_in_swarm
         if placement.platforms:
             made.task.placement.platforms.extend(placement.platforms)

@@ -13,6 +13,7 @@ from swarm.mesh import Phase, phase_of
 from swarm.names import task_name
 from swarm.specs.modes import mode_name
 from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import Release, ReleaseState
 
 from orchestrator.store import kinds
 from orchestrator.store.kinds import Kind
@@ -60,6 +61,13 @@ def _of_image(old: types.Image | None, new: types.Image | None, snapshot: Snapsh
     before, after = ({each.name for each in image.names} if image else set() for image in (old, new))
     yield from (("untag", {"name": name}) for name in sorted(before - after))
     yield from (("tag", {"name": name}) for name in sorted(after - before))
+
+
+def _of_release(old: Release | None, new: Release | None, snapshot: Snapshot) -> Described:
+    if new is not None and (old is None or old.state != new.state):
+        state = _word(ReleaseState, new.state).replace("_", " ")
+        attributes = {"name": f"{new.stack}.{new.number}", "stack": new.stack, "state": state}
+        yield "create" if old is None else "update", attributes
 
 
 def _of_node(old: types.Node | None, new: types.Node | None, snapshot: Snapshot) -> Described:
@@ -186,6 +194,8 @@ _DESCRIBED: Mapping[Kind[Any], Callable[[Any, Any, Snapshot], Described]] = {
     kinds.CLUSTER: _of_cluster,
     kinds.REVISION: _nothing,  # its service's event covers it
     kinds.SERVICE_LOGINS: _nothing,
+    kinds.RELEASE: _of_release,
+    kinds.RELEASE_FILE: _nothing,
     kinds.IMAGE: _of_image,
     kinds.NODE: _of_node,
     kinds.SERVICE: _of_service,

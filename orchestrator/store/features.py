@@ -12,7 +12,7 @@ the option `known_since` of their field holds them back (`swarm.feature_levels`)
 from __future__ import annotations
 
 from swarm.errors import FailedPrecondition, InternalError
-from swarm.feature_levels import FINISH_UPGRADE, OWN_IMAGES
+from swarm.feature_levels import FINISH_UPGRADE, OWN_IMAGES, STACK_RELEASES
 from swarm.v1.types_pb2 import Cluster
 
 FIRST = 1
@@ -27,6 +27,7 @@ ROUTES = 5  # objects of the kind `site_certificate`
 ENCRYPTION = 5  # `Network.encrypted` and `Cluster.mesh`: an older manager would send encrypted networks as plain ones
 RESTORE_STOPS = 6  # `Service.restore_stop`: an older manager would keep it when a user stops the service
 BUILD_INPUTS = 6  # `ImageName.last_build`
+RELEASES = STACK_RELEASES  # objects of the kinds `stack`, `release` and `release_file`, and `JobRun.skipped`
 SUPPORTED = 6  # the highest level that this program reads and writes
 
 

@@ -13,9 +13,11 @@ from typing import Any, Generic, Protocol
 from swarm.specs.routes import route_secrets
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
+from swarm.v1.stacks_pb2 import Release, ReleaseFile, Stack
 
 from orchestrator.store import features, rules, tables
 from orchestrator.store.objects import ObjectT, StoreObject
+from orchestrator.store.releases import ReleaseFileTable, ReleaseTable
 from orchestrator.store.tables import Table
 from orchestrator.store.task_table import TaskTable
 
@@ -133,6 +135,22 @@ IMAGE = declare(Kind("image", types.Image, tables.ImageTable, rules.allow_all, s
 # Proxy nodes get those that are in use.
 SITE_CERTIFICATE = declare(
     Kind("site_certificate", SiteCertificate, hidden=("private_key_pem",), since=features.ROUTES, on_disk=False)
+)
+
+STACK = declare(Kind("stack", Stack, since=features.RELEASES))
+RELEASE = declare(
+    Kind(
+        "release",
+        Release,
+        ReleaseTable,
+        rules.allow_all,
+        hidden=("logins",),
+        unlisted=("contents",),
+        since=features.RELEASES,
+    )
+)
+RELEASE_FILE = declare(
+    Kind("release_file", ReleaseFile, ReleaseFileTable, rules.allow_all, hidden=("data",), since=features.RELEASES)
 )
 
 

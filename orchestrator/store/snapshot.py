@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import AlreadyExists, Conflict
@@ -31,6 +31,7 @@ from orchestrator.store import kinds
 from orchestrator.store.changes import Change, Create, Remove, SetTaskStatus, Update
 from orchestrator.store.kinds import Key, Kind, key_of, kind_of
 from orchestrator.store.objects import ObjectT, StoreObject, copy_of
+from orchestrator.store.releases import ReleaseTable
 from orchestrator.store.states import is_final
 from orchestrator.store.tables import Editor, NetworkTable, NodeTable, RevisionTable, ServiceTable, Table
 from orchestrator.store.task_table import TaskTable
@@ -52,6 +53,10 @@ class Snapshot:
         self.revisions: Final[RevisionTable] = table(kinds.REVISION)
         self.tasks: Final[TaskTable] = table(kinds.TASK)
         self.networks: Final[NetworkTable] = table(kinds.NETWORK)
+
+    @property
+    def releases(self) -> ReleaseTable:
+        return cast(ReleaseTable, self.table(kinds.RELEASE))
 
     def table(self, kind: Kind[ObjectT]) -> Table[ObjectT]:
         """The objects of one kind."""

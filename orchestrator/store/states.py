@@ -21,11 +21,13 @@ from swarm.v1.types_pb2 import (
     UPDATE_STATE_PAUSED,
     UPDATE_STATE_ROLLBACK_COMPLETED,
     UPDATE_STATE_ROLLBACK_PAUSED,
+    UPDATE_STATE_ROLLBACK_STARTED,
     Service,
     Task,
     TaskState,
 )
 
+ON_REQUEST = " on request"  # ends the message of a rollback that a user began
 TAKES_OLD_ADDRESS = "; it gets that of the old task"  # ends the status message
 
 
@@ -96,6 +98,14 @@ def is_paused(service: Service) -> bool:
     return service.update_status.state in (UPDATE_STATE_PAUSED, UPDATE_STATE_ROLLBACK_PAUSED)
 
 
+def is_automatic_rollback(service: Service) -> bool:
+    """Whether a failed update is being rolled back automatically, or was."""
+    status = service.update_status
+    states = (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_PAUSED, UPDATE_STATE_ROLLBACK_COMPLETED)
+    is_requested = bool(service.previous_revision_id) or status.message.partition(":")[0].endswith(ON_REQUEST)
+    return status.state in states and not is_requested
+
+
 def was_rolled_back(service: Service) -> bool:
-    """Whether a failed update was rolled back automatically. Only a rollback on request leaves a previous revision."""
-    return service.update_status.state == UPDATE_STATE_ROLLBACK_COMPLETED and not service.previous_revision_id
+    """Whether a failed update was rolled back automatically."""
+    return service.update_status.state == UPDATE_STATE_ROLLBACK_COMPLETED and is_automatic_rollback(service)

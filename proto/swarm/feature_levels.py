@@ -21,6 +21,7 @@ IPV6_PORTS = 5  # `PortConfig.host_ip` may be an IPv6 address
 FIREWALL = 5  # agents apply `ClusterSpec.firewall`
 ENCRYPTED_NETWORKS = 5  # older managers store the option `encrypted`, and ignore it
 CREATES_BIND_SOURCES = 4  # `Mount.create_source`
+STACK_RELEASES = 6  # managers store the releases of stacks, and carry them out
 TAKES_ROUTES = 6  # managers move a route to another service in one transaction
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.

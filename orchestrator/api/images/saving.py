@@ -35,7 +35,7 @@ IDLE_TIMEOUT = 60.0  # seconds for a holder to send its next message
 
 
 def used_images(snapshot: Snapshot) -> list[Image]:
-    used = (image for image in catalog.table(snapshot) if catalog.revisions_of(snapshot, image))
+    used = (image for image in catalog.table(snapshot) if catalog.is_used(snapshot, image))
     return sorted(used, key=lambda image: image.id)
 
 

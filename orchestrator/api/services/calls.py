@@ -33,7 +33,7 @@ from orchestrator.api.services.image_ports import set_image_ports
 from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.api.services.routes import check_proxy_ports, check_routes, check_secrets, release_routes
-from orchestrator.api.services.stacks import check_stack
+from orchestrator.api.stacks.checks import check_stack
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
 from orchestrator.api.volumes.single_writers import writer_warnings
@@ -180,6 +180,8 @@ class ServiceCalls(Calls):
         warnings += [*of_guards(service), *canary_warnings(current, service, request)]
         if service.revision_id != current.revision_id and not request.rollback:
             warnings += downtime_warnings(before, service.spec)
+        if request.rollback and written is None:
+            warnings.append(f"service {service.spec.name} went back already; --to chooses an earlier revision")
         if service.spec.routes != current.spec.routes:
             await self.until_served(service.spec)
         return control_pb2.UpdateServiceResponse(service=service, warnings=warnings)
@@ -268,8 +270,9 @@ class ServiceCalls(Calls):
         check_routes(snapshot, spec, before)
         if any(route_secrets(spec.routes)):
             await asyncio.to_thread(check_secrets, snapshot, spec, before)
-        if not spec.routes:
-            return []
+        return await self._proxy_warnings(snapshot) if spec.routes else []
+
+    async def _proxy_warnings(self, snapshot: Snapshot) -> list[str]:
         unserved = [f"{each.problem}; {each.advice}" for each in missing_proxies(snapshot)]
         return [*unserved, *await check_proxy_ports(snapshot, self.agent_channel)]
 
@@ -277,6 +280,8 @@ class ServiceCalls(Calls):
         self,
         request: SpecRequest,
         current: types_pb2.Service | None,
+        *,
+        has_digest: bool = False,
     ) -> list[str]:
         snapshot, task = self.store.snapshot(), request.spec.task
         default = require_cluster(snapshot).spec.default_registry
@@ -300,6 +305,7 @@ class ServiceCalls(Calls):
             similar=self._similar,
             services=snapshot.services,
             hosts=Hosts(snapshot, self.agent_channel, found),
+            has_digest=has_digest,
         )
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)

@@ -11,11 +11,18 @@ from collections.abc import Iterable, Sequence
 from swarm.clock import timestamp
 from swarm.errors import AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotFound
 from swarm.ids import IdSource
-from swarm.names import PREDEFINED_NETWORKS, capability_name, is_capability, is_container_sysctl, is_volume_name
+from swarm.names import (
+    PREDEFINED_NETWORKS,
+    STACK_LABEL,
+    capability_name,
+    is_capability,
+    is_container_sysctl,
+    is_volume_name,
+)
 from swarm.specs.modes import mode_name, replicas_of, set_replicas
 from swarm.specs.ports import PortKey, port_key
 from swarm.specs.services import check_service_spec
-from swarm.v1 import control_pb2, types_pb2
+from swarm.v1 import control_pb2, stacks_pb2, types_pb2
 
 from orchestrator.api.encryption import check_mesh_ports_unused
 from orchestrator.api.listing import fitting
@@ -28,8 +35,9 @@ from orchestrator.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.controllers.preview import preview
 from orchestrator.controllers.rebalancing import Move, Plan, plan_moves
 from orchestrator.controllers.rollbacks import remember_routes, restored_spec
+from orchestrator.controllers.served import last_served
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
-from orchestrator.store.states import is_paused
+from orchestrator.store.states import ON_REQUEST, is_automatic_rollback, is_paused
 from orchestrator.store.tables import node_name
 
 MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
@@ -88,7 +96,7 @@ def update_service(
         revision.spec.CopyFrom(stored)
         written = Update(revision)
     changed.ClearField("canary")
-    changed.previous_revision_id = service.revision_id
+    changed.previous_revision_id = last_served(snapshot, service)
     changed.revision_id = revision.id
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
@@ -153,13 +161,19 @@ def roll_back_service(
         service.ClearField("canary")
         if number in (0, snapshot.revisions[service.revision_id].number):
             return [Update(service)]
+    if not number and _went_back_unasked(snapshot, service):
+        return []
     previous = _numbered(snapshot, service, number) if number else snapshot.revisions.get(service.previous_revision_id)
     if previous is None:
         name = service.spec.name
         if len(snapshot.revisions.of_service(service.id)) > 1:
+            reason = (
+                "went back already, because its update failed"
+                if is_automatic_rollback(service)
+                else "has no previous revision that served"
+            )
             raise FailedPrecondition(
-                f'service "{name}" went back already, because its update failed; choose a revision with --to '
-                f"(`swarmctl service history {name}` lists them)"
+                f'service "{name}" {reason}; choose a revision with --to (`swarmctl service history {name}` lists them)'
             )
         raise FailedPrecondition(
             f'service "{name}" has no previous version to return to; update it to what it should be '
@@ -176,15 +190,31 @@ def roll_back_service(
             f'service "{service.spec.name}" cannot return to {which}: {reason}; update the service to what it should be'
         )
     check_writers(snapshot, changed.spec)
-    changed.revision_id, changed.previous_revision_id = previous.id, service.revision_id
+    served = last_served(snapshot, service)
+    changed.revision_id, changed.previous_revision_id = previous.id, "" if served == previous.id else served
+    if served == previous.id:
+        changed.waiting = False  # it has served, so a dependency that failed since must not hold it back
     changed.update_status.CopyFrom(
         types_pb2.UpdateStatus(
             state=types_pb2.UPDATE_STATE_ROLLBACK_STARTED,
             started_at=timestamp(now),
-            message="rolling back on request",
+            message=f"rolling back{ON_REQUEST}",
         )
     )
     return [Update(changed)]
+
+
+def _went_back_unasked(snapshot: Snapshot, service: types_pb2.Service) -> bool:
+    """Whether the swarm's defaults or the service's stack have done what `deploy || service rollback` asks for."""
+    if is_paused(service):
+        return False
+    if is_automatic_rollback(service):
+        return service.spec.update.failure_action != types_pb2.FAILURE_ACTION_ROLLBACK
+    return any(
+        release.source == stacks_pb2.RELEASE_SOURCE_AUTOMATIC_ROLLBACK and each.revision_id == service.revision_id
+        for release in snapshot.releases.of_stack(service.spec.labels.get(STACK_LABEL, ""))[-1:]
+        for each in release.services
+    )
 
 
 def _numbered(snapshot: Snapshot, service: types_pb2.Service, number: int) -> types_pb2.ServiceRevision:

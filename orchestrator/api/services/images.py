@@ -83,17 +83,19 @@ async def pin_image(
     similar: Similar | None = None,
     services: Collection[Service] = (),
     hosts: Hosts | None = None,
+    has_digest: bool = False,
 ) -> list[str]:
     """Sets the digest and the platforms of the task's image. Returns warnings. `current` is the spec before an update.
 
     Keeps a digest and platforms that the request itself brings. If `resolve` is None, no registry is asked. `own` is None
     if the swarm takes no images of its own. Raises NotFound if the registry does not have the image. If the registry is
-    down, the digest may come from one of `services`, or the image from `hosts`.
+    down, the digest may come from one of `services`, or the image from `hosts`. `has_digest`: the task's digest counts even if
+    the image's name is new.
     """
     container, sent = task.container, list(task.placement.platforms)
     before = current if current is not None and current.container.image == container.image else TaskSpec()
     given = parse_image_reference(container.image).digest
-    if resolve is None or before is current:
+    if has_digest or resolve is None or before is current:
         given = given or container.image_digest  # otherwise it is the old image's
     if resolve is None and before.container.image_in_swarm and BUILT in container.labels:
         given = ""  # `stack deploy` built a newer image that stays on its host

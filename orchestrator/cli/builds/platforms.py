@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarm.specs.platforms import show_platform
 from swarm.specs.references import parse_image_reference, swarm_name
-from swarm.v1.builds_pb2 import BuildOptions
+from swarm.v1.builds_pb2 import BuildOptions, BuildResult
 from swarm.v1.image_uploads_pb2 import ImageHost, PushIndexRequest
 from swarm.v1.node_pb2 import ImageRequest
 from swarm.v1.types_pb2 import Placement
@@ -102,8 +102,8 @@ def choose_parts(wanted: Sequence[str], hosts: Sequence[ImageHost]) -> tuple[lis
     return [Part(show_platform(host.platform), host) for host in needed if host.node_id], warnings
 
 
-def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> str:
-    """Builds the parts, then publishes or pushes them as one image. Returns its digest, or the id of a single part.
+def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> BuildResult:
+    """Builds the parts, then publishes or pushes them as one image. Only a single pushed part has an image id.
 
     If one part fails, the others are cancelled, and no name moves."""
     tags, quiet = list(build.options.tags), progress == "quiet"
@@ -117,14 +117,13 @@ def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progr
         digest = publish_sources(client, names, sources)
         if not quiet:
             output.note(f"Published to the swarm: {', '.join(names)} ({', '.join(part.platform for part in parts)})")
-        return digest
+        return BuildResult(digest=digest)
     if len(parts) > 1:
         digests = [_push_index(client, tag, parts, sources, quiet) for tag in tags]
-        return digests[0]
+        return BuildResult(digest=digests[0])
     ((node_id, image_id),) = sources
-    for tag in tags:
-        _push(client, node_id, tag, quiet)
-    return image_id
+    digests = [_push(client, node_id, tag, quiet) for tag in tags]
+    return BuildResult(image_id=image_id, digest=next(iter(digests), ""))
 
 
 def _build_all(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> list[str]:

@@ -56,9 +56,10 @@ def wait(
     timeout: float | None = None,
     timeouts: Timeouts | None = None,
     canary: bool = False,
+    known: control.ServiceProgress | None = None,
 ) -> None:
     """Waits until a change of a service has finished. `service` is the service after the change. With `canary`, it
-    waits for the tasks of the service's canary.
+    waits for the tasks of the service's canary. `known`: its outcome, if the caller has that already.
 
     Raises NotConverged if the change failed, or after `timeout` seconds. Returns with a note on Ctrl-C.
     """
@@ -66,7 +67,8 @@ def wait(
     shown = display(quiet)
     try:
         with shown, _alarm(timeout):
-            for progress in _watch(managers, service, timeouts or Timeouts(), shown.problem, canary=canary):
+            watched = _watch(managers, service, timeouts or Timeouts(), shown.problem, canary=canary)
+            for progress in [known] if known else watched:
                 for problem in tracker.feed(with_outcome(progress, service, lambda: _tasks(managers, service))):
                     shown.problem(problem)
                 shown.show(tracker)

@@ -26,7 +26,14 @@ from orchestrator.controllers.modes.global_mode import nodes_to_run_on
 from orchestrator.controllers.modes.mode import Arrangement, Mode
 from orchestrator.controllers.reaper import history_limit
 from orchestrator.controllers.restarts import exited_by_itself, restart_at
-from orchestrator.controllers.runs import bring_up_to_date, is_run_requested, is_scheduled, last_run, open_runs
+from orchestrator.controllers.runs import (
+    bring_up_to_date,
+    is_run_requested,
+    is_scheduled,
+    is_skipped,
+    last_run,
+    open_runs,
+)
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.controllers.slots import begin_update, policy_of
 from orchestrator.store import Change, Snapshot, Update
@@ -137,7 +144,7 @@ class ReplicatedJob(Job):
     name = "replicated-job"
 
     def desired(self, snapshot: Snapshot, service: Service) -> int:
-        return service.spec.mode.replicated_job.total_completions
+        return 0 if is_skipped(snapshot, service) else service.spec.mode.replicated_job.total_completions
 
     def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
         return list(range(1, self.desired(snapshot, service) + 1))
@@ -153,11 +160,14 @@ class GlobalJob(Job):
     follows_nodes = True
 
     def desired(self, snapshot: Snapshot, service: Service) -> int:
+        if is_skipped(snapshot, service):
+            return 0
         slots = last_slots(snapshot, service)
         done = {place for place, tasks in slots.items() if any(map(self.has_arrived, tasks))}
         wanted = set(self.places(snapshot, service, slots))
         last = last_run(service)
-        return len(done | (wanted & slots.keys() if last is not None and last.HasField("ended_at") else wanted))
+        has_ended = last is not None and last.HasField("ended_at") and not last.skipped
+        return len(done | (wanted & slots.keys() if has_ended else wanted))
 
     def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
         return list(nodes_to_run_on(snapshot, service, used))

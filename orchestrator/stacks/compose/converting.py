@@ -44,7 +44,7 @@ def converted(
     project: Project, environment: Mapping[str, str], files: Files, problems: Problems, *, builds: bool = True
 ) -> Stack:
     """Raises InvalidArgument, which lists everything that the swarm cannot do. Without `builds`, it does not warn of them."""
-    model, stack = project.model, Stack(project.name)
+    model, stack = project.model, Stack(project.name, project.directory)
     environment = {**project.variables, **environment}
     is_valid = not problems.errors
     _report_unsupported(model, MODEL, problems)

@@ -107,6 +107,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "GetInfo", "GetCluster", "ListNodes", "GetNode", "ListServices", "GetService", "WatchService", "ServiceLogs",
             "ListTasks", "GetTask", "ListRevisions", "ListNetworks", "GetNetwork", "ListObjects", "GetObject",
             "ListVolumes", "ListServiceHealth", "ListPublishedImages", "ListImageHosts", "ListRoutes", "GetSiteAuthority",
+            "GetStack", "WatchRelease",
         )
     },
     **{
@@ -119,6 +120,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",
             "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService", "ListBackups", "RequestBackup",
             "RemoveVolumeCopy", "PublishImage", "UnpublishImage",
+            "DeployStack", "StageReleaseFile", "RollBackStack", "ForgetStack",
         )
     },
     **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "GetTraffic", "ExplainService", "ListEvents")},

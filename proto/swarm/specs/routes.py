@@ -380,3 +380,17 @@ class Routes(Many):
                     f"a service with the network {network} cannot have a domain: its tasks have no address of their "
                     "own for the proxy",
                 )
+
+
+def match_labels(routes: Iterable[Route]) -> None:
+    """After a rollback, a label must show the guards that its route kept.
+
+    A route that stayed may have the label of one that returned."""
+    used = set()
+    for route in routes:
+        if route.label in used:
+            route.label = route.label_text = ""
+        elif route.label:
+            used.add(route.label)
+            if not matches_label(route):
+                route.label_text = show_route(route)

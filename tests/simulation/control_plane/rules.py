@@ -27,6 +27,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.dependencies import unmet_dependency
 from orchestrator.controllers.pace import config_of, monitor_period, parallelism
 from orchestrator.controllers.reaper import KEPT_REVISIONS
+from orchestrator.controllers.update_defaults import effective_update
 from orchestrator.scheduler.verdicts import verdicts
 from orchestrator.scheduler.volumes.placement import volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import primary_of
@@ -200,7 +201,7 @@ class Rules:
             and world.recently_back(other.node_id) is False
         ]
         is_shutdown = any(world.snapshot.nodes[other.node_id].description.shutting_down for other in others)
-        may_overlap = service.spec.update.order == UPDATE_ORDER_START_FIRST or (
+        may_overlap = effective_update(world.snapshot, service).order == UPDATE_ORDER_START_FIRST or (
             (service.spec.rebalance == REBALANCE_AUTO or is_shutdown) and not service.spec.update.order
         )
         allowed = 1 if may_overlap else 0

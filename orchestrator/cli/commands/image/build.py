@@ -106,7 +106,8 @@ def build(
         wanted.options.push, publishes = bool(cluster.spec.default_registry), takes_images(cluster)
     progress = "quiet" if options.quiet else options.progress
     if parts := plan_parts(client, wanted, publish=publishes):
-        _report(build_parts(client, wanted, parts, progress), options.iidfile)
+        joined = build_parts(client, wanted, parts, progress)
+        _report(joined.image_id or joined.digest, options.iidfile)
         return
     result = build_image(client, wanted, progress=progress)
     if publishes:

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-import math
-import time
-from collections.abc import Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.stack.execution import execute
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
+from orchestrator.cli.commands.stack.following import Deadline, Follower
 from orchestrator.cli.commands.stack.images import build_images, check_images, check_pinning, note_build
 from orchestrator.cli.commands.stack.present import check_with_managers, read_present
 from orchestrator.cli.commands.stack.removal import begin_removal, finish_removal
+from orchestrator.cli.commands.stack.submitting import submit, takes_release
+from orchestrator.cli.commands.stack.target import RemoteTarget
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.invocation import for_each, retry_conflicts, session
@@ -24,6 +25,8 @@ from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.user_credentials import service_login
+from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
+from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import plan
 
 
@@ -59,7 +62,8 @@ def deploy(context: typer.Context, name: ProjectName = "", *, options: DeployFla
 
     A service starts when those that it depends on run and are healthy.
     """
-    seconds, stack = wait_seconds(options), read_stack(context, options, name, builds=not options.no_build)
+    wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+    stack = read_stack(context, options, name, builds=not options.no_build)
     if not (stack.services or stack.networks or stack.secrets or stack.configs):
         raise InvalidArgument(
             "the files name nothing to deploy; if their services have profiles, choose one with --profile"
@@ -68,45 +72,59 @@ def deploy(context: typer.Context, name: ProjectName = "", *, options: DeployFla
     managers = made.control()
     present = read_present(managers)
     first = plan(stack, present, prune=options.prune)
-    _refuse(first.refusals, "Nothing was deployed.")
-    if checked := check_with_managers(managers, stack, first):
-        _refuse([FailedPrecondition(problem) for problem in checked.problems], "Nothing was deployed.")
+    refuse(first.refusals, NOTHING_DEPLOYED)
+    is_release, builds = takes_release(stack, present), stack.builds and not options.no_build
+    # The managers check a release anyway, but nobody wants to wait for a build first.
+    if (builds or not is_release) and (checked := check_with_managers(managers, stack, first)):
+        refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
     show_warnings(first.warnings)
-    built = build_images(made, stack, quiet=options.quiet) if stack.builds and not options.no_build else {}
+    built = build_images(made, stack, quiet=options.quiet) if builds else {}
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
     logins = {name: service_login(managers, image) for name, image in images.items()}
     refused = check_images(managers, stack, resolving, present, no_build=options.no_build)
-    check_pinning(managers, stack, resolving, present, logins, refused=refused)
 
-    def attempt() -> dict[str, types.Service]:
+    def show_notes() -> None:
+        for note in first.notes:
+            output.note(note)
+        for spec in () if options.quiet else stack.services:
+            note_routes(spec, present.by_name("service").get(spec.name, types.Service()).spec)
+
+    if is_release:
+        follower = Follower(managers, submit(managers, stack, resolving, logins, _pruning(options)), options)
+        follower.until_written()
+        show_notes()
+        follower.until_finished()
+    else:
+        check_pinning(managers, stack, resolving, present, logins, refused=refused)
+        target = RemoteTarget(managers, resolving, logins, leave_timeout(stack, present))
+        _deploy_from_here(target, stack, options, show_notes)
+
+
+def _pruning(options: DeployFlags) -> stacks.Pruning.ValueType:
+    if not options.prune:
+        return stacks.PRUNING_UNSPECIFIED
+    return stacks.PRUNING_WHEN_WRITTEN if options.detach else stacks.PRUNING_WHEN_SERVED
+
+
+def _deploy_from_here(target: RemoteTarget, stack: Stack, options: DeployFlags, show_notes: Callable[[], None]) -> None:
+    managers = target.managers
+
+    def attempt() -> None:
         # Builds and registries take minutes, and others may deploy meanwhile. So plan again, and after each conflict.
         current = plan(stack, read_present(managers), prune=options.prune)
-        _refuse(current.refusals)
-        return execute(managers, current.steps, resolving, logins)
+        refuse(current.refusals)
+        for line in execute(target, current.steps):
+            output.line(line)
 
-    running = retry_conflicts(attempt, AlreadyExists)
-    for note in first.notes:
-        output.note(note)
-    for spec in () if options.quiet else stack.services:
-        note_routes(spec, present.by_name("service").get(spec.name, types.Service()).spec)
-    deadline = None if seconds is None else time.monotonic() + seconds
+    retry_conflicts(attempt, AlreadyExists)
+    show_notes()
+    deadline = Deadline(options)
 
-    def wait(one: str) -> None:
-        left = None if deadline is None else math.ceil(deadline - time.monotonic())
-        if left is not None and left <= 0:
-            raise DeadlineExceeded(
-                f"timed out before waiting for service {one}; its deployment continues in the background"
-            )
-        progress.wait(managers, running[one], quiet=options.quiet, timeout=left)
+    def wait(name: str) -> None:
+        progress.wait(managers, target.services[name], quiet=options.quiet, timeout=deadline.left(f"service {name}"))
 
     if not options.detach:
-        for_each(running, wait)
+        for_each(target.services, wait)
     if options.prune:
         finish_removal(managers, stack, begin_removal(managers, stack))
-
-
-def _refuse(refusals: Sequence[SwarmError], *closing: str) -> None:
-    """Raises the refusals as one error, with the exit code of the first."""
-    if refusals:
-        raise type(refusals[0])("\n".join([*map(str, refusals), *closing]))

@@ -10,11 +10,13 @@ import typer
 from google.protobuf.message import Message
 from swarm.errors import PermissionDenied
 from swarm.escaping import visible
+from swarm.feature_levels import STACK_RELEASES
 from swarm.packing import unpacked
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
 from orchestrator.cli.commands.stack.present import check_with_managers, read_present
+from orchestrator.cli.commands.stack.releases import note_drift
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.spec_diff import shown_differences
 from orchestrator.cli.invocation import Managers, session
@@ -49,6 +51,8 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
         lines += _lines(step, names, prune=options.prune)
     for line in lines or ("No difference",):
         output.finished_line(line)
+    if present.has_level(STACK_RELEASES):
+        note_drift(managers, stack.name)
     if stack.builds:
         output.note("Source files were not compared; `stack deploy` builds the images again.")
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+import time
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import NamedTuple
 
 from swarm.errors import FailedPrecondition, NotFound
 from swarm.feature_levels import OWN_IMAGES
@@ -19,16 +22,27 @@ from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
 from orchestrator.cli.publishing import cluster_of, publish, reachable_cluster, takes_images
 from orchestrator.client.session import Session
+from orchestrator.stacks.execution import NOTHING_DEPLOYED
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import BUILT, merged
 
+REPUBLISH_AFTER = 20.0  # seconds; the swarm forgets an unused image a minute after another build took its name
 
-def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, str]:
-    """Builds images and pushes them to their registry or publishes them to the swarm. Returns the id of each image that
-    stays on its host, and "" for the others."""
+
+class Built(NamedTuple):
+    """The result of a build. Its name may soon mean the image of another deployment."""
+
+    digest: str = ""  # in its registry or in the swarm
+    in_swarm: bool = False
+    local_id: str = ""  # if it stays on its host
+
+
+def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, Built]:
+    """Builds images and pushes them to their registry or publishes them to the swarm. Returns them by name."""
     cluster = reachable_cluster(made)
     own_registry, publishes = bool(cluster.spec.default_registry), takes_images(cluster)
-    built: dict[str, str] = {}
+    built: dict[str, Built] = {}
+    published: list[tuple[float, Collection[str], Callable[[], str]]] = []
     for build in stack.builds:
         push = own_registry or bool(parse_image_reference(build.image).domain)
         if not push and not publishes:
@@ -44,23 +58,34 @@ def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, st
         )
         placements = [spec.task.placement for spec in stack.services if spec.task.container.image in names]
         if parts := plan_parts(made, wanted, publish=publishes and not push, placements=placements):
-            build_parts(made, wanted, parts, progress)
-            built |= dict.fromkeys(names, "")
+            built |= dict.fromkeys(names, Built(build_parts(made, wanted, parts, progress).digest, in_swarm=not push))
             continue
         result = build_image(made, wanted, progress=progress)
-        is_shared = push or (publishes and publish(made, names, result.image_id, result.inputs))
-        built |= dict.fromkeys(names, "" if is_shared else result.image_id)
+        share = partial(publish, made, names, result.image_id, result.inputs)
+        if push:
+            built |= dict.fromkeys(names, Built(result.digest))
+        elif digest := publishes and share():
+            built |= dict.fromkeys(names, Built(digest, in_swarm=True))
+            published.append((time.monotonic(), names, share))
+        else:
+            built |= dict.fromkeys(names, Built(local_id=result.image_id))
+    for at, shared, again in published:
+        if time.monotonic() > at + REPUBLISH_AFTER:
+            built |= dict.fromkeys(shared, Built(again(), in_swarm=True))
     return built
 
 
-def note_build(spec: types.ServiceSpec, built: Mapping[str, str], resolve: str) -> str:
-    """How to resolve a service's image: the tag of a new image is looked up. If the image stays on its host, a label of the
-    containers changes instead, so that the tasks are replaced."""
-    image = spec.task.container.image
-    if not built.get(image):
-        return "always" if image in built else resolve
-    spec.task.container.labels[BUILT] = built[image]
-    return "never"
+def note_build(spec: types.ServiceSpec, built: Mapping[str, Built], resolve: str) -> str:
+    """Gives a service exactly the image that this deployment built, and returns how to resolve its image.
+
+    If the image stays on its host, a label of the containers changes instead, so that the tasks are replaced."""
+    container = spec.task.container
+    if (image := built.get(container.image)) is None:
+        return resolve
+    container.image_digest, container.image_in_swarm = image.digest, image.in_swarm
+    if image.local_id:
+        container.labels[BUILT] = image.local_id
+    return "never" if image.in_swarm or image.local_id else "always"  # a registry also knows the platforms
 
 
 def check_images(
@@ -87,7 +112,7 @@ def check_images(
     }
     if response.missing:
         missing = (next((unbuilt[each] for each in unbuilt if f'"{each}"' in text), text) for text in response.missing)
-        raise NotFound("\n".join([*missing, "Nothing was deployed."]))
+        raise NotFound("\n".join([*missing, NOTHING_DEPLOYED]))
     for image, advice in unbuilt.items():  # no registry answered, so nodes may still get it
         if not parse_image_reference(image).domain and takes_images(cluster_of(managers)):
             output.note(f"Warning: {advice}")
@@ -117,4 +142,4 @@ def check_pinning(
         request = control.CheckImagesRequest(routed=routed)
         problems += managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).missing
     if problems:
-        raise FailedPrecondition("\n".join([*dict.fromkeys(problems), "Nothing was deployed."]))
+        raise FailedPrecondition("\n".join([*dict.fromkeys(problems), NOTHING_DEPLOYED]))

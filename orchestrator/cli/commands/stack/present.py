@@ -7,13 +7,13 @@ from typing import Any
 
 from swarm.names import STACK_LABEL
 from swarm.packing import unpacked
-from swarm.specs.files import keyed_digest
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.invocation import Managers, listed
 from orchestrator.cli.objects import list_networks, list_services
+from orchestrator.stacks.messages import check_request
 from orchestrator.stacks.model import Present, Stack
-from orchestrator.stacks.plan import Create, DropRoutes, Plan, Release, Remove
+from orchestrator.stacks.plan import Plan
 
 CHECKS_STACKS = 4  # the first feature level at which managers can check a stack
 CHECK_TIMEOUT = 30.0  # seconds; the managers ask the nodes about published ports
@@ -37,30 +37,17 @@ def read_present(managers: Managers, *wanted: control.Filter) -> Present:
         volumes=objects("volume"),
         secrets=objects("secret"),
         configs=objects("config"),
-        feature_level=_feature_level(managers),
+        feature_level=feature_level(managers),
     )
 
 
-def _feature_level(managers: Managers) -> int:
+def feature_level(managers: Managers) -> int:
     return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster.feature_level
 
 
 def check_with_managers(managers: Managers, stack: Stack, plan: Plan) -> control.CheckStackResponse | None:
     """What the managers would refuse, and which contents differ. None if the managers are too old to check that."""
-    if _feature_level(managers) < CHECKS_STACKS:
+    if feature_level(managers) < CHECKS_STACKS:
         return None
-    request = control.CheckStackRequest(key=secrets.token_bytes(32))
-    for kind, files in (("secret", stack.secrets), ("config", stack.configs)):
-        for file in files:
-            digest = keyed_digest(request.key, file.data)
-            sent = request.files.add(kind=kind, spec=file, size=len(file.data), digest=digest)
-            sent.spec.ClearField("data")
-    for step in plan.steps:
-        if isinstance(step, Remove):
-            request.removed.append(step.stored.id)
-        elif isinstance(step, Create) and step.kind == "network":
-            request.networks.append(step.spec)
-        elif step.kind == "service" and not isinstance(step, DropRoutes):
-            request.services.append(step.spec)
-            request.take_routes |= not isinstance(step, Release) and bool(step.taken) and not plan.refusals
+    request = check_request(stack, plan, secrets.token_bytes(32))
     return managers.call(lambda stub: stub.CheckStack, request, timeout=CHECK_TIMEOUT)

@@ -12,6 +12,7 @@ from typing import Any
 import grpc
 from swarm.errors import Unavailable
 from swarm.ids import id_source
+from swarm.rpc.cancellation import cancelled
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import node_pb2, types_pb2
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
@@ -177,9 +178,11 @@ class ServedApi:
             add_InsideServicer_to_server(inside, self._server.server)
         self._server.listen_unix(self._socket)
         await self._server.start()
+        self._releases = asyncio.create_task(self.api.service.carry_out_releases())
 
     def __exit__(self, *_: object) -> None:
         self.session.close()
+        self.run(cancelled(self._releases))
         self.run(self._server.stop(0))
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(20)

@@ -15,12 +15,17 @@ from swarm.specs.routes import Routes, parse_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
+from swarm.v1.stacks_pb2 import PRUNING_WHEN_SERVED, Release
 
 from orchestrator.api import generic
 from orchestrator.api.services.changes import change_service
+from orchestrator.api.stacks import draft, submission
+from orchestrator.api.stacks.progression import advance
 from orchestrator.controllers.rollbacks import restored_spec
 from orchestrator.stacks.model import Stack
+from orchestrator.stacks.states import has_served
 from orchestrator.store import Snapshot, Update, copy_of, kinds
+from tests.simulation.control_plane.world import World
 from tests.support.https.secrets import USERS
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
 from tests.unit.orchestrator.stacks.test_plan import Swarm
@@ -71,6 +76,45 @@ def test_each_step_of_a_deployment_has_the_old_guards_or_the_new_ones(seed: int)
             ends = [each for each in (seen[0], seen[-1]) if each is not None] or [set()]
             assert all(each is None or any(each >= end for end in ends) for each in seen), (request, seen)
         swarm.snapshot = rng.choice([states[-1], rng.choice(states)])  # it may be interrupted
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(8))
+def test_releases_keep_requests_guarded_and_their_rollbacks_remove_no_guard(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if seed % 2:
+        monkeypatch.setattr(draft, "TRANSACTION_BYTES", 1)  # so the leader plans again after each step
+    rng, world, users = random.Random(seed), World(seed, nodes=0), b""
+    for number in range(40):
+        states, served = [world.snapshot], world.snapshot.releases.of_stack("s")
+        if is_rollback := served and rng.random() < 0.4:
+            commits = submission.roll_back(
+                world.snapshot, "s", rng.choice(served).number, world.now, ids=world.new_id
+            ).commits
+        else:
+            wanted, options = random_stack(rng), Release(pruning=PRUNING_WHEN_SERVED)
+            wanted.secrets[0].data = users = USERS.replace(b"ann", b"user%d" % number)
+            for spec in wanted.services:
+                spec.mode.replicated.replicas = 0
+            commits = submission.deploy(world.snapshot, wanted, options, world.now, ids=world.new_id).commits
+        while commits:
+            for changes in commits:
+                assert not world.commit("api", changes).error and len(states) < 100
+                world.run(0.1)
+                states.append(world.snapshot)
+            commits = advance(world.snapshot, "s", world.now, ids=world.new_id).commits
+        last = world.snapshot.releases.of_stack("s")[-1]
+        assert has_served(last) and not last.error
+        for request in REQUESTS:
+            seen = [demands(state, *request) for state in states]
+            ends = [each for each in (seen[0], seen[-1]) if each is not None] or [set()]
+            ends = ends[:1] if is_rollback else ends
+            assert all(each is None or any(each >= end for end in ends) for each in seen), (request, seen)
+        for service in world.snapshot.services:
+            Routes().check(service.spec)
+            for route in (route for route in service.spec.routes if route.basic_auth.name):
+                assert world.snapshot.get(kinds.SECRET, route.basic_auth.id).spec.data == users
 
 
 class History:

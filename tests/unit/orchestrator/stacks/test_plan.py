@@ -19,7 +19,7 @@ from orchestrator.api import generic, networks
 from orchestrator.api.services import changes as services
 from orchestrator.api.services.routes import release_routes
 from orchestrator.stacks.model import Present, Stack
-from orchestrator.stacks.plan import Create, DropRoutes, Plan, Release, Remove, Step, Update, merged, plan, removals
+from orchestrator.stacks.plan import Create, DropRoutes, Plan, Remove, Step, Update, Vacate, merged, plan, removals
 from orchestrator.store import kinds
 from tests.support.https.secrets import certificate_pem
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
@@ -87,8 +87,8 @@ class Swarm:
                 changes = services.create_service(snapshot, step.spec, ids=ids)
             case Create():
                 changes = generic.create_object(snapshot, kind, packed(step.spec), ids=ids)
-            case Update(kind="service") | Release():
-                spec = step.applied_to(stored.spec) if isinstance(step, Release) else merged(step.spec, stored.spec)
+            case Update(kind="service") | Vacate():
+                spec = step.applied_to(stored.spec) if isinstance(step, Vacate) else merged(step.spec, stored.spec)
                 changes = services.update_service(snapshot, stored, spec, stored.meta.version, ids=ids)
             case Update():
                 request = control.UpdateObjectRequest(
@@ -176,11 +176,11 @@ def test_prune_keeps_what_has_become_external() -> None:
 def test_ports_are_released_just_before_the_services_and_subnets_before_everything() -> None:
     text = "{services: {a: {image: x, ports: ['%d:80']}, b: {image: x, ports: ['%d:80']}}, configs: {c: {content: %s}}}"
     assert shown(Swarm(text % (80, 81, "old")).plan(text % (81, 80, "new")).steps) == [
-        "Update config s_c", "Release service s_b", "Update service s_a", "Update service s_b",
+        "Update config s_c", "Vacate service s_b", "Update service s_a", "Update service s_b",
     ]  # fmt: skip
     text = "{services: {a: {image: x, networks: [N]}}, networks: {N: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}}"
     assert shown(Swarm(text.replace("N", "old")).plan(text.replace("N", "new"), prune=True).changes) == [
-        "Release service s_a", "Remove network s_old", "Create network s_new", "Update service s_a",
+        "Vacate service s_a", "Remove network s_old", "Create network s_new", "Update service s_a",
     ]  # fmt: skip
 
 

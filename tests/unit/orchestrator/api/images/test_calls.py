@@ -24,12 +24,14 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import image_catalog_pb2 as messages
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
+from swarm.v1.builds_pb2 import BuildResult
 from swarm.v1.node_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
 
 from orchestrator.cli import main
+from orchestrator.cli.commands.stack import images as stack_images
 from orchestrator.images import catalog
 from orchestrator.stacks.plan import BUILT, merged
-from orchestrator.store import Create, Update, copy_of, features
+from orchestrator.store import Create, Remove, Update, copy_of, features, kinds
 from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
 from tests.unit.orchestrator.images.swarm import image_id, ready_node
 
@@ -371,3 +373,25 @@ def test_a_build_from_the_same_inputs_keeps_the_image_while_a_node_has_it(swarm:
     swarm.served.commit([Update(lost)])
     assert swarm.publish("db", ONE, inputs=other).image.id == ONE
     assert swarm.publish("db", TWO, inputs=other).image.id == TWO, "the same node has built it again"
+
+
+@pytest.mark.parametrize("level", [features.IMAGES, features.RELEASES])
+def test_a_deployment_gets_its_own_build_and_its_release_keeps_that(
+    swarm: Swarm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: int
+) -> None:
+    def publish(*_: object) -> str:
+        digest = swarm.publish("app", ONE).image.id
+        swarm.publish("app", TWO)  # another stack's deployment takes the name
+        return digest
+
+    monkeypatch.setattr(stack_images, "plan_parts", lambda *_, **__: [])
+    monkeypatch.setattr(stack_images, "build_image", lambda *_, **__: BuildResult(image_id=ONE))
+    monkeypatch.setattr(stack_images, "publish", publish)
+    swarm.set_cluster(level)
+    (file := tmp_path / "compose.yaml").write_text("services: {web: {image: app, build: {dockerfile_inline: FROM x}}}")
+    for _ in range(2):
+        assert not main.run(["--host", swarm.served.host, "stack", "deploy", "--detach", "-c", str(file), "shop"])
+        assert pinned(swarm.api.snapshot.services.by_name("shop_web")) == (ONE, True, ["amd64"])
+    (revision,) = swarm.api.snapshot.revisions
+    pruned = swarm.api.snapshot.with_changes([Remove(kinds.REVISION, revision.id)])
+    assert catalog.is_used(pruned, catalog.by_digest(pruned, ONE)) == (level == features.RELEASES)

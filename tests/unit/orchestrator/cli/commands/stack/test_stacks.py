@@ -1,4 +1,4 @@
-"""What `stack deploy` asks the managers for."""
+"""What `stack deploy` asks of managers that have no releases yet."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ def test_prune_removes_what_the_files_no_longer_name(swarmctl: Run, script: Scri
     networks[0].spec.driver = "overlay"
     secret = packed(types.Secret(id="k", spec=types.FileSpec(name="s_old_key", labels=OWN)))
     script.answers = {
-        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.SUPPORTED)),
+        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.RELEASES - 1)),
         "ListServices": control.ListServicesResponse(services=[web, old]),
         "ListNetworks": control.ListNetworksResponse(networks=networks),
         "ListObjects": lambda request: control.ListObjectsResponse(
@@ -145,7 +145,7 @@ def swarm(*services: control.ServiceSummary, **answers: Any) -> dict[str, Any]:
         return control.UpdateServiceResponse(service=changed)
 
     return {
-        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.SUPPORTED)),
+        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.RELEASES - 1)),
         "ListServices": control.ListServicesResponse(services=services),
         "GetService": lambda request: control.GetServiceResponse(summary=by_id[request.reference]),
         "ListNetworks": control.ListNetworksResponse(),
@@ -426,7 +426,7 @@ def test_missing_images_are_reported_together_before_anything_is_created(
 def test_a_deployment_that_was_rolled_back_has_failed(swarmctl: Run, script: Script, compose: Path) -> None:
     compose.write_text("services: {web: {image: x, network_mode: host}}")
     script.answers |= {
-        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.SUPPORTED)),
+        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.RELEASES - 1)),
         "ListServices": control.ListServicesResponse(services=[stored("s_web")]),
         "ListNetworks": control.ListNetworksResponse(),
         "ListObjects": control.ListObjectsResponse(),
@@ -450,7 +450,7 @@ def test_names_that_others_cannot_distinguish_are_reported(swarmctl: Run, script
     other.service.spec.task.networks.add(network="n1", aliases=["db"])
     hub = types.Network(id="n1", spec=types.NetworkSpec(name="hub"))
     script.answers |= {
-        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.SUPPORTED)),
+        "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.RELEASES - 1)),
         "ListServices": lambda request: control.ListServicesResponse(services=[] if request.filters else [other]),
         "ListNetworks": control.ListNetworksResponse(networks=[hub]),
         "GetNetwork": control.GetNetworkResponse(network=hub),

@@ -1,0 +1,209 @@
+"""The calls about stacks: to deploy, roll back, watch and forget them."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+
+from swarm.errors import Conflict, FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
+from swarm.names import STACK_LABEL
+from swarm.rpc.retry import retry
+from swarm.specs.checks import check_text
+from swarm.specs.routes import take_labels
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.api.calls import CONFLICTS, Context, require_written
+from orchestrator.api.credentials import check_service_login
+from orchestrator.api.hidden import shown
+from orchestrator.api.listing import fitting
+from orchestrator.api.progress import shown_progress
+from orchestrator.api.services.calls import ServiceCalls
+from orchestrator.api.stacks import submission
+from orchestrator.api.stacks.carrying import ReleaseLoops
+from orchestrator.api.stacks.contents import captured, differences, loaded, present_of, stack_of
+from orchestrator.api.stacks.history import forget_stack
+from orchestrator.api.stacks.submission import Submitted
+from orchestrator.controllers.progress import measure
+from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
+from orchestrator.stacks.messages import check_request
+from orchestrator.stacks.model import KINDS, Stack
+from orchestrator.stacks.plan import merged, plan
+from orchestrator.stacks.states import has_served, is_finished
+from orchestrator.store import Create, Snapshot, features, kinds
+from orchestrator.store.threads import in_thread
+
+MAX_NAME = 255  # characters
+MAX_PINNING = 8  # images that are looked up at the same time
+_COMMIT = re.compile(r"([0-9a-f]{7,64}(-dirty)?)?")
+
+
+class StackCalls(ServiceCalls, ReleaseLoops):
+    """A part of `ControlService`."""
+
+    async def DeployStack(self, request: control.DeployStackRequest, context: Context) -> control.ReleaseProgress:
+        if release := self._submitted_by(request.request_id):
+            return await self._begun(release)
+        snapshot = await self._read()
+        features.check_writable(features.RELEASES, features.level_of(snapshot.cluster), "a release")
+        stack = loaded(snapshot, request.name, request.contents)
+        _check_request(snapshot, request, stack)
+        for spec in stack.services:
+            take_labels(spec)
+        planned = await in_thread(snapshot, lambda each: plan(stack, present_of(each), prune=bool(request.pruning)))
+        refuse(planned.refusals, NOTHING_DEPLOYED)
+        checked = await self.CheckStack(check_request(stack, planned, b""), context)
+        refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
+        warnings = await self._pin_all(request, stack)
+        if any(spec.routes for spec in stack.services):
+            with suppress(InUse):  # by a service that the release changes; `CheckStack` has refused the other cases
+                warnings += await self._proxy_warnings(snapshot)
+        wanted = stacks.Release(
+            commit=request.commit, logins=request.logins, pruning=request.pruning, warnings=warnings
+        )
+        return await self._submit(request.request_id, partial(submission.deploy, stack=stack, wanted=wanted))
+
+    async def StageReleaseFile(
+        self, request: control.StageReleaseFileRequest, context: Context
+    ) -> control.StageReleaseFileResponse:
+        check_text("stack", request.stack, maximum=MAX_NAME, empty=False)
+        file = stacks.ReleaseFile(id=self.ids(), stack=request.stack, data=request.data)
+        written = await self._write(stacks.ReleaseFile, request.request_id, lambda _: [Create(file)])
+        return control.StageReleaseFileResponse(file_id=require_written(written).id)
+
+    async def RollBackStack(self, request: control.RollBackStackRequest, context: Context) -> control.ReleaseProgress:
+        await self._read()
+        return await self._submit(
+            request.request_id, partial(submission.roll_back, name=request.name, number=request.number)
+        )
+
+    async def GetStack(self, request: control.GetRequest, context: Context) -> control.GetStackResponse:
+        def show(snapshot: Snapshot) -> control.GetStackResponse:
+            name = request.reference
+            releases, present = snapshot.releases.of_stack(name)[::-1], captured(snapshot, name)
+            if not releases and present == Stack(name):
+                raise NotFound(f"nothing found in stack: {name}")
+            response = control.GetStackResponse(releases=[shown(release, listed=True) for release in releases])
+            if releases and has_served(releases[0]) and is_finished(releases[0]):
+                response.drift.extend(differences(stack_of(snapshot, releases[0]), present))
+            return response
+
+        return await self._shown(request, show)
+
+    async def ForgetStack(self, request: control.RemoveRequest, context: Context) -> control.RemoveResponse:
+        await self._write(stacks.Stack, request.request_id, partial(forget_stack, name=request.reference))
+        return control.RemoveResponse()
+
+    async def WatchRelease(
+        self, request: control.WatchReleaseRequest, context: Context
+    ) -> AsyncIterator[stacks.Release]:
+        await self._read()
+        with self.store.changes(kinds.RELEASE) as watch:
+            sent = stacks.Release()
+            while True:
+                release = _find(self.store.snapshot(), request.stack, request.number)
+                if release.meta.version != sent.meta.version:
+                    if sent.state == stacks.RELEASE_STATE_PENDING:
+                        await self._until_routes_served(release)
+                    yield (sent := shown(release, listed=True))
+                if is_finished(release):
+                    return
+                await watch.next()
+
+    async def _pin_all(self, request: control.DeployStackRequest, stack: Stack) -> list[str]:
+        """Completes the specs of the services. Returns warnings."""
+        snapshot, slots = self.store.snapshot(), asyncio.Semaphore(MAX_PINNING)
+        logins = {each.service: each.login for each in request.logins}
+        failures: dict[str, SwarmError] = {}
+
+        async def pin(spec: ServiceSpec) -> list[str]:
+            stored, resolve = snapshot.services.by_name(spec.name), request.resolve_image.get(spec.name, "always")
+            one = control.UpdateServiceRequest(
+                spec=merged(spec, stored.spec, keep_digest=resolve != "always") if stored else spec,
+                no_resolve_image=resolve == "never",
+                login=logins.get(spec.name),
+            )
+            built = spec.task.container
+            try:
+                async with slots:
+                    warnings = await self._pin(one, stored, has_digest=bool(built.image_digest))
+                if built.image_in_swarm and not one.spec.task.container.image_in_swarm:
+                    raise NotFound(f'the swarm no longer has the image "{built.image}" of this build; deploy again')
+            except SwarmError as error:
+                failures[spec.name] = FailedPrecondition(str(error))
+                return []
+            spec.CopyFrom(one.spec)
+            return warnings
+
+        warnings = await asyncio.gather(*map(pin, stack.services))
+        refuse((failures[name] for name in sorted(failures)), NOTHING_DEPLOYED)
+        return list(dict.fromkeys(warning for some in warnings for warning in some))
+
+    async def _submit(self, request_id: str, decide: Callable[..., Submitted]) -> control.ReleaseProgress:
+        async def attempt() -> Submitted:
+            if release := self._submitted_by(request_id):
+                return Submitted([], release)
+            made = await in_thread(self.store.snapshot(), partial(decide, now=self.clock.wall(), ids=self.ids))
+            await self._commit(made.commits, request_id if made.is_new else "")
+            return made
+
+        async with self._writing:
+            submitted = await retry(attempt, backoff=CONFLICTS, rng=self.rng, on=(Conflict,))
+        if submitted.is_new:
+            return await self._begun(submitted.release)
+        return await self._progress(submitted.release, is_new=False)
+
+    def _submitted_by(self, request_id: str) -> stacks.Release | None:
+        written = (self.store.snapshot().releases.get(id_) for _, id_ in self.store.written_by(request_id) or ())
+        return max(filter(None, written), key=lambda release: release.number, default=None)
+
+    async def _begun(self, release: stacks.Release) -> control.ReleaseProgress:
+        """Takes the first steps at once, which saves the client a call."""
+        await self._advance(release.stack)
+        release = _find(self.store.snapshot(), release.stack, release.number)
+        await self._until_routes_served(release)
+        return await self._progress(release, is_new=True)
+
+    async def _until_routes_served(self, release: stacks.Release) -> None:
+        changed = (self.store.snapshot().services.get(each.id) for each in release.services if each.routes_changed)
+        await asyncio.gather(*(self.until_served(service.spec) for service in changed if service))
+
+    async def _progress(self, release: stacks.Release, *, is_new: bool) -> control.ReleaseProgress:
+        def converged(snapshot: Snapshot) -> Iterator[control.ServiceProgress]:
+            for entry in release.services:
+                if service := snapshot.services.get(entry.id):
+                    progress = measure(snapshot, service, entry.before, self.clock.wall())
+                    if progress.outcome == control.OUTCOME_CONVERGED:
+                        yield shown_progress(snapshot, service, progress)
+
+        found = await in_thread(self.store.snapshot(), lambda each: fitting(converged(each), len(release.services)))
+        return control.ReleaseProgress(release=shown(release, listed=True), is_new=is_new, converged=found)
+
+
+def _find(snapshot: Snapshot, name: str, number: int) -> stacks.Release:
+    for release in snapshot.releases.named(name):
+        if release.number == number:
+            return release
+    raise NotFound(f'stack "{name}" has no release {number}; it may have been removed')
+
+
+def _check_request(snapshot: Snapshot, request: control.DeployStackRequest, stack: Stack) -> None:
+    check_text("name", request.name, maximum=MAX_NAME, empty=False)
+    submission.check_size(snapshot, stack)
+    if not _COMMIT.fullmatch(request.commit):
+        raise InvalidArgument(f"commit: {request.commit[:80]!r} is not the hash of a Git commit")
+    if not set(request.resolve_image.values()) <= {"always", "changed", "never"}:
+        raise InvalidArgument("resolve_image: the values are always, changed and never")
+    for each in request.logins:
+        check_service_login(snapshot, each.login)
+    for kind in KINDS:
+        seen: dict[str, object] = {}
+        for spec in stack.specs(kind):
+            if seen.setdefault(spec.name, spec) is not spec:
+                raise InvalidArgument(f'stack "{stack.name}" has the {kind} "{spec.name[:80]}" twice; rename one')
+            if kind != "volume" and not stack.owns(spec):
+                raise InvalidArgument(f'{kind} "{spec.name[:80]}" needs the label {STACK_LABEL}={stack.name}')

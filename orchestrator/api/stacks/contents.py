@@ -1,0 +1,77 @@
+"""Reads what a stack consists of: now, and in its releases."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from copy import deepcopy
+from typing import Any
+
+from swarm.errors import NotFound
+from swarm.v1.stacks_pb2 import Release, StackContents
+
+from orchestrator.stacks.messages import from_contents
+from orchestrator.stacks.model import Kind, Present, Stack
+from orchestrator.store import Snapshot, features, kinds
+
+_RECORDED: tuple[Kind, ...] = ("service", "config", "secret", "network")  # a rollback leaves volumes alone
+
+
+def present_of(snapshot: Snapshot) -> Present:
+    def newest(kind: kinds.Kind[Any]) -> list[Any]:
+        table = snapshot.table(kind)
+        found = (obj for obj in table if not (kind.versioned and table.is_outdated(obj)))
+        return sorted(found, key=lambda obj: obj.spec.name)
+
+    return Present(
+        networks=newest(kinds.NETWORK),
+        volumes=newest(kinds.VOLUME),
+        secrets=newest(kinds.SECRET),
+        configs=newest(kinds.CONFIG),
+        services=newest(kinds.SERVICE),
+        feature_level=features.level_of(snapshot.cluster),
+    )
+
+
+def captured(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) -> Stack:
+    """Copies of the specs that have the stack's label now. `without`: ids of objects."""
+    present = present_of(snapshot)
+
+    def owned(kind: Kind) -> list[Any]:
+        found = (obj for obj in present.by_name(kind).values() if obj.id not in without)
+        return [deepcopy(obj.spec) for obj in found if Stack(name).owns(obj.spec)]
+
+    services = owned("service")
+    for config in (config for spec in services for config in spec.task.networks):
+        if network := snapshot.networks.get(config.network):
+            config.network = network.spec.name
+    return Stack(name, networks=owned("network"), secrets=owned("secret"), configs=owned("config"), services=services)
+
+
+def loaded(snapshot: Snapshot, name: str, contents: StackContents) -> Stack:
+    """Raises NotFound if a request names a file that was not staged for this stack."""
+
+    def load(file_id: str) -> bytes:
+        file = snapshot.get(kinds.RELEASE_FILE, file_id)
+        if file is None or file.stack != name:
+            raise NotFound(f'stack "{name}": a file of the release is no longer on the managers; deploy again')
+        return file.data
+
+    return from_contents(name, contents, load)
+
+
+def stack_of(snapshot: Snapshot, release: Release) -> Stack:
+    return loaded(snapshot, release.stack, release.contents)
+
+
+def differences(old: Stack, new: Stack) -> Iterator[str]:
+    """As in `Release.changes`."""
+    for kind in _RECORDED:
+        before, after = by_name(old, kind), by_name(new, kind)
+        for name in sorted({*before, *after}):
+            if before.get(name) != after.get(name):
+                sign = "+" if name not in before else "-" if name not in after else ""
+                yield sign + ("" if kind == "service" else f"{kind} ") + name.removeprefix(f"{new.name}_")
+
+
+def by_name(stack: Stack, kind: Kind) -> Mapping[str, Any]:
+    return {spec.name: spec for spec in stack.specs(kind)}

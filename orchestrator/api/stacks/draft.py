@@ -1,0 +1,157 @@
+"""The leader's `Target`: applies the steps of a release to a copy of the state, and collects them as one transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from copy import deepcopy
+from dataclasses import dataclass, field
+from typing import Any
+
+from swarm.errors import AlreadyExists, Conflict
+from swarm.ids import IdSource
+from swarm.packing import packed
+from swarm.specs.routes import needs_default_port
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import UpdateObjectRequest, UpdateServiceRequest
+from swarm.v1.stacks_pb2 import Release, ReleasedService
+
+from orchestrator.api import generic, networks
+from orchestrator.api.credentials import with_service_login
+from orchestrator.api.hidden import values_at
+from orchestrator.api.services import changes as services
+from orchestrator.api.services.canaries import canary_warnings
+from orchestrator.api.services.guard_warnings import guard_warnings
+from orchestrator.api.services.routes import release_routes
+from orchestrator.api.stacks.history import TRANSACTION_BYTES
+from orchestrator.api.stacks.reverting import as_rollback
+from orchestrator.api.volumes.single_writers import writer_warnings
+from orchestrator.controllers.downtime import downtime_warnings
+from orchestrator.stacks import plan
+from orchestrator.stacks.execution import execute
+from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds, merge_changes
+from orchestrator.store.changes import to_action
+from orchestrator.store.states import is_paused
+
+
+class TransactionFull(Exception):
+    """The step needs a transaction of its own."""
+
+
+@dataclass
+class Draft:
+    """Writes the lines, warnings and services of the steps into `release`. The images of services must be pinned."""
+
+    base: Snapshot
+    release: Release
+    now: float
+    ids: IdSource
+    is_trial: bool = False  # nothing will be committed, so any steps fit
+    changes: list[Change] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.snapshot = self.base
+        self._size = 0
+
+    def run(self, steps: Iterable[plan.Step]) -> None:
+        """Raises SwarmError or TransactionFull. The steps before that one stay in the draft."""
+        reported = {each.name for each in self.release.services}  # by an earlier transaction
+        for step in steps:
+            lines = list(execute(self, [step]))
+            if not (isinstance(step, plan.Update) and step.kind == "service" and step.spec.name in reported):
+                self.release.steps.extend(lines)
+
+    def create(self, step: plan.Create) -> None:
+        if step.kind == "service":
+            self._write_service(step)
+        elif step.kind == "network":
+            self._add(networks.create_network(self.snapshot, step.spec, ids=self.ids))
+        else:
+            self._add(generic.create_object(self.snapshot, kinds.KINDS[step.kind], packed(step.spec), ids=self.ids))
+
+    def update(self, step: plan.Update) -> bool:
+        if step.kind == "service":
+            return self._write_service(step)
+        if step.kind == "network":
+            network = copy_of(step.stored)
+            network.spec.CopyFrom(step.spec)
+            self._add([Update(network)])
+            return True
+        request = UpdateObjectRequest(
+            reference=step.stored.id, spec=packed(step.spec), version=step.stored.meta.version
+        )
+        changes = generic.update_object(self.snapshot, kinds.KINDS[step.kind], request, ids=self.ids)
+        self._add([self._as_version(each.object) if isinstance(each, Create) else each for each in changes])
+        return bool(changes)
+
+    def edit_service(self, name: str, edit: Callable[[types.ServiceSpec], types.ServiceSpec]) -> None:
+        if service := self.snapshot.services.by_name(name):
+            spec = edit(service.spec)
+            if not needs_default_port(spec):
+                del spec.image_ports[:]
+            self._add(services.update_service(self.snapshot, service, spec, service.meta.version, ids=self.ids))
+
+    def remove(self, step: plan.Remove) -> None:
+        if step.kind == "service":
+            self._add(services.remove_service(self.snapshot.services[step.stored.id]))
+        elif step.kind == "network":
+            self._add(networks.remove_network(self.snapshot, step.stored))
+        else:
+            self._add(generic.remove_object(self.snapshot, kinds.KINDS[step.kind], step.stored))
+
+    def _as_version(self, new: Any) -> Change:
+        """An earlier version with the same content becomes the newest again, so the tasks that still have it stay."""
+        kind = kinds.kind_of(new)
+        for old in reversed(self.snapshot.table(kind).versions(new.spec.name)):
+            if values_at(old, kind.versioned) == values_at(new, kind.versioned):
+                return Update(kind.message(id=old.id, meta=old.meta, spec=new.spec, number=new.number))
+        return Create(new)
+
+    def _write_service(self, step: plan.Create | plan.Update) -> bool:
+        spec, before = deepcopy(step.spec), self.snapshot
+        taken = release_routes(before, spec) if step.taken else []
+        snapshot = before.with_changes(taken)
+        for kind, reference in kinds.references(spec.task):
+            if snapshot.get(kind, reference.id) is None:
+                reference.id = ""  # the version is gone, and an earlier step has restored its content
+        old = snapshot.services.by_name(spec.name) or types.Service()
+        if old.id:
+            changes = services.update_service(snapshot, old, spec, old.meta.version, ids=self.ids)
+        else:
+            changes = services.create_service(snapshot, spec, ids=self.ids)
+        if self.release.restores:
+            changes = as_rollback(snapshot, spec.name, changes, self.release, self.now)
+        for each in self.release.logins:
+            if each.service == spec.name:
+                changes = with_service_login(snapshot, changes, old.id, each.login)
+        self._add([*taken, *changes])
+        (new,) = self.snapshot.services.named(spec.name)
+        self._record(before, old, new)
+        return new.spec != old.spec
+
+    def _record(self, before: Snapshot, old: types.Service, new: types.Service) -> None:
+        known = (each for each in self.release.services if each.name == new.spec.name)
+        entry: ReleasedService = next(known, None) or self.release.services.add(name=new.spec.name)
+        entry.id, entry.revision_id = new.id, new.revision_id
+        if not is_paused(new):  # the tasks do not run what the release says, so an earlier pause counts as its failure
+            entry.before.CopyFrom(new.update_status)
+        entry.decides |= new.spec != old.spec or new.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED
+        entry.routes_changed |= bool(old.id) and new.spec.routes != old.spec.routes
+        warnings = [*writer_warnings(before, new.spec, old.spec), *guard_warnings(before, old, new)]
+        warnings += canary_warnings(old, new, UpdateServiceRequest())
+        if new.revision_id != old.revision_id:
+            warnings += downtime_warnings(before, new.spec)
+        self.release.warnings.extend(each for each in warnings if each not in self.release.warnings)
+
+    def _add(self, changes: list[Change]) -> None:
+        after = self.snapshot.with_changes(changes)
+        size = self._size + sum(to_action(change).ByteSize() for change in changes)
+        merged = merge_changes([*self.changes, *changes])
+        if self.changes and changes and not self.is_trial:
+            if size > TRANSACTION_BYTES:
+                raise TransactionFull
+            if len(merged) < len(self.changes) + len(changes):
+                try:  # a transaction writes each object once, so two services cannot exchange ports in it
+                    self.base.with_changes(merged)
+                except (AlreadyExists, Conflict) as error:
+                    raise TransactionFull from error
+        self.snapshot, self.changes, self._size = after, merged, size

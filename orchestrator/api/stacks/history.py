@@ -1,0 +1,169 @@
+"""The releases of one stack: adds and ends them, adopts what other commands made, and forgets old ones."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from swarm.clock import seconds_of
+from swarm.errors import Conflict, SwarmError
+from swarm.ids import IdSource
+from swarm.names import STACK_LABEL
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.control_pb2 import OUTCOME_CONVERGED
+from swarm.v1.stacks_pb2 import Release, ReleaseFile
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.api.stacks.contents import captured, differences, stack_of
+from orchestrator.controllers.progress import measure
+from orchestrator.controllers.rollbacks import restored_spec
+from orchestrator.controllers.served import last_served
+from orchestrator.stacks.messages import as_contents
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.states import has_failed, has_outcome, has_served, is_finished
+from orchestrator.store import Change, Create, Decision, Remove, Snapshot, Update, copy_of, earliest, kinds
+from orchestrator.store.changes import split_changes
+from orchestrator.store.states import is_paused
+
+KEPT_RELEASES = 10  # the newest of each stack
+KEPT_SERVED = 3  # deployments that served, however many have failed since
+STAGED_FOR = 600.0  # seconds for which a file waits for its release
+TRANSACTION_BYTES = 900 << 10
+MAX_ERROR = 2000  # characters
+
+Commits = list[list[Change]]  # transactions in order; the state is valid after each
+
+
+class History:
+    """Collects changes of the stack's releases. Callers may change `last`."""
+
+    def __init__(self, snapshot: Snapshot, name: str, ids: IdSource) -> None:
+        self.snapshot, self.name, self.ids = snapshot, name, ids  # the snapshot also gets the new files
+        self.releases = snapshot.releases.of_stack(name)
+        self.releases[-1:] = map(copy_of, self.releases[-1:])
+        self._new_files: list[Change] = []
+
+    @property
+    def last(self) -> Release:
+        return self.releases[-1]
+
+    @property
+    def served(self) -> list[Release]:
+        return list(filter(has_served, self.releases))
+
+    def served_stack(self) -> Stack:
+        """The last release that served. Empty if none has."""
+        return stack_of(self.snapshot, self.served[-1]) if self.served else Stack(self.name)
+
+    def add(self, release: Release, stack: Stack) -> None:
+        """The release before it never writes again."""
+        release.id, release.stack, release.state = self.ids(), self.name, stacks.RELEASE_STATE_PENDING
+        release.number = self.last.number + 1 if self.releases else 1
+        if self.releases:
+            self.last.ClearField("pruning")
+            if not has_outcome(self.last):
+                self.end(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"release {release.number} began"))
+        self.releases.append(release)
+        self._set_contents(stack)
+
+    def written(self, stack: Stack) -> None:
+        """Records what the stack consists of with the last release."""
+        self._set_contents(stack)
+        self.last.changes[:] = differences(self.served_stack(), stack)
+        self.last.state = stacks.RELEASE_STATE_UPDATING
+        self.last.ClearField("logins")
+
+    def end(self, state: stacks.ReleaseState.ValueType, error: SwarmError) -> None:
+        self.last.state, self.last.error, self.last.error_kind = state, str(error)[:MAX_ERROR], error.kind
+        self.last.ClearField("pruning")
+        self.last.ClearField("logins")
+
+    def adopt(self, now: float) -> None:
+        """Records the present state as a release if none describes it, so that a rollback can return to it."""
+        if self.releases and not is_finished(self.last):
+            return
+        services = [each for each in self.snapshot.services if Stack(self.name).owns(each.spec) and not each.removing]
+        if self.releases and has_failed(self.last) and not all(self._serves(each, now) for each in services):
+            return
+        stack = captured(self.snapshot.with_changes(self._as_served(services)), self.name)
+        if stack.services and any(differences(self.served_stack(), stack)):
+            self.add(Release(source=stacks.RELEASE_SOURCE_ADOPTED), stack)
+            self.written(stack)
+            self.last.state = stacks.RELEASE_STATE_SERVED
+
+    def commits(self, writes: Sequence[Change] = ()) -> Commits:
+        """`writes` change the stack's objects, and stay together, as do the releases. Usually all is one transaction."""
+        deployed = [release for release in self.served if not release.restores]
+        kept = {each.id for each in (*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:])}
+        stored = self.snapshot.table(kinds.STACK).by_name(self.name)
+        stack = copy_of(stored) if stored else stacks.Stack(id=self.ids(), spec=stacks.StackSpec(name=self.name))
+        stack.last_release = self.last.number
+        records = _saved(stored, stack)
+        for release in self.releases:
+            is_kept = release.id in kept
+            records += (
+                _saved(self.snapshot.releases.get(release.id), release)
+                if is_kept
+                else [Remove(kinds.RELEASE, release.id)]
+            )
+        whole = list(split_changes([*self._new_files, *writes, *records], TRANSACTION_BYTES))
+        if len(whole) <= 1:
+            return whole
+        return list(filter(None, [*split_changes(self._new_files, TRANSACTION_BYTES), list(writes), records]))
+
+    def _serves(self, service: Service, now: float) -> bool:
+        progress = measure(self.snapshot, service, service.update_status, now)
+        return progress.outcome == OUTCOME_CONVERGED and not is_paused(service)
+
+    def _as_served(self, services: Sequence[Service]) -> Iterator[Change]:
+        """Leaves out updates that have not served."""
+        released = {each.revision_id for release in self.served[-1:] for each in release.services}
+        for service in (each for each in services if each.revision_id not in released):
+            revision = self.snapshot.revisions.get(last_served(self.snapshot, service))
+            if revision and revision.id != service.revision_id and not self.snapshot.missing(revision.spec.task):
+                earlier = copy_of(service)
+                earlier.spec.CopyFrom(restored_spec(self.snapshot, service, revision)[0])
+                yield Update(earlier)
+
+    def _set_contents(self, stack: Stack) -> None:
+        ids = {file.data: file.id for file in reversed(self.snapshot.table(kinds.RELEASE_FILE).named(self.name))}
+        new: list[Change] = []
+
+        def store(data: bytes) -> str:
+            if data not in ids:
+                ids[data] = self.ids()
+                new.append(Create(ReleaseFile(id=ids[data], stack=self.name, data=data)))
+            return ids[data]
+
+        self.last.contents.CopyFrom(as_contents(stack, store))
+        self.snapshot = self.snapshot.with_changes(new)
+        self._new_files += new
+        del self.last.images[:]
+        containers = (spec.task.container for spec in stack.services)
+        for name, digest, in_swarm in sorted({(c.image, c.image_digest, c.image_in_swarm) for c in containers}):
+            self.last.images.add(name=name, digest=digest, in_swarm=in_swarm)
+
+
+def _saved(stored: Any, obj: Any) -> list[Change]:
+    return [Create(obj)] if stored is None else [] if obj is stored or obj == stored else [Update(obj)]
+
+
+def forget_stack(snapshot: Snapshot, name: str) -> list[Change]:
+    """Removes the stack's history, and none of its services or other objects."""
+    parts: Sequence[kinds.Kind[Any]] = (kinds.STACK, kinds.RELEASE, kinds.RELEASE_FILE)
+    return [Remove(kind, obj.id) for kind in parts for obj in snapshot.table(kind).named(name)]
+
+
+def reap(snapshot: Snapshot, now: float) -> Decision:
+    """Removes the files that no release has, and the stacks whose objects are all gone, as after `docker stack rm`."""
+    labelled: Sequence[kinds.Kind[Any]] = (kinds.SERVICE, kinds.NETWORK, kinds.SECRET, kinds.CONFIG)
+    empty = {stack.spec.name for stack in snapshot.table(kinds.STACK)}
+    empty -= {release.stack for release in snapshot.releases if not is_finished(release)}
+    for kind in labelled:
+        empty -= {obj.spec.labels.get(STACK_LABEL) for obj in (snapshot.table(kind) if empty else ())}
+    changes = [change for name in sorted(empty) for change in forget_stack(snapshot, name)]
+    used = {file.file_id for each in snapshot.releases for file in (*each.contents.secrets, *each.contents.configs)}
+    unused = (file for file in snapshot.table(kinds.RELEASE_FILE) if file.id not in used)
+    due = {file.id: seconds_of(file.meta.created_at) + STAGED_FOR for file in unused}
+    changes += [Remove(kinds.RELEASE_FILE, id_) for id_, at in sorted(due.items()) if at <= now]
+    return Decision(tuple(changes), earliest(due.values()))

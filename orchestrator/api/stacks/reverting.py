@@ -1,0 +1,42 @@
+"""Turns the update of a service into its part of a stack's rollback."""
+
+from __future__ import annotations
+
+from swarm.clock import timestamp
+from swarm.specs.modes import is_job
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
+
+from orchestrator.controllers.runs import skip_run
+from orchestrator.store import Change, Create, Snapshot, Update, copy_of, merge_changes
+from orchestrator.store.states import ON_REQUEST, is_paused
+
+
+def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: Release, now: float) -> list[Change]:
+    """The service returns to its earlier revision with its rollback settings, and waits for no other. A job does not run."""
+    old = snapshot.services.by_name(name)
+    (new,) = map(copy_of, snapshot.with_changes(changes).services.named(name))
+    if old is not None:
+        new.waiting = False
+        new.ClearField("canary")
+        if new.revision_id != old.revision_id:
+            same = [each for each in snapshot.revisions.of_service(old.id) if each.spec.task == new.spec.task]
+            if same:
+                new.revision_id = max(same, key=lambda revision: revision.number).id
+                changes = [change for change in changes if not isinstance(change, Create)]
+            if release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or new.previous_revision_id == new.revision_id:
+                new.previous_revision_id = ""
+        if new.revision_id != old.revision_id or is_paused(old):
+            new.update_status.CopyFrom(_started(release, now))
+        elif old.HasField("update_status"):
+            new.update_status.CopyFrom(old.update_status)
+    if is_job(new.spec):
+        skip_run(snapshot, new, now)
+    return [] if new == old else merge_changes([*changes, Update(new)])
+
+
+def _started(release: Release, now: float) -> types.UpdateStatus:
+    message = f"rolling back{ON_REQUEST}"
+    if release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
+        message = f"rolling back: release {release.number - 1} of stack {release.stack} failed"
+    return types.UpdateStatus(state=types.UPDATE_STATE_ROLLBACK_STARTED, started_at=timestamp(now), message=message)

@@ -1,0 +1,162 @@
+"""Begins a release: a deployment or a rollback. A release that is still in progress is superseded."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from copy import deepcopy
+from typing import NamedTuple
+
+from swarm.errors import AlreadyExists, FailedPrecondition, InUse, NotFound, ResourceExhausted, SwarmError
+from swarm.ids import IdSource
+from swarm.names import some_of
+from swarm.specs.routes import route_secrets
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Release
+from swarm.v1.types_pb2 import TaskSpec
+
+from orchestrator.api.stacks.contents import captured, differences, present_of, stack_of
+from orchestrator.api.stacks.draft import Draft
+from orchestrator.api.stacks.history import Commits, History
+from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
+from orchestrator.stacks.messages import is_too_large
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.plan import plan
+from orchestrator.stacks.restoring import restored_stack
+from orchestrator.stacks.states import has_failed, has_outcome, has_served
+from orchestrator.store import Snapshot, copy_of, kinds
+
+MAX_NAMED = 3  # routes in a warning
+
+
+class Submitted(NamedTuple):
+    """If the request changes nothing, `release` is the stack's last one, with the lines and services of this request."""
+
+    commits: Commits
+    release: Release
+    is_new: bool = True
+
+
+def deploy(snapshot: Snapshot, stack: Stack, wanted: Release, now: float, *, ids: IdSource) -> Submitted:
+    """`stack` has valid specs with pinned images. `wanted` has the options. Raises SwarmError."""
+    history = History(snapshot, stack.name, ids)
+    history.adopt(now)
+    stack = _with_retries(snapshot, stack)
+    trial = _try(snapshot, stack, wanted, now, ids)
+    if trial is not None and history.releases and _repeats_last(history, trial):
+        shown = trial.release
+        shown.stack, shown.number, shown.state = stack.name, history.last.number, history.last.state
+        shown.pruning = history.last.pruning
+        return Submitted(history.commits(trial.changes), shown, is_new=False)
+    history.add(copy_of(wanted), stack)
+    history.last.source = stacks.RELEASE_SOURCE_DEPLOY
+    return Submitted(history.commits(), history.last)
+
+
+def roll_back(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource) -> Submitted:
+    """Returns to release `number`, or with 0 to the last one that served. Raises SwarmError."""
+    check_size(snapshot, Stack(name))
+    history = History(snapshot, name, ids)
+    if number or not (history.releases and has_failed(history.last)):
+        history.adopt(now)
+    if not history.releases:
+        raise NotFound(f"nothing found in stack: {name}")
+    target = _numbered(history, number) if number else _previous(history)
+    if target is None:
+        return Submitted([], history.last, is_new=False)
+    add_rollback(history, target, stacks.RELEASE_SOURCE_ROLLBACK)
+    _try(snapshot, stack_of(history.snapshot, history.last), history.last, now, ids)
+    return Submitted(history.commits(), history.last)
+
+
+def add_rollback(history: History, target: Release, source: stacks.ReleaseSource.ValueType) -> None:
+    snapshot = history.snapshot
+    states = [*(stack_of(snapshot, each) for each in history.releases), captured(snapshot, history.name)]
+    stack, guarded = restored_stack(stack_of(snapshot, target), states, present_of(snapshot))
+    for spec in stack.services:
+        for secret in route_secrets(spec.routes):
+            secret.id = ""
+        if source == stacks.RELEASE_SOURCE_ROLLBACK:  # external secrets may have been rotated since
+            for _, reference in kinds.references(spec.task):
+                reference.id = ""
+    release = Release(
+        source=source,
+        restores=target.restores or target.number,
+        commit=target.commit,
+        pruning=stacks.PRUNING_WHEN_SERVED,
+    )
+    if guarded:
+        release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
+    history.add(release, stack)
+
+
+def check_size(snapshot: Snapshot, stack: Stack) -> None:
+    if is_too_large(stack, present_of(snapshot)):
+        raise ResourceExhausted(f'stack "{stack.name}" is too large for releases and rollbacks; split it')
+
+
+def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:
+    """A job whose last run failed runs again, also if its spec is the same."""
+    stack = deepcopy(stack)
+    for spec in stack.services:
+        job = snapshot.services.by_name(spec.name)
+        if job is not None and job.runs and job.runs[-1].failed and not spec.schedule.cron:
+            spec.task.force_update += 1
+    return stack
+
+
+def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> Draft | None:
+    """Raises what the steps would raise. Returns None if the release prunes, or if a step has to wait for old tasks."""
+    planned = plan(stack, present_of(snapshot), prune=bool(release.pruning))
+    closing = "Nothing was rolled back." if release.restores else NOTHING_DEPLOYED
+    refuse(planned.refusals, closing)
+    draft = Draft(snapshot, copy_of(release), now, ids, is_trial=True)
+    try:
+        with suppress(AlreadyExists, InUse):
+            draft.run(planned.steps)
+            return None if planned.pruned else draft
+    except SwarmError as error:
+        refuse([error], closing)
+    return None
+
+
+def _repeats_last(history: History, trial: Draft) -> bool:
+    last = history.last
+    if has_failed(last) or last.state == stacks.RELEASE_STATE_PENDING:
+        return False
+    before, after = (captured(each, history.name) for each in (trial.base, trial.snapshot))
+    has_same_volumes = present_of(trial.base).volumes == present_of(trial.snapshot).volumes
+    return has_same_volumes and before == after and not any(differences(stack_of(history.snapshot, last), after))
+
+
+def _numbered(history: History, number: int) -> Release:
+    name, advice = history.name, f"`swarmctl stack history {history.name}` lists the releases"
+    release = next((each for each in history.releases if each.number == number), None)
+    if release is None:
+        raise NotFound(f'stack "{name}" has no release {number}; {advice}')
+    if not has_served(release):
+        raise FailedPrecondition(f'release {number} of stack "{name}" has not served; {advice}')
+    return release
+
+
+def _previous(history: History) -> Release | None:
+    """None if the stack has gone back by itself, or is going back. So `deploy || rollback` ends on the good release."""
+    last, served = history.last, history.served
+    went_back = last.source == stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK and has_served(last)
+    if went_back or (last.restores and not has_outcome(last)):
+        return None
+    if has_served(last):
+        current = served.pop()
+        # Scaling or restarting a release does not make it another one.
+        while served and current.source == stacks.RELEASE_SOURCE_ADOPTED and _tasks(current) == _tasks(served[-1]):
+            current = served.pop()
+        served = [each for each in served if each.number < (current.restores or current.number)]
+    if not served:
+        raise FailedPrecondition(f'stack "{history.name}" has no earlier release that served; deploy files that work')
+    return served[-1]
+
+
+def _tasks(release: Release) -> list[TaskSpec]:
+    tasks = [deepcopy(spec.task) for spec in release.contents.services]
+    for task in tasks:
+        task.force_update = 0
+    return tasks

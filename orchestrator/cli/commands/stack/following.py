@@ -1,0 +1,143 @@
+"""Shows what the leader does with a release. The release does not depend on this client."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+import typer
+from swarm.errors import DeadlineExceeded, NotFound, SwarmError, Unavailable, kind_named
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import Managers
+from orchestrator.cli.progress import wait as progress
+from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
+from orchestrator.client.failover import Outage
+from orchestrator.stacks.states import has_failed, has_served, is_finished
+
+DATA_STAYS = "No job ran again and no volume changed, so migrations stay applied."
+
+
+class Deadline:
+    """--wait-timeout, for all services of a stack together."""
+
+    def __init__(self, flags: WaitFlags) -> None:
+        seconds = None if flags.detach else wait_seconds(flags)
+        self._at = None if seconds is None else time.monotonic() + seconds
+
+    def left(self, awaited: str) -> float | None:
+        """Seconds. Raises DeadlineExceeded."""
+        left = None if self._at is None else math.ceil(self._at - time.monotonic())
+        if left is not None and left <= 0:
+            raise DeadlineExceeded(
+                f"timed out before waiting for {awaited}; its deployment continues in the background"
+            )
+        return left
+
+
+class Follower:
+    """Its methods raise a SwarmError or exit if the release fails."""
+
+    def __init__(self, managers: Managers, begun: control.ReleaseProgress, flags: WaitFlags) -> None:
+        self._managers, self._begun, self._flags, self._deadline = managers, begun, flags, Deadline(flags)
+        self._release = stacks.Release()
+        self._errors: dict[str, SwarmError] = {}  # those that were printed, by service
+        self._show(begun.release)
+
+    def until_written(self) -> None:
+        self._until(lambda release: release.state != stacks.RELEASE_STATE_PENDING)
+        if has_failed(self._release) and not self._release.failed_service:
+            self._report()
+
+    def until_finished(self) -> None:
+        """With --detach it waits only for what the release removes at once."""
+        if self._flags.detach:
+            self._until(lambda release: release.pruning != stacks.PRUNING_WHEN_WRITTEN)
+            if not has_failed(self._release):
+                self._report()
+            return
+        for entry in self._release.services:
+            if not self._is_replaced():
+                self._wait_for(entry)
+        self._until(is_finished)
+        self._report()
+
+    def _is_replaced(self) -> bool:
+        return self._release.state in (stacks.RELEASE_STATE_ROLLED_BACK, stacks.RELEASE_STATE_SUPERSEDED)
+
+    def _wait_for(self, entry: stacks.ReleasedService) -> None:
+        service = types.Service(id=entry.id, spec=types.ServiceSpec(name=entry.name), update_status=entry.before)
+        known = next((each for each in self._begun.converged if each.summary.service.id == entry.id), None)
+        left = self._deadline.left(f"service {entry.name}")
+        try:
+            progress.wait(self._managers, service, quiet=self._flags.quiet, timeout=left, known=known)
+        except (DeadlineExceeded, NotFound) as error:
+            self._watch(lambda _: True, None)
+            if not self._is_replaced():  # else this service may only have followed the one that failed
+                self._print_error(entry.name, error)
+
+    def _print_error(self, service: str, error: SwarmError) -> None:
+        output.note(f"Error: {error}")
+        self._errors[service] = error
+
+    def _report(self) -> None:
+        release = self._release
+        error = kind_named(release.error_kind)(release.error)
+        if release.state == stacks.RELEASE_STATE_SUPERSEDED:
+            raise type(error)(f"release {release.number} of stack {release.stack} was superseded: {error}")
+        if release.error and release.failed_service not in self._errors:
+            self._print_error(release.failed_service, error)
+        if release.state == stacks.RELEASE_STATE_ROLLED_BACK:
+            self._follow_rollback()
+        for first in self._errors.values():
+            raise typer.Exit(first.exit_code)
+
+    def _follow_rollback(self) -> None:
+        name, failed = self._release.stack, self._release.number
+        output.note(f"Release {failed} failed, so all of stack {name} rolls back.")
+        if self._flags.detach:
+            return
+        self._release = stacks.Release(stack=name, number=failed + 1, state=stacks.RELEASE_STATE_PENDING)
+        self._until(is_finished)
+        if has_served(self._release):
+            output.note(f"Stack {name} runs release {self._release.restores} again.")
+            output.note(DATA_STAYS)
+        if self._release.error:
+            output.note(f"Error: the rollback did not finish: {self._release.error}")
+
+    def _until(self, is_reached: Callable[[stacks.Release], bool]) -> None:
+        while not is_reached(self._release):
+            left = self._deadline.left(f"release {self._release.number}")
+            with suppress(DeadlineExceeded):
+                self._watch(is_reached, left)
+
+    def _watch(self, is_reached: Callable[[stacks.Release], bool], timeout: float | None) -> None:
+        request = control.WatchReleaseRequest(stack=self._release.stack, number=self._release.number)
+        outage = Outage(progress.Timeouts().outage)
+        while True:
+            try:
+                for release in self._managers.stream(lambda stub: stub.WatchRelease, lambda: request, timeout=timeout):
+                    outage.recovered()
+                    self._show(release)
+                    if is_reached(release):
+                        break
+                return
+            except Unavailable as error:
+                final = Unavailable(
+                    f"{error}; release {request.number} is in the swarm and continues in the background"
+                )
+                time.sleep(outage.retry_delay(final))
+
+    def _show(self, release: stacks.Release) -> None:
+        known, self._release = self._release, release
+        is_own = release.number == self._begun.release.number
+        if is_own and known.number and not self._begun.is_new:
+            return  # these are the lines of an earlier command
+        for line in release.steps[len(known.steps) :] if is_own else ():
+            output.line(line)
+        show_warnings(release.warnings[len(known.warnings) :])

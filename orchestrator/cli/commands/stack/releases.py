@@ -1,0 +1,132 @@
+"""`swarmctl stack history | rollback`, and the drift that `diff` shows."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+from swarm.errors import FailedPrecondition, NotFound
+from swarm.feature_levels import FINISH_UPGRADE, STACK_RELEASES
+from swarm.names import some_of
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import stacks_pb2 as stacks
+
+from orchestrator.cli.commands.stack.files import StackName
+from orchestrator.cli.commands.stack.following import DATA_STAYS, Follower
+from orchestrator.cli.commands.stack.present import feature_level
+from orchestrator.cli.commands.stack.submitting import SUBMIT_TIMEOUT
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import SwarmListOptions
+from orchestrator.cli.formatting.tables import Cell
+from orchestrator.cli.invocation import Managers, reading, session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.stacks.states import has_failed, has_served
+
+COLUMNS = ("RELEASE", "CREATED", "OUTCOME", "COMMIT", "IMAGES", "CHANGES")
+SHORT = 7  # hexadecimal digits of a commit or digest
+MAX_NAMED = 10  # objects with drift
+
+
+@takes(SwarmListOptions)
+def history(context: typer.Context, name: StackName, *, options: SwarmListOptions) -> None:
+    """List the releases of a stack, newest first.
+
+    IMAGES has those that are new in a release; --no-trunc shows all.
+    """
+    managers = reading(context, options.stale)
+    if not options.stale:
+        _check_level(managers)
+    response = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
+    releases = response.releases
+    output.print_list(
+        options,
+        COLUMNS,
+        releases,
+        row=lambda release: _row(release, releases, whole=options.no_trunc),
+        identity=lambda release: str(release.number),
+        document=as_json,
+    )
+    if options.format == "table" and not options.quiet:
+        for release in filter(has_failed, releases[:2]):
+            output.note(f"Release {release.number}: {release.error}")
+        if not releases:
+            output.note(f"Stack {name} has no releases yet; `swarmctl stack deploy` adopts it.")
+        _note_drift(response)
+
+
+def _row(release: stacks.Release, releases: Sequence[stacks.Release], *, whole: bool) -> list[str | Cell]:
+    before = next((each.images for each in releases if each.number < release.number and has_served(each)), ())
+    length = None if whole else SHORT
+    images = [
+        "@".join(filter(None, (image.name.partition("@")[0], image.digest.partition(":")[2][:length])))
+        for image in release.images
+        if whole or image not in before
+    ]
+    outcome = words.enum_word(stacks.ReleaseState.DESCRIPTOR, release.state).replace("-", " ")
+    is_current = has_served(release) and release.number == releases[0].number
+    commit, dash, dirty = release.commit.partition("-")
+    cause = "adopted" if release.source == stacks.RELEASE_SOURCE_ADOPTED else ""
+    return [
+        str(release.number),
+        words.ago(output.since(release.meta.created_at)),
+        Cell("current", "green") if is_current else Cell(outcome, "red" if has_failed(release) else ""),
+        commit[:length] + dash + dirty,
+        ", ".join(images),
+        ": ".join(
+            filter(None, (f"back to {release.restores}" if release.restores else cause, ", ".join(release.changes)))
+        ),
+    ]
+
+
+@dataclass
+class RollbackFlags(WaitFlags):
+    to: Annotated[
+        int | None,
+        typer.Option(
+            "--to", metavar="RELEASE", min=1, max=2**63, help="A release that served, as `stack history` shows it"
+        ),
+    ] = None
+
+
+@takes(RollbackFlags)
+def rollback(context: typer.Context, name: StackName, *, options: RollbackFlags) -> None:
+    """Return a stack to the last release that served, with its configs and secrets.
+
+    No job runs again, and volumes stay as they are.
+    """
+    wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+    managers = session(context).control()
+    _check_level(managers)
+    request = control.RollBackStackRequest(name=name, number=options.to or 0)
+    begun = managers.call(lambda stub: stub.RollBackStack, request, timeout=SUBMIT_TIMEOUT)
+    if begun.is_new:
+        output.line(f"Rolling back stack {name} to release {begun.release.restores}")
+    else:
+        output.line(f"Stack {name} went back to release {begun.release.restores} already; --to chooses another")
+        del begun.release.steps[:], begun.release.warnings[:]
+    follower = Follower(managers, begun, options)
+    follower.until_written()
+    follower.until_finished()
+    output.note(DATA_STAYS)
+
+
+def note_drift(managers: Managers, name: str) -> None:
+    """Says what other commands changed since the stack's last release."""
+    with suppress(NotFound):
+        _note_drift(managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name)))
+
+
+def _note_drift(stack: control.GetStackResponse) -> None:
+    if stack.drift:
+        changed = some_of(list(stack.drift), MAX_NAMED)
+        output.note(f"Drift: since release {stack.releases[0].number}, other commands changed {changed}")
+
+
+def _check_level(managers: Managers) -> None:
+    if feature_level(managers) < STACK_RELEASES:
+        raise FailedPrecondition(f"this swarm keeps no releases of stacks yet; {FINISH_UPGRADE}")

@@ -1,0 +1,67 @@
+"""Sends a release to the managers."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Mapping
+
+from swarm.feature_levels import STACK_RELEASES
+from swarm.v1 import control_pb2 as control
+from swarm.v1.stacks_pb2 import Pruning, ReleaseLogin
+from swarm.v1.types_pb2 import LoginSpec
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import Managers
+from orchestrator.stacks.messages import as_contents, is_too_large
+from orchestrator.stacks.model import Present, Stack
+
+INLINE_BYTES = 2 << 20  # of secrets and configs in the request; each further one takes a call
+SUBMIT_TIMEOUT = 120.0  # seconds; the managers ask registries and nodes
+GIT_TIMEOUT = 10.0  # seconds
+
+
+def takes_release(stack: Stack, present: Present) -> bool:
+    """Whether the managers can carry out the deployment."""
+    if not present.has_level(STACK_RELEASES):
+        return False
+    if is_large := is_too_large(stack, present):
+        output.note(f"Warning: stack {stack.name} is too large for releases and rollbacks; split it")
+    return not is_large
+
+
+def submit(
+    managers: Managers,
+    stack: Stack,
+    resolving: Mapping[str, str],
+    logins: Mapping[str, LoginSpec | None],
+    pruning: Pruning.ValueType,
+) -> control.ReleaseProgress:
+    room = INLINE_BYTES
+
+    def stage(data: bytes) -> str:
+        nonlocal room
+        if len(data) <= room:
+            room -= len(data)
+            return ""
+        staged = control.StageReleaseFileRequest(stack=stack.name, data=data)
+        return managers.call(lambda stub: stub.StageReleaseFile, staged, timeout=SUBMIT_TIMEOUT).file_id
+
+    request = control.DeployStackRequest(
+        name=stack.name,
+        contents=as_contents(stack, stage),
+        resolve_image=resolving,
+        logins=[ReleaseLogin(service=name, login=login) for name, login in logins.items() if login],
+        pruning=pruning,
+        commit=git_commit(stack.directory),
+    )
+    return managers.call(lambda stub: stub.DeployStack, request, timeout=SUBMIT_TIMEOUT)
+
+
+def git_commit(directory: str) -> str:
+    """As in `Release.commit`. Empty without Git or a repository."""
+    command = ["git", "-c", "core.fsmonitor=", "describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]
+    try:
+        done = subprocess.run(command, cwd=directory, capture_output=True, timeout=GIT_TIMEOUT, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return ""
+    return done.stdout.decode().strip()

@@ -1,0 +1,104 @@
+"""The client's `Target`: executes each step of a plan with a call."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from swarm.errors import InUse, NotFound
+from swarm.packing import packed, unpacked
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.invocation import Managers
+from orchestrator.cli.objects import change_service
+from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, show_warnings
+from orchestrator.stacks.plan import Create, Remove, Update, merged
+
+RETRY_DELAY = 0.25  # seconds between attempts to remove a network
+
+
+@dataclass
+class RemoteTarget:
+    """Its methods raise AlreadyExists or Conflict if another client wrote an object first."""
+
+    managers: Managers
+    resolving: Mapping[str, str] = field(default_factory=dict)  # by service; see --resolve-image
+    logins: Mapping[str, types.LoginSpec | None] = field(default_factory=dict)  # by service
+    leave_timeout: float = 0.0  # seconds for tasks to leave a network that is removed
+    services: dict[str, types.Service] = field(default_factory=dict)  # those that were written, by name
+
+    def create(self, step: Create) -> None:
+        if step.kind == "service":
+            request = control.CreateServiceRequest(spec=step.spec, **self._options(step))
+            created = self.managers.call(lambda stub: stub.CreateService, request, timeout=RESOLVE_TIMEOUT)
+            show_warnings(created.warnings)
+            self.services[step.spec.name] = created.service
+        elif step.kind == "network":
+            self.managers.call(lambda stub: stub.CreateNetwork, control.CreateNetworkRequest(spec=step.spec))
+        else:
+            plain = control.CreateObjectRequest(kind=step.kind, spec=packed(step.spec))
+            self.managers.call(lambda stub: stub.CreateObject, plain)
+
+    def update(self, step: Update) -> bool:
+        if step.kind == "service":
+            return self._update_service(step)
+        stored = step.stored
+        request = control.UpdateObjectRequest(
+            kind=step.kind, reference=stored.id, spec=packed(step.spec), version=stored.meta.version
+        )
+        written: Any = unpacked(self.managers.call(lambda stub: stub.UpdateObject, request).object)
+        return (written.id, written.meta.version) != (stored.id, stored.meta.version)
+
+    def edit_service(self, name: str, edit: Callable[[types.ServiceSpec], types.ServiceSpec]) -> None:
+        with suppress(NotFound):
+            change_service(self.managers, name, edit, no_resolve_image=True)
+
+    def remove(self, step: Remove) -> None:
+        request = control.RemoveRequest(reference=step.stored.id)
+        with suppress(NotFound):  # another client removed it first
+            if step.kind == "service":
+                self.managers.call(lambda stub: stub.RemoveService, request)
+            elif step.kind == "network":
+                self._remove_network(request)
+            else:
+                request.kind = step.kind
+                self.managers.call(lambda stub: stub.RemoveObject, request)
+
+    def _remove_network(self, request: control.RemoveRequest) -> None:
+        deadline = time.monotonic() + self.leave_timeout
+        while True:
+            try:
+                self.managers.call(lambda stub: stub.RemoveNetwork, request)
+                return
+            except InUse as error:
+                if not self.leave_timeout:
+                    raise
+                if time.monotonic() >= deadline:
+                    raise InUse(
+                        f"{error}\nThe services of this network have no tasks until you deploy again."
+                    ) from error
+                time.sleep(RETRY_DELAY)
+
+    def _update_service(self, step: Update) -> bool:
+        def change(stored: types.ServiceSpec) -> types.ServiceSpec:
+            return merged(step.spec, stored, keep_digest=self.resolving[step.spec.name] != "always")
+
+        before, response = change_service(self.managers, step.stored.id, change, **self._options(step))
+        is_changed = response.service.meta.version != before.meta.version
+        if not is_changed and response.service.update_status.state == types.UPDATE_STATE_PAUSED:
+            # The tasks do not run what the files say. Without this, waiting would take the pause for that of an earlier change.
+            response.service.ClearField("update_status")
+        self.services[step.spec.name] = response.service
+        return is_changed
+
+    def _options(self, step: Create | Update) -> dict[str, Any]:
+        name = step.spec.name
+        return {
+            "no_resolve_image": self.resolving[name] == "never",
+            "login": self.logins.get(name),
+            "take_routes": bool(step.taken),
+        }

@@ -1,0 +1,86 @@
+"""Executes the steps of a plan against a `Target`, and describes each in a line.
+
+The leader's target collects transactions. A client's target makes calls: for `stack rm`, and for managers without releases.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Protocol
+
+from swarm.clock import seconds_of
+from swarm.errors import SwarmError, kind_named
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.plan import Create, DropRoutes, Remove, Step, Update, Vacate, before_removals, removals
+
+NOTHING_DEPLOYED = "Nothing was deployed."
+LEAVE_TIMEOUT = 60.0  # seconds for tasks to leave a network, in addition to draining and their stop grace period
+
+
+class Target(Protocol):
+    """The swarm as the steps change it. Each method raises a SwarmError if the managers refuse the change."""
+
+    def create(self, step: Create) -> None: ...
+
+    def update(self, step: Update) -> bool:
+        """Returns whether the object changed."""
+
+    def edit_service(self, name: str, edit: Callable[[ServiceSpec], ServiceSpec]) -> None:
+        """Keeps the service's image. Does nothing if the service is gone."""
+
+    def remove(self, step: Remove) -> None:
+        """Does not wait for the tasks of a service to stop."""
+
+
+def execute(target: Target, steps: Iterable[Step]) -> Iterator[str]:
+    """Yields the lines for the user while it proceeds."""
+    for step in steps:
+        match step:
+            case Create():
+                target.create(step)
+                yield f"Creating {step.kind} {step.spec.name}"
+            case Update():
+                if target.update(step):
+                    yield f"Updating {step.kind} {step.spec.name}"
+                elif step.kind == "service":
+                    yield f"Service {step.spec.name} is up to date"
+            case Vacate():
+                target.edit_service(step.stored.spec.name, step.applied_to)
+                if step.stops_tasks:
+                    yield f"Stopping the tasks of service {step.stored.spec.name}"
+            case DropRoutes():
+                target.edit_service(step.name, step.applied_to)
+            case Remove() if not (step.kind == "service" and step.stored.removing):
+                target.remove(step)
+                yield f"Removing {step.kind} {step.stored.spec.name}"
+
+
+def service_removals(stack: Stack, present: Present) -> list[Step]:
+    """The steps that remove the services that `stack` does not name. Empty once they are gone."""
+    removed = [step for step in removals(stack, present) if step.kind == "service"]
+    return [*before_removals(present, removed), *removed]
+
+
+def remove_objects(target: Target, stack: Stack, present: Present) -> Iterator[str]:
+    """Follows `service_removals`. Removes what it can, and then raises the errors of the rest, as one."""
+    failures: list[SwarmError] = []
+    for step in (step for step in removals(stack, present) if step.kind != "service"):
+        try:
+            yield from execute(target, [step])
+        except SwarmError as error:
+            failures.append(error)
+    refuse(failures)
+
+
+def leave_timeout(stack: Stack, present: Present) -> float:
+    """Seconds for which a step may wait until old tasks have freed a network or a port."""
+    containers = (service.spec.task.container for service in present.services if stack.owns(service.spec))
+    return LEAVE_TIMEOUT + 2 * max((seconds_of(each.stop_grace_period) for each in containers), default=0.0)
+
+
+def refuse(refusals: Iterable[SwarmError], *closing: str) -> None:
+    """Raises the refusals as one error, with the exit code of the first."""
+    if errors := list(refusals):
+        raise kind_named(errors[0].kind)("\n".join([*dict.fromkeys(map(str, errors)), *closing]))

@@ -1,0 +1,80 @@
+"""Converts a stack to and from the messages that managers receive and store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+
+from swarm.specs.files import keyed_digest
+from swarm.v1.control_pb2 import CheckStackRequest
+from swarm.v1.stacks_pb2 import StackContents
+from swarm.v1.types_pb2 import FileSpec
+
+from orchestrator.stacks.model import KINDS, Present, Stack
+from orchestrator.stacks.plan import Create, DropRoutes, Plan, Remove, Vacate
+
+MAX_SPEC_BYTES = 300 << 10  # with their ids and lines, two releases must fit into one entry of the log
+_BYTES_PER_FILE = 200  # its name, labels and id
+
+
+def is_too_large(stack: Stack, present: Present) -> bool:
+    """Whether the stack is too large for a release, before or after its deployment."""
+    before = {name: each.spec for name, each in present.by_name("service").items() if stack.owns(each.spec)}
+    after = before | {spec.name: spec for spec in stack.services}
+    files = _BYTES_PER_FILE * (len(stack.secrets) + len(stack.configs))
+    return files + max(sum(spec.ByteSize() for spec in specs.values()) for specs in (before, after)) > MAX_SPEC_BYTES
+
+
+def as_contents(stack: Stack, store: Callable[[bytes], str]) -> StackContents:
+    """`store` takes the data of a file and returns its id, or "" if the data stays in the message."""
+
+    def file(spec: FileSpec) -> StackContents.File:
+        made = StackContents.File(spec=spec, file_id=store(spec.data))
+        if made.file_id:
+            made.spec.ClearField("data")
+        return made
+
+    return StackContents(
+        networks=stack.networks,
+        volumes=stack.volumes,
+        secrets=map(file, stack.secrets),
+        configs=map(file, stack.configs),
+        services=stack.services,
+        external=[StackContents.External(kind=kind, name=name) for kind, name in stack.external],
+    )
+
+
+def from_contents(name: str, contents: StackContents, load: Callable[[str], bytes]) -> Stack:
+    """The specs are copies. `load` returns the data of the file with an id."""
+    contents = deepcopy(contents)
+    for file in (*contents.secrets, *contents.configs):
+        if file.file_id:
+            file.spec.data = load(file.file_id)
+    return Stack(
+        name,
+        networks=list(contents.networks),
+        volumes=list(contents.volumes),
+        secrets=[file.spec for file in contents.secrets],
+        configs=[file.spec for file in contents.configs],
+        services=list(contents.services),
+        external=[(kind, each.name) for each in contents.external for kind in KINDS if kind == each.kind],
+    )
+
+
+def check_request(stack: Stack, plan: Plan, key: bytes) -> CheckStackRequest:
+    """Asks whether the managers would accept the plan. `key` is for the digests of files."""
+    request = CheckStackRequest(key=key)
+    for kind, files in (("secret", stack.secrets), ("config", stack.configs)):
+        for file in files:
+            digest = keyed_digest(request.key, file.data)
+            sent = request.files.add(kind=kind, spec=file, size=len(file.data), digest=digest)
+            sent.spec.ClearField("data")
+    for step in plan.steps:
+        if isinstance(step, Remove):
+            request.removed.append(step.stored.id)
+        elif isinstance(step, Create) and step.kind == "network":
+            request.networks.append(step.spec)
+        elif step.kind == "service" and not isinstance(step, DropRoutes):
+            request.services.append(step.spec)
+            request.take_routes |= not isinstance(step, Vacate) and bool(step.taken) and not plan.refusals
+    return request

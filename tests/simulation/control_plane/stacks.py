@@ -1,0 +1,124 @@
+"""A world whose leader carries out the releases of the stack `shop`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarm.names import STACK_LABEL
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.api.stacks import submission
+from orchestrator.api.stacks.history import Commits, reap
+from orchestrator.api.stacks.progression import advance
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.plan import merged
+from orchestrator.stacks.states import is_finished
+from orchestrator.store import Update, copy_of, kinds
+from tests.simulation.control_plane.releases import ReleaseWorld
+
+OWN = {STACK_LABEL: "shop"}
+FAULTS = [
+    {"web": "crashing"},
+    {"web": "broken"},
+    {"web": "bad"},
+    {"worker": "crashing"},
+    {"migrate": "bad"},
+    {"extra": "bad"},
+]
+
+
+def shop(version: str, **images: str) -> Stack:
+    """A migration, and services that wait for it. Each has the version in a variable, a config and a secret."""
+    stack = Stack("shop", networks=[types.NetworkSpec(name="shop_default", labels=OWN)])
+    stack.configs.append(types.FileSpec(name="shop_site", labels=OWN, data=version.encode()))
+    stack.secrets.append(types.FileSpec(name="shop_key", labels=OWN, data=version.encode()))
+    for name, image in (dict.fromkeys(("migrate", "web", "worker"), "good") | images).items():
+        spec = types.ServiceSpec(name=f"shop_{name}", labels=OWN)
+        spec.task.networks.add(network="shop_default")
+        container = spec.task.container
+        container.image, container.env[:] = image, [f"VERSION={version}"]
+        container.configs.add(name="shop_site")
+        container.secrets.add(name="shop_key")
+        if name == "migrate":
+            spec.mode.replicated_job.total_completions = 1
+        else:
+            spec.mode.replicated.replicas = 2 if name == "web" else 1
+            spec.depends_on.add(service="shop_migrate", condition=types.DEPENDENCY_CONDITION_COMPLETED)
+        if name == "web":
+            spec.routes.add(domain="shop.test", port=80)
+        stack.services.append(spec)
+    return stack
+
+
+class StackWorld(ReleaseWorld):
+    """No client watches a release: each is gone once it has submitted one."""
+
+    def __init__(self, seed: int, *, safe_updates: bool = True, **options: Any) -> None:
+        super().__init__(seed, **options)
+        self.job_seconds = (0.5, 3.0)
+        self.loss_rate = 0.0  # of the leader, before each transaction of a release
+        cluster = copy_of(self.snapshot.cluster)
+        cluster.spec.safe_updates = safe_updates
+        self._api([Update(cluster)])
+        self._lead()
+
+    @property
+    def releases(self) -> list[stacks.Release]:
+        return self.snapshot.releases.of_stack("shop")
+
+    def service(self, name: str) -> types.Service:
+        return self.snapshot.services.by_name(f"shop_{name}")
+
+    def deploy(self, stack: Stack) -> None:
+        for spec in stack.services:
+            if stored := self.snapshot.services.by_name(spec.name):
+                spec.CopyFrom(merged(spec, stored.spec))
+        wanted = stacks.Release(pruning=stacks.PRUNING_WHEN_SERVED)
+        self._write(submission.deploy(self.snapshot, stack, wanted, self.now, ids=self.new_id).commits)
+
+    def roll_back_stack(self, number: int = 0) -> None:
+        self._write(submission.roll_back(self.snapshot, "shop", number, self.now, ids=self.new_id).commits)
+
+    def finish(self) -> None:
+        for _ in range(600):
+            self.run(1.0)
+            if is_finished(self.releases[-1]):
+                return
+        raise AssertionError(f"the release does not finish: {self.releases[-1]}")
+
+    def release(self, version: str, **images: str) -> None:
+        self.deploy(shop(version, **images))
+        self.finish()
+
+    def task_ids(self, name: str) -> set[str]:
+        return {task.id for task in self.serving(self.service(name).id)}
+
+    def versions(self) -> set[str]:
+        """Of all specs and serving tasks, and of their files."""
+        specs = [service.spec for service in self.snapshot.services]
+        specs += [
+            self.snapshot.revisions[task.revision_id].spec
+            for id_ in self.snapshot.services.ids()
+            for task in self.serving(id_)
+        ]
+        files = (self.snapshot.get(*key) for spec in specs for key in kinds.named_by(spec.task))
+        return {*map(version_of, specs), *(file.spec.data.decode() for file in files)}
+
+    def _lead(self) -> None:
+        self._write(advance(self.snapshot, "shop", self.now, ids=self.new_id).commits)
+        if garbage := reap(self.snapshot, self.now).changes:
+            self._api(garbage)
+        self.after(self.rng.uniform(0.05, 0.6), self._lead)
+
+    def _write(self, commits: Commits) -> None:
+        for changes in commits:
+            if self.rng.random() < self.loss_rate:
+                self.new_leader()
+                return
+            self._api(changes)
+            self.deliver()
+
+
+def version_of(spec: types.ServiceSpec) -> str:
+    return spec.task.container.env[0].removeprefix("VERSION=")

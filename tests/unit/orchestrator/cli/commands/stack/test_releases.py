@@ -1,0 +1,223 @@
+"""`stack deploy`, `history` and `rollback` against the real API and controllers, with a node whose tasks start at once."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+from swarm.errors import Conflict, InvalidArgument, NotFound
+from swarm.feature_levels import known_to_nodes
+from swarm.names import STACK_LABEL
+from swarm.rpc.cancellation import cancelled
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli import main
+from orchestrator.client.caller import Caller
+from orchestrator.controllers import ControlCore
+from orchestrator.store import SetTaskStatus, Update, copy_of, features, kinds
+from orchestrator.store.states import is_ended, is_wanted
+from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
+
+COMPOSE = """\
+services:
+  worker: {image: 'app:1', configs: [site], deploy: &quick {update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}}}
+  web: {image: 'web:1', deploy: *quick}
+configs: {site: {content: one}}
+"""
+SECOND = COMPOSE.replace("app:1", "app:2").replace("one", "two")
+
+
+class SilentAgent:
+    def unary_unary(self, path: str, **_: Any) -> Any:
+        async def call(request: Any, **_: Any) -> Any:
+            raise grpc.aio.AioRpcError(grpc.StatusCode.NOT_FOUND, grpc.aio.Metadata(), grpc.aio.Metadata(), "no")
+
+        return call
+
+    unary_stream = stream_unary = stream_stream = unary_unary
+
+
+class Swarm:
+    """The node rejects the image `bad`, and never starts `slow`."""
+
+    def __init__(self, served: ServedApi, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+        self.served, self.api, self.file, self._capsys = served, served.api, directory / "compose.yaml", capsys
+
+    def run(self, line: str, code: int = 0) -> str:
+        exited = main.run(["-H", self.served.host, *line.split()])
+        printed = "".join(self._capsys.readouterr())
+        assert exited == code, printed
+        return printed
+
+    def deploy(self, text: str, flags: str = "-q", code: int = 0) -> str:
+        self.file.write_text(text)
+        return self.run(f"stack deploy {flags} -c {self.file} s", code)
+
+    def history(self) -> list[str]:
+        return self.run("stack history --format {{.Release}}|{{.Outcome}}|{{.Changes}} s").splitlines()
+
+    def set_level(self, level: int) -> None:
+        cluster = copy_of(self.api.snapshot.cluster)
+        cluster.feature_level, cluster.spec.safe_updates = level, True
+        self.served.commit([Update(cluster)])
+
+    async def start(self) -> asyncio.Task[None]:
+        node = copy_of(self.api.snapshot.nodes["m1"])
+        node.status.state, node.description.feature_level = types.NODE_STATE_READY, known_to_nodes()
+        await self.api.transactions.commit([Update(node)])
+        return asyncio.create_task(self._work())
+
+    async def _work(self) -> None:
+        core, api = ControlCore(self.api.ids), self.api
+        while True:
+            core.touch_all(api.snapshot)
+            with suppress(Conflict):
+                await api.transactions.commit_in_parts(core.decide(api.snapshot, api.clock.wall(), 0).changes)
+            await api.transactions.commit_in_parts(list(self._reports()))
+            await asyncio.sleep(0.01)
+            api.clock.advance(0.01)
+
+    def _reports(self) -> Iterator[SetTaskStatus]:
+        for task in (task for task in self.api.snapshot.tasks if task.node_id and not is_ended(task)):
+            image = self.api.snapshot.revisions[task.revision_id].spec.task.container.image
+            state = {"bad": types.TASK_STATE_REJECTED, "slow": task.status.state}.get(image, task.desired_state)
+            if not is_wanted(task):
+                state = types.TASK_STATE_SHUTDOWN
+            if state != task.status.state:
+                yield SetTaskStatus(task.id, types.TaskStatus(state=state, error="it is bad" * (image == "bad")))
+
+
+@pytest.fixture
+def swarm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Swarm]:
+    with ServedApi(tmp_path / "control.sock", lambda _: SilentAgent()) as served:
+        made = Swarm(served, tmp_path, capsys)
+        made.set_level(features.SUPPORTED)
+        work = served.run(made.start())
+        yield made
+        served.run(cancelled(work))
+
+
+def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    printed = swarm.deploy(SECOND.replace("web:1", "bad"), code=7)
+    assert printed.count("Error:") == 1 and "s_web.1: it is bad" in printed and "runs release 1 again" in printed
+    for line in ("service rollback -q s_web", "service rollback -q s_worker", "stack rollback -q s"):
+        assert "already; --to chooses" in swarm.run(line)
+    assert swarm.deploy(COMPOSE).splitlines() == ["Service s_worker is up to date", "Service s_web is up to date"]
+    assert swarm.history()[:2] == ["3|current|back to 1", "2|rolled back|web, worker, config site"]
+    assert f"app:2@{DIGEST[7:14]}" in swarm.run("stack history s")
+    assert "has not served" in swarm.run("stack rollback --to 2 s", 10)
+    assert "has no release 9" in swarm.run("stack rollback --to 9 s", 3)
+
+
+def test_a_paused_release_fails_again_until_it_is_rolled_back(swarm: Swarm) -> None:
+    pausing = COMPOSE.replace("monitor: 1ms", "monitor: 1ms, failure_action: pause", 1)
+    swarm.deploy(pausing)
+    for _ in range(2):
+        assert swarm.deploy(pausing.replace("web:1", "bad"), code=7).count("s_web is paused") == 1
+    assert "to release 1" in swarm.run("stack rollback s")
+    assert swarm.history()[:2] == ["4|current|back to 1", "3|failed|web"]
+
+
+@pytest.mark.parametrize("flags", ["-q --prune", "-d --prune"])
+def test_a_rollback_restores_what_was_pruned(swarm: Swarm, flags: str) -> None:
+    swarm.deploy(COMPOSE)
+    pruned = swarm.deploy("services: {web: {image: 'web:1', deploy: {update_config: {monitor: 1ms}}}}", flags)
+    assert pruned.splitlines()[-2:] == ["Removing service s_worker", "Removing config s_site"]
+    swarm.api.images["app:1"] = "sha256:" + "b" * 64
+    printed = swarm.run("stack rollback s")
+    assert "Creating service s_worker" in printed and "No job ran again and no volume changed" in printed
+    assert swarm.api.snapshot.table(kinds.CONFIG).by_name("s_site").spec.data == b"one"
+    assert swarm.api.snapshot.services.by_name("s_worker").spec.task.container.image_digest == DIGEST
+    swarm.run("stack rm s")
+    assert not swarm.api.snapshot.table(kinds.RELEASE_FILE)
+    for command in ("history", "rollback"):
+        assert "nothing found in stack: s" in swarm.run(f"stack {command} s", 3)
+
+
+def test_a_stack_from_before_the_upgrade_is_adopted_and_shows_drift(swarm: Swarm) -> None:
+    swarm.set_level(features.RELEASES - 1)
+    swarm.deploy(COMPOSE)
+    assert "upgrade --finish" in swarm.run("stack rollback s", 10)
+    tasks = set(swarm.api.snapshot.tasks.ids())
+    swarm.set_level(features.RELEASES)
+    assert "no releases yet" in swarm.run("stack history s")
+    swarm.deploy(COMPOSE)
+    assert swarm.history()[0].startswith("1|current|adopted") and set(swarm.api.snapshot.tasks.ids()) == tasks
+    swarm.run("service update -q --image web:9 s_web")
+    assert "since release 1, other commands changed web" in swarm.run(f"stack diff -c {swarm.file} s")
+    swarm.run("stack rollback s")
+    assert swarm.run(f"stack diff -c {swarm.file} s") == "No difference\n"
+
+
+def test_a_release_that_hangs_is_joined_or_superseded(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE.replace("web:1", "slow"), "-d")
+    assert "continues in the background" in swarm.deploy(COMPOSE.replace("web:1", "slow"), "-q --wait-timeout 1s", 7)
+    swarm.deploy(COMPOSE)
+    assert [line.split("|")[1] for line in swarm.history()] == ["current", "superseded"]
+
+
+def test_more_services_need_no_more_calls(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    more = "".join(f"  web{number}: {{image: x, deploy: *quick}}\n" for number in range(8))
+    text, calls = COMPOSE.replace("  web:", f"{more}  web:"), []
+    swarm.deploy(text)
+    for name in ("call", "stream"):
+        real = getattr(Caller, name)
+        monkeypatch.setattr(Caller, name, lambda *given, real=real, **more: calls.append(given) or real(*given, **more))
+    assert swarm.deploy(text, "").count("converged") == 10 and len(calls) <= 9
+
+
+@pytest.mark.slow
+def test_files_may_be_larger_than_a_message(swarm: Swarm) -> None:
+    for name in "abcde":
+        (swarm.file.parent / name).write_text(name * 1000 * 1024)
+    swarm.deploy(COMPOSE.replace("{site:", "{" + "".join(f"{name}: {{file: {name}}}, " for name in "abcde") + "site:"))
+    assert swarm.api.snapshot.table(kinds.CONFIG).by_name("s_e").spec.data == b"e" * 1000 * 1024
+
+
+def test_a_network_becomes_attachable_in_place(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    assert "Updating network s_default" in swarm.deploy(COMPOSE + "networks: {default: {attachable: true}}")
+    swarm.run("stack rollback s")
+    assert swarm.api.snapshot.networks.by_name("s_default").spec.attachable
+
+
+def request() -> control.DeployStackRequest:
+    made = control.DeployStackRequest(name="s", commit="c0ffee00-dirty")
+    made.contents.services.append(web("s_web"))
+    made.contents.services[0].labels[STACK_LABEL] = "s"
+    made.contents.secrets.add(spec=types.FileSpec(name="s_key", labels={STACK_LABEL: "s"}, data=b"hidden"))
+    made.logins.add(service="s_web", login=types.LoginSpec(name="docker.io", username="ann", password="hidden"))
+    return made
+
+
+def test_a_release_is_stored_once_with_its_digest_and_shows_no_secret(swarm: Swarm) -> None:
+    sent = request()
+    sent.contents.services[0].task.container.image_digest = digest = "sha256:" + "b" * 64
+    responses = [swarm.served.call("DeployStack", sent) for _ in range(2)]
+    assert [(each.release.number, each.is_new) for each in responses] == [(1, True)] * 2
+    responses.append(swarm.served.call("GetStack", control.GetRequest(reference="s")))
+    assert not any(b"hidden" in each.SerializeToString() for each in (*responses, *swarm.api.snapshot.releases))
+    assert len(swarm.api.snapshot.table(kinds.SERVICE_LOGINS)) == 1
+    assert digest in json.dumps(json.loads(swarm.run("stack history --format full s")))
+    assert "c0ffee0-dirty" in swarm.run("stack history s")
+
+
+def test_a_wrong_request_writes_nothing(swarm: Swarm) -> None:
+    wrong = [request() for _ in range(5)]
+    wrong[0].name = "other"
+    wrong[1].commit = "main\n"
+    wrong[2].contents.services.extend(request().contents.services)
+    wrong[3].contents.secrets[0].file_id = "gone"
+    wrong[4].contents.volumes.add(name="no/name")
+    for each in wrong:
+        with pytest.raises((InvalidArgument, NotFound)):
+            swarm.served.call("DeployStack", each)
+    assert not any(map(swarm.api.snapshot.table, (kinds.RELEASE, kinds.RELEASE_FILE, kinds.SECRET, kinds.SERVICE)))
