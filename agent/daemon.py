@@ -42,6 +42,7 @@ from agent.host.layout import Directories, Owner
 from agent.images.build.interface import BuildingStore
 from agent.images.interface import StoredImage
 from agent.images.peers.peers import Peers
+from agent.logs.archive import LogArchive
 from agent.metrics import AgentMetrics
 from agent.network import drift
 from agent.network.bridge.networks import StandaloneNetworks
@@ -120,7 +121,8 @@ class Daemon:
         events = EventFeed(clock)
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
         by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
-        self._engine = Engine(Backends(runtime, images, volumes, by_owner, directories, events, clock, rng))
+        archive = LogArchive(directories.log_archive, options.log_retention, clock)
+        self._engine = Engine(Backends(runtime, images, volumes, by_owner, directories, archive, events, clock, rng))
         self._may_serve = asyncio.Event()
         parts = NodeParts(
             options=options,
@@ -225,6 +227,7 @@ class Daemon:
             "version checks": self._versions.watch,
             "traffic meter": self._meter.run,
             "access log": self._access_log.run,
+            "log archive": self._engine.backends.log_archive.run,
         }
 
     def _add_services(self, server: RpcServer) -> None:

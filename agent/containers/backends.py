@@ -13,6 +13,7 @@ from swarm.clock import Clock
 from agent.containers.events import EventFeed
 from agent.host.layout import Directories, Owner
 from agent.images.interface import ImageStore
+from agent.logs.archive import LogArchive
 from agent.runtime.interface import Runtime
 from agent.volumes.store import VolumeStore
 
@@ -30,6 +31,7 @@ class Backends:
     volumes: VolumeStore
     networks: Mapping[Owner, Networks]  # managers allocate the addresses of tasks, and this node the others
     directories: Directories
+    log_archive: LogArchive
     events: EventFeed
     clock: Clock
     rng: random.Random

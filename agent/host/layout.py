@@ -42,6 +42,10 @@ class Directories:
         return self.run / "files"
 
     @cached_property
+    def log_archive(self) -> Path:
+        return self.state / "logs" / "tasks"
+
+    @cached_property
     def local_networks(self) -> Path:
         return self.state_of(Owner.STANDALONE) / "networks"
 

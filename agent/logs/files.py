@@ -56,6 +56,15 @@ def numbered_files(log: Path) -> list[NumberedFile]:
     return [file for number in sorted(numbers) if (file := _numbered_file(log, number))]
 
 
+def files_with_output(log: Path) -> list[NumberedFile]:
+    """Each file once, oldest first. The current one has the number 0 if it has none yet."""
+    current = status_of(log)  # before the others, so that none of them can be missed
+    files = {file.inode: file for file in numbered_files(log) if file.size}
+    if current is not None and current.st_size:
+        files.setdefault(current.st_ino, NumberedFile(0, log, current.st_ino, current.st_size))
+    return list(files.values())
+
+
 def _numbered_file(log: Path, number: int) -> NumberedFile | None:
     file = NumberedFile(number, numbered(log, number), 0, 0)
     if status := status_of(file.path):

@@ -26,11 +26,10 @@ from swarm.errors import ResourceExhausted
 from swarm.rpc.cancellation import cancelled
 
 from agent.host.inotify import DirectoryWatch
-from agent.logs.files import NumberedFile, numbered_files, status_of
+from agent.logs.files import NumberedFile, files_with_output
 
 CHUNK = 64 * 1024
 MAX_LINE = 256 * 1024  # bytes; longer lines are returned in pieces
-LAST_LINE_LENGTH = 300  # characters
 # How many unread files a reader keeps open, and how many bytes. Rotation may have deleted them.
 FILES_AHEAD, BYTES_AHEAD = 64, 64 << 20
 
@@ -225,8 +224,9 @@ async def _follow(
     exited: asyncio.Event | None,
 ) -> AsyncIterator[list[LogLine]]:
     """Yields the lines of the tail and all later ones. May skip those before `since_ns` and after `until_ns`."""
+    is_complete = exited is not None and exited.is_set()
     try:
-        watch = DirectoryWatch(path.parent) if follow else None
+        watch = DirectoryWatch(path.parent) if follow and not is_complete else None
     except FileNotFoundError:
         return
     except OSError as error:
@@ -235,7 +235,7 @@ async def _follow(
         ) from error
     with watch or contextlib.nullcontext(), LogFile(path) as file:
         if tail is not None:
-            newest, later = await file.tail(tail, until_ns, exited is not None and exited.is_set())
+            newest, later = await file.tail(tail, until_ns, is_complete)
             yield newest
             if later or not follow:
                 return
@@ -295,19 +295,11 @@ class LogFile:
         for stream in self._streams:
             stream.close()
 
-    def _files(self) -> list[NumberedFile]:
-        """The files with output, oldest first. The current one has the number 0 if it has none yet."""
-        current = status_of(self._path)  # before the others, so that none of them can be missed
-        files = {file.inode: file for file in numbered_files(self._path) if file.size}
-        if current is not None and current.st_size:
-            files.setdefault(current.st_ino, NumberedFile(0, self._path, current.st_ino, current.st_size))
-        return list(files.values())
-
     def open_newer(self) -> None:
         """Opens the files behind those that are open, within the limits."""
         held = {status.st_ino: status.st_size for stream in self._streams if (status := os.fstat(stream.fileno()))}
         ahead = sum(list(held.values())[1:])
-        for file in self._files():
+        for file in files_with_output(self._path):
             if file.inode not in held and not 0 < file.number <= self._number:
                 if len(self._streams) > FILES_AHEAD or ahead > BYTES_AHEAD:
                     return
@@ -327,7 +319,7 @@ class LogFile:
             self._streams.pop().close()
         self.open_newer()
         wanted = files[index]
-        for file in self._files() if self._streams else ():
+        for file in files_with_output(self._path) if self._streams else ():
             # Compression changes the inode and keeps the offsets.
             same = file.inode == wanted.inode or (file.number, file.size) == (wanted.number, wanted.size)
             if same and file.inode == os.fstat(self._streams[0].fileno()).st_ino:
@@ -369,7 +361,7 @@ class LogFile:
 
     def resume(self, position: Position, saved_ns: int) -> None:
         """Continues at a `position` behind a line of the time `saved_ns`. If rotation has replaced its file, at that time."""
-        files = self._files()
+        files = files_with_output(self._path)
         for index, file in enumerate(files):
             # A later or a shortened file may have got the inode of a deleted one.
             if (
@@ -386,7 +378,7 @@ class LogFile:
 
     def skip_to_time(self, since_ns: int) -> None:
         """Skips most lines before a time, by binary search."""
-        files = self._files()
+        files = files_with_output(self._path)
         starts = [0, *accumulate(file.size for file in files)]
 
         def located(position: int) -> tuple[int, int]:
@@ -415,7 +407,7 @@ class LogFile:
 
     async def tail(self, count: int, until_ns: int | None = None, exited: bool = False) -> tuple[list[LogLine], bool]:
         """Returns the last `count` whole lines up to `until_ns`, and whether the log has later ones."""
-        files, missing, skipped = self._files(), count, 0
+        files, missing, skipped = files_with_output(self._path), count, 0
         for index in reversed(range(len(files))):
             with contextlib.suppress(FileNotFoundError), files[index].open() as stream:
                 offset, found = await tail_offset(stream, missing, until_ns)
@@ -426,7 +418,7 @@ class LogFile:
                     break
         newest: deque[LogLine] = deque(maxlen=max(0, count))
         # Later output is not part of the tail. A container may write faster than we read.
-        left = sum(file.size for file in self._files() if not 0 < file.number <= skipped)
+        left = sum(file.size for file in files_with_output(self._path) if not 0 < file.number <= skipped)
         left -= self._streams[0].tell() if self._streams else 0
         while left > 0 and (data := self._next_chunk(min(left, CHUNK))):
             left -= len(data)
@@ -451,14 +443,3 @@ async def _next_change(watch: DirectoryWatch, exited: asyncio.Event | None) -> N
             wait.result()  # raises if the watch failed
     finally:
         await cancelled(*waits)
-
-
-async def last_line(path: Path) -> str:
-    """Returns the last line that is not empty, or "". It becomes part of a failed task's message."""
-    with LogFile(path) as file:
-        lines, _ = await file.tail(10, exited=True)
-    for line in reversed(lines):
-        text = line.line.decode(errors="replace").strip()
-        if text:
-            return text[-LAST_LINE_LENGTH:]
-    return ""

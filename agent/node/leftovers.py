@@ -60,9 +60,9 @@ async def wipe(parts: NodeParts) -> None:
             (parts.options.run / name).unlink(missing_ok=True)
     parts.use_registry("")
     parts.images.logins.use(())
-    secrets = Directories(parts.options.state, parts.options.run).files
-    sessions_directory = parts.options.run / sessions.DIRECTORY
-    for path in (*(parts.options.state / name for name in _FILES), *secrets.glob("*"), sessions_directory):
+    directories = Directories(parts.options.state, parts.options.run)
+    of_tasks = (*directories.files.glob("*"), directories.log_archive, parts.options.run / sessions.DIRECTORY)
+    for path in (*(parts.options.state / name for name in _FILES), *of_tasks):
         if path.is_dir():
             await asyncio.to_thread(shutil.rmtree, path, True)
         else:

@@ -33,7 +33,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.images.keeping import ImageKeeper
-from agent.logs.reading import last_line
+from agent.logs.last_line import last_line
 from agent.network.firewall.addresses import PeerAddresses
 from agent.network.firewall.keeper import Members
 from agent.node.description import describe, is_own

@@ -9,14 +9,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarm.addresses import split_address
+from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
 from swarm.http.listener import check_reach
 from swarm.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, NODE_SOCKET, RUN_DIRECTORY, STATE_DIRECTORY
 from swarm.specs.devices import offered
-from swarm.specs.quantities import byte_count
+from swarm.specs.quantities import byte_count, duration
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
+from agent.logs.retention import Retention
 from agent.node import ipv6_ports
 
 DOCKER_SOCKET = "/var/run/docker.sock"
@@ -47,6 +49,7 @@ class Options:
     build_cache_bytes: int = 0  # 0: a share of the disk
     ipv6_ports: bool = False  # whether ports without an address are published on IPv6 too
     shut_down: bool = False  # only do what the host's shutdown needs, and exit
+    log_retention: Retention = field(default_factory=Retention)
 
     @property
     def node_socket(self) -> Path:
@@ -104,6 +107,14 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
     parser.add_argument(
         "--build-cache-size", type=_size, default=0, metavar="BYTES",
         help="size limit of the build cache, such as 20g (a tenth of the disk, at least 2g)",
+    )  # fmt: skip
+    parser.add_argument(
+        "--log-archive-age", type=_seconds, default=Retention.age, metavar="DURATION",
+        help=f"how long the logs of removed tasks are kept; 0s: not at all ({Retention.age / 3600:g}h)",
+    )  # fmt: skip
+    parser.add_argument(
+        "--log-archive-size", type=_size, default=Retention.size, metavar="BYTES",
+        help=f"size limit of the logs of all removed tasks ({Retention.size >> 20}m)",
     )  # fmt: skip
     parser.add_argument(
         "--docker-socket", default=DOCKER_SOCKET, metavar="PATH",
@@ -168,6 +179,7 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
         chosen.build_cache_size,
         on_ipv6,
         chosen.shut_down,
+        Retention(chosen.log_archive_age, chosen.log_archive_size),
     )
 
 
@@ -180,6 +192,13 @@ def _percentage(text: str) -> int:
 def _size(text: str) -> int:
     try:
         return max(1, byte_count(text, "the size"))
+    except InvalidArgument as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+
+
+def _seconds(text: str) -> float:
+    try:
+        return seconds_of(duration(text, "the age"))
     except InvalidArgument as error:
         raise argparse.ArgumentTypeError(str(error)) from error
 

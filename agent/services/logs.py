@@ -25,6 +25,9 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import NodeAgentServicer
 
 from agent.containers.engine import Engine
+from agent.host.layout import Owner
+from agent.logs.files import files_with_output
+from agent.logs.origin import SHORT_ID
 from agent.logs.reading import read
 from agent.proxy.traffic.access_log import AccessLines
 
@@ -61,7 +64,33 @@ Log = TaskLog | AccessLines
 class NodeAgentService(NodeAgentServicer):
     def __init__(self, engine: Engine, access_log: Path | None = None) -> None:
         self._engine = engine
+        self._archive = engine.backends.log_archive
         self._access_log = access_log
+
+    async def FindLogs(self, request: node.FindLogsRequest, context: Any) -> node.FindLogsResponse:
+        def is_wanted(task_id: str, service_id: str, service_name: str) -> bool:
+            if request.reference:
+                return request.reference in (service_name, task_id, task_id[:SHORT_ID])
+            return service_id in request.service_ids
+
+        found = node.FindLogsResponse()
+        for container in self._engine.all(Owner.TASK):  # the managers may have removed one a moment ago
+            labels = container.view.spec.task.container.labels
+            service_id, service_name = (labels.get(f"com.docker.swarm.service.{key}", "") for key in ("id", "name"))
+            if is_wanted(container.id, service_id, service_name) and files_with_output(container.log_path):
+                found.task_names[container.id] = container.short_name
+        for log in await self._archive.all():
+            if is_wanted(log.task_id, log.service_id, log.service_name):
+                found.task_names[log.task_id] = log.task_name
+        return found
+
+    async def _archived(self) -> dict[str, TaskLog]:
+        exited = asyncio.Event()
+        exited.set()
+        return {
+            log.task_id: TaskLog(log.task_id, log.task_name, log.node_id, self._archive.path_of(log), exited)
+            for log in await self._archive.all()
+        }
 
     async def TaskLogs(self, request: node.TaskLogsRequest, context: Any) -> AsyncIterator[control.LogRecord]:
         if len(request.task_ids) > MAX_LOG_TASKS:
@@ -69,9 +98,13 @@ class NodeAgentService(NodeAgentServicer):
         logs: list[Log] = []
         if request.HasField("access") and self._access_log is not None:
             logs.append(AccessLines(self._access_log, request.access))
-        for task_id in dict.fromkeys(request.task_ids):
-            container = self._engine.get(task_id)
-            if container is None:
+        containers = {task_id: self._engine.get(task_id) for task_id in request.task_ids}
+        all_run = all(container is not None and container.is_running for container in containers.values())
+        archived = {} if all_run else await self._archived()
+        for task_id, container in containers.items():
+            if task_id in archived:
+                logs.append(archived[task_id])
+            elif container is None:
                 yield control.LogRecord(task_id=task_id, notice="this node holds no log of the task any more")
             elif not file_limit(container.view.spec.task.log):
                 yield control.LogRecord(task_id=task_id, notice="its output is not kept: the log driver is none")

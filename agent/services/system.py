@@ -17,6 +17,7 @@ from swarm.specs.proxies import PROXY_PORTS
 from swarm.specs.volumes import copy_holders
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
+from swarm.v1.node_pb2 import ArchivedLog
 from swarm.v1.system_pb2_grpc import NodeSystemServicer
 
 from agent.containers.container import Container
@@ -42,6 +43,7 @@ class SystemService(NodeSystemServicer):
         self._options = options
         self._engine = engine
         self._images = engine.backends.images
+        self._log_archive = engine.backends.log_archive
         self._member = member
 
     async def FindPortConflicts(
@@ -119,12 +121,13 @@ class SystemService(NodeSystemServicer):
 
     async def GetDiskUsage(self, request: system.DiskUsageRequest, context: Any) -> system.DiskUsageResponse:
         images, build_cache = await self._images.disk_usage()
+        logs = [*map(_log, self._engine.all()), *map(_archived_log, await self._log_archive.all())]
         usage = [
             images,
             _usage("Containers", await self._containers()),
             _usage("Local Volumes", await self._local_volumes()),
             build_cache,
-            _usage("Logs", [log for log in map(_log, self._engine.all()) if log.size_bytes]),
+            _usage("Logs", [log for log in logs if log.size_bytes]),
         ]
         if copies := await self._copies():
             usage.append(_usage("Volume Copies", copies))
@@ -184,6 +187,11 @@ class SystemService(NodeSystemServicer):
                 log_files.remove(container.log_path)
                 logs.names.append(container.short_name)
                 logs.reclaimed_bytes += size
+        for archived in await self._log_archive.remove(
+            lambda found: (each for each in found if allowed(seconds_of(each.exited_at), each.labels))
+        ):
+            logs.names.append(archived.task_name)
+            logs.reclaimed_bytes += archived.size_bytes
         names = [short_name(image.id, image.names) for image in images.images]
         cache = system.Pruned(
             type="Build Cache",
@@ -203,6 +211,10 @@ def _log(container: Container) -> system.DiskItem:
     size, changed_at = log_files.size_and_time(container.log_path)
     users = [] if _is_prunable(container) else [container.id]
     return system.DiskItem(name=container.short_name, size_bytes=size, tasks=users, created_at=timestamp(changed_at))
+
+
+def _archived_log(log: ArchivedLog) -> system.DiskItem:
+    return system.DiskItem(name=log.task_name, size_bytes=log.size_bytes, created_at=log.exited_at)
 
 
 def _usage(type_: str, items: list[system.DiskItem]) -> system.DiskUsage:

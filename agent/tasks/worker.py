@@ -16,6 +16,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
+from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.names import STACK_LABEL, task_name
 from swarm.rpc.cancellation import cancelled
@@ -25,6 +26,7 @@ from swarm.specs.templates import Values, expanded, values_of
 from swarm.task_containers import as_container
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
+from swarm.v1.node_pb2 import ArchivedLog
 
 from agent.containers import settings
 from agent.containers.states import State
@@ -312,9 +314,25 @@ class TaskWorker:
         if self.container.state is not State.IDLE:  # an earlier agent process reported its exit and was killed
             await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
             await self._release()
+        if self.task.service_id:  # unknown if only the task's record was left
+            await self._backends.log_archive.add(self.container.log_path, self._log_description())
         await self.container.remove()
         await asyncio.to_thread(self._host.records.remove, self.task_id)
         self._host.sink.forgotten(self.task_id)
+
+    def _log_description(self) -> ArchivedLog:
+        task, status = self.task, self.status
+        healthy_since = status.running_since if status.HasField("running_since") else status.at
+        return ArchivedLog(
+            task_id=task.id,
+            task_name=self.name,
+            service_id=task.service_id,
+            service_name=task.service_name,
+            node_id=task.node_id,
+            labels=self.container.view.spec.task.container.labels,
+            exited_at=status.at,
+            healthy_seconds=seconds_of(status.at) - seconds_of(healthy_since),
+        )
 
     # ------------------------------------------------------------------------------------------------ users' requests
     # For the managers, a task that a user stops has exited by itself. So its restart policy applies.

@@ -28,6 +28,7 @@ ENCRYPTION = 5  # `Network.encrypted` and `Cluster.mesh`: an older manager would
 RESTORE_STOPS = 6  # `Service.restore_stop`: an older manager would keep it when a user stops the service
 BUILD_INPUTS = 6  # `ImageName.last_build`
 RELEASES = STACK_RELEASES  # objects of the kinds `stack`, `release` and `release_file`, and `JobRun.skipped`
+LOG_ARCHIVES = 6  # of nodes: older agents keep no logs of removed tasks
 SUPPORTED = 6  # the highest level that this program reads and writes
 
 

@@ -19,8 +19,8 @@ from swarm.host.process import run
 
 from agent.exec.debugger import debugger
 from agent.host import mounting, processes
-from agent.logs import reading
 from agent.logs.files import size_and_time
+from agent.logs.last_line import last_line
 from agent.runtime import cgroups, usage
 from agent.runtime.interface import BindMount, ContainerPhase, Runtime, TmpfsMount
 from agent.runtime.observation import MONITOR_LOST
@@ -233,7 +233,7 @@ asyncio.run(main())
     assert (await runtime.exec("c", ("touch", "/tmp/stop"), timeout=30)).exit_code == 0
     async with asyncio.timeout(30):
         assert (await waiting).exit_code == 3
-    assert await reading.last_line(settings.log_path) == "bye"
+    assert await last_line(settings.log_path) == "bye"
 
 
 async def test_a_killed_monitor_takes_its_container_with_it_and_says_so(bench: Bench) -> None:
@@ -488,7 +488,7 @@ async def test_a_log_rotates_and_a_follower_loses_no_line(bench: Bench, compress
         followed = [int((await anext(follower)).line) for _ in range(10_000)]
         waiting = asyncio.create_task(bench.restarted().wait("c"))
         for burst in range(4):
-            while (await reading.last_line(log)) != f"{burst + 1}0000" or size_and_time(log)[0] > 300_000:  # noqa: ASYNC110
+            while (await last_line(log)) != f"{burst + 1}0000" or size_and_time(log)[0] > 300_000:  # noqa: ASYNC110
                 await asyncio.sleep(0.02)
             kept = [int(line.line) async for line in printed(log)]
             assert len(kept) > 3500 and kept == list(range(kept[0], kept[-1] + 1))

@@ -4,6 +4,8 @@ The manager calls the agent of each node (`NodeAgent.TaskLogs`). Each call puts 
 agent has to wait for a slow reader. Existing lines are sorted by time across all nodes. With `follow`, new lines come behind
 them in the order in which they arrive, also from tasks that start later.
 
+Nodes also keep the logs of tasks that have left the store. With `archived`, the manager first asks all nodes which they have.
+
 If a node is unreachable, the stream contains a notice and continues.
 """
 
@@ -16,9 +18,11 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 
 import grpc
+from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import NotFound, SwarmError, from_rpc
+from swarm.feature_levels import level_of_node
 from swarm.log_lines import Line, Source, in_order, lines_of, records
-from swarm.names import MAX_LOG_TASKS
+from swarm.names import MAX_LOG_TASKS, some_of
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 from swarm.rpc.streams import Pumped
@@ -28,8 +32,8 @@ from swarm.v1.node_pb2_grpc import NodeAgentStub
 from orchestrator.api.listing import matching
 from orchestrator.api.lists import SERVICE_FILTERS
 from orchestrator.api.lookup import find_service_or_task, name_of_task
-from orchestrator.api.nodes.agents import AgentChannel, ConcurrencyLimit
-from orchestrator.store import Snapshot, Store
+from orchestrator.api.nodes.agents import AgentChannel, ConcurrencyLimit, call_agents
+from orchestrator.store import Snapshot, Store, features
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread
@@ -73,6 +77,7 @@ class LogStream:
 
     def __post_init__(self) -> None:
         self._service_id = self._task_id = ""  # at most one is set; neither with filters
+        self._unknown: NotFound | None = None  # the store lacks the reference, but nodes may have its logs
         self._concurrency = ConcurrencyLimit()
         self._begun: set[str] = set()  # ids of the tasks for which reading has begun
 
@@ -89,7 +94,13 @@ class LogStream:
             if not self._services(snapshot):
                 raise NotFound("no service matches the filters; `swarmctl service ls` lists the services")
             return
-        found = find_service_or_task(snapshot, self.request.reference)
+        try:
+            found = find_service_or_task(snapshot, self.request.reference)
+        except NotFound as error:
+            if not self.request.archived:
+                raise
+            self._unknown = error
+            return
         if isinstance(found, types_pb2.Task):
             self._task_id = found.id
         else:
@@ -103,8 +114,14 @@ class LogStream:
 
     async def _lines(self) -> AsyncIterator[list[Line]]:
         """Yields the existing lines of all nodes, oldest first. With `follow`, then yields new lines as they arrive."""
-        readers = await in_thread(self.store.snapshot(), self._new_readers)
-        async for batch in self._existing(readers):
+        snapshot = self.store.snapshot()
+        readers = await in_thread(snapshot, self._new_readers)
+        archived, notices = await self._archive_readers(snapshot)
+        if notices:
+            yield [Line(0, Source("", "", "", notice=notice), b"") for notice in notices]
+        if self._unknown is not None and not archived:
+            raise self._unknown
+        async for batch in self._existing([*readers, *archived]):
             yield batch
         if self.request.follow:
             async for batch in self._following(readers):
@@ -118,6 +135,31 @@ class LogStream:
             self._begun.update(task.id for task in tasks)
             found.append(self._reader(node_id, {task.id: name_of_task(task) for task in tasks}))
         return found
+
+    async def _archive_readers(self, snapshot: Snapshot) -> tuple[list[NodeLogs], list[str]]:
+        """Readers for the tasks that have left the store, and a notice if some nodes cannot say which they have."""
+        if not self.request.archived or self.request.access or self._task_id:
+            return [], []
+        reference = "" if self._unknown is None else self.request.reference
+        request = node_pb2.FindLogsRequest(service_ids=self._services(snapshot), reference=reference)
+
+        async def ask(node: types_pb2.Node) -> node_pb2.FindLogsResponse:
+            return await NodeAgentStub(self.agent_channel(node)).FindLogs(request, timeout=RECORD_TIMEOUT)
+
+        nodes = {node.id: node for node in snapshot.nodes if level_of_node(node.description) >= features.LOG_ARCHIVES}
+        responses, _ = await call_agents(nodes.values(), ask)
+        found = {node.id: each.task_names for node, each in responses if not isinstance(each, SwarmError)}
+        readers, size, stored = [], self.limits.tasks_per_call, self.store.snapshot().tasks
+        for node_id, names in found.items():
+            # The tasks of a removed service may still be in the store, but have no other reader.
+            new = [
+                (id_, name)
+                for id_, name in names.items()
+                if id_ not in self._begun and (reference or id_ not in stored)
+            ]
+            readers += [self._reader(node_id, dict(new[first : first + size])) for first in range(0, len(new), size)]
+        silent = sorted(node_name(nodes[id_]) for id_ in nodes.keys() - found.keys())
+        return readers, [f"logs of removed tasks may be missing: no answer from {some_of(silent)}"] if silent else []
 
     def _reader(self, node_id: str, names: Mapping[str, str], access: node_pb2.AccessFilter | None = None) -> NodeLogs:
         return NodeLogs(
@@ -188,7 +230,7 @@ class LogStream:
         for service_id in self._services(snapshot):
             tasks = list(snapshot.tasks.of_service(service_id))
             found += [task for task in tasks if has_log(task)] if self.request.ended else _current(tasks)
-        return found
+        return [task for task in found if not _exited_before(task, self.request.since)]
 
     def _may_have_more(self, snapshot: Snapshot) -> bool:
         """Whether more records can come: a service still exists, or the requested task has not ended."""
@@ -301,6 +343,12 @@ class NodeLogs:
         finally:
             if call is not None:
                 call.cancel()
+
+
+def _exited_before(task: types_pb2.Task, since: Timestamp) -> bool:
+    """If so, it does not matter whether the task's node is reachable. An orphaned task may still run."""
+    has_exited = types_pb2.TASK_STATE_COMPLETE <= task.status.state <= types_pb2.TASK_STATE_REJECTED
+    return has_exited and task.status.at.seconds < since.seconds
 
 
 def _current(tasks: Sequence[types_pb2.Task]) -> list[types_pb2.Task]:

@@ -22,6 +22,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.invocation import task_pages
+from orchestrator.cli.progress import last_lines
 from orchestrator.cli.progress.display import display
 from orchestrator.cli.progress.level1_managers import with_outcome
 from orchestrator.cli.progress.tracker import Tracker
@@ -65,6 +66,11 @@ def wait(
     """
     tracker, name = Tracker(canary=canary), service.spec.name
     shown = display(quiet)
+
+    def explain() -> None:
+        if not quiet and tracker.latest.tasks:
+            last_lines.of_failure(managers, name, service.meta.version)
+
     try:
         with shown, _alarm(timeout):
             watched = _watch(managers, service, timeouts or Timeouts(), shown.problem, canary=canary)
@@ -80,6 +86,7 @@ def wait(
         )
         raise
     except _TimeIsUp:
+        explain()
         done, desired = tracker.counts
         state = "complete" if is_job(service.spec) else "updated" if _is_update(tracker) else "running"
         problem = tracker.latest.summary.problem or ("" if tracker.waits else tracker.latest.message)
@@ -95,6 +102,7 @@ def wait(
         update = "update --canary N" if canary else "update"
         message += f"; correct it with `swarmctl service {update}`, or return with `swarmctl service rollback {name}`"
     if not tracker.latest.converged:
+        explain()
         raise NotConverged(message)
     if not quiet:
         output.line(f"verify: {message[0].upper()}{message[1:]}")

@@ -39,6 +39,8 @@ from agent.images.interface import (
     StoredImage,
 )
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
+from agent.logs.archive import LogArchive
+from agent.logs.retention import Retention
 from agent.network.attachments import SwarmAttachments
 from agent.network.interface import ContainerNetwork
 from agent.network.view import NetworkView
@@ -479,6 +481,7 @@ class FakeHost:
                 volumes=self.volumes,
                 networks={Owner.TASK: self.data_plane},
                 directories=Directories(self.state, self.state / "run"),
+                log_archive=LogArchive(self.state / "logs" / "tasks", Retention(), self.clock),
                 events=EventFeed(self.clock),
                 clock=self.clock,
                 rng=random.Random(7),

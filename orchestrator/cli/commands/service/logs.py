@@ -50,7 +50,9 @@ class LogFlags(RangeFlags):
     """The flags of `service logs`."""
 
     timestamps: Annotated[bool, typer.Option("--timestamps", "-t", help="Show when each line was printed")] = False
-    ended: Annotated[bool, typer.Option("--all", "-a", help="Include tasks that exited and were replaced")] = False
+    ended: Annotated[
+        bool, typer.Option("--all", "-a", help="Include replaced and removed tasks, as --since and --until do")
+    ] = False
     no_task_ids: Annotated[bool, typer.Option("--no-task-ids", help="Label without task ids")] = False
     no_resolve: Annotated[bool, typer.Option("--no-resolve", help="Label with ids instead of names")] = False
     no_trunc: Annotated[bool, typer.Option("--no-trunc", help="Show whole ids")] = False
@@ -131,10 +133,12 @@ def show_logs(context: typer.Context, subject: control.ServiceLogsRequest, optio
 
 def _request(options: LogFlags) -> control.ServiceLogsRequest:
     now = time.time()
+    of_all_tasks = options.ended or options.since is not None or options.until is not None
     return control.ServiceLogsRequest(
         follow=options.follow,
         tail=-1 if options.tail == "all" else count(options.tail, "--tail"),
-        ended=options.ended,
+        ended=of_all_tasks,
+        archived=of_all_tasks,
         since=moment(options.since, "--since", now),
         until=moment(options.until, "--until", now),
     )

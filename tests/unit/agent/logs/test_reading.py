@@ -81,7 +81,6 @@ def test_what_is_no_record_is_left_out(broken: bytes) -> None:
 async def test_a_log_that_is_not_there_is_empty(tmp_path: Path) -> None:
     assert await collect(tmp_path / "log") == []
     assert await collect(tmp_path / "none" / "log", follow=True) == []
-    assert await reading.last_line(tmp_path / "log") == ""
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 5, 900, 5000])
@@ -187,14 +186,6 @@ async def test_following_waits_for_a_log_that_comes_later_and_ends_with_its_dire
     (directory / "log").unlink()
     directory.rmdir()
     assert [line async for line in lines] == []
-
-
-async def test_the_last_line_is_the_last_one_that_says_something(tmp_path: Path) -> None:
-    path = tmp_path / "log"
-    path.write_text(record(1, "listening") + record(2, "panic: no database", stream="stderr") + record(2, ""))
-    assert await reading.last_line(path) == "panic: no database"
-    path.write_text(record(1, "listening") + record(2, "killed", tag="P"))
-    assert await reading.last_line(path) == "killed"
 
 
 async def test_following_ends_where_the_watch_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

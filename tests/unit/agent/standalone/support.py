@@ -17,6 +17,8 @@ from agent.containers.engine import Engine
 from agent.containers.events import EventFeed
 from agent.host.layout import Directories, Owner
 from agent.images.interface import ImageDetails
+from agent.logs.archive import LogArchive
+from agent.logs.retention import Retention
 from agent.network.bridge.networks import StandaloneAttachment
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings, ContainerState, Streams
@@ -158,6 +160,7 @@ class Host:
             volumes=VolumeStore(self.directories),
             networks={Owner.STANDALONE: self.networks, Owner.TASK: FakeDataPlane()},
             directories=self.directories,
+            log_archive=LogArchive(self.directories.log_archive, Retention(), self.clock),
             events=EventFeed(self.clock),
             clock=self.clock,
             rng=self.rng,

@@ -15,6 +15,7 @@ from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
+from swarm.v1.node_pb2 import ArchivedLog
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 
@@ -138,6 +139,15 @@ def test_pruning_removes_only_what_no_task_needs(run: Run, node: Node) -> None:
     assert node.logs() == {"t1"}
     assert [line.split() for line in out.splitlines()[1:3]] == [["w1", "Images", "web"], ["w1", "Logs", "web.2"]]
     assert out.endswith("Total reclaimed space: 5.01kB\n")
+
+
+def test_archived_logs_are_counted_and_pruned(run: Run, node: Node) -> None:
+    archived = ArchivedLog(task_id="t0", task_name="db.1", labels={"tier": "db"})
+    asyncio.run(node.engine.backends.log_archive.add(node.directories.log("t2", Owner.TASK), archived))
+    assert "db.1" not in run("system", "prune", "-f", "--filter", "label=tier=web")[1]
+    assert "db.1" in run("system", "df", "-v", "w1")[1]
+    assert run("system", "prune", "-f", "--filter", "label=tier=db")[1].endswith("Total reclaimed space: 5kB\n")
+    assert "db.1" not in run("system", "df", "-v", "w1")[1]
 
 
 def test_filters_choose_by_age_and_label(run: Run, node: Node) -> None:
