@@ -50,6 +50,7 @@ nav:
       - reference/exit-codes.md
       - reference/docker.md
       - reference/compose.md
+      - reference/releases.md
       - reference/services.md
       - reference/logs.md
       - reference/https.md

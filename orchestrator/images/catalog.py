@@ -106,9 +106,10 @@ def runs(snapshot: Snapshot, service: Service, image: Image) -> bool:
 
 
 def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
-    """Whether services can roll back to the image, but neither their specs nor their tasks use it now."""
+    """Whether services or stacks can roll back to the image, but neither their specs nor their tasks use it now."""
     services, revisions = services_of(snapshot, image), {each.id for each in revisions_of(snapshot, image)}
-    if not services or any(runs(snapshot, each, image) for each in services):
+    is_released = any(map(snapshot.releases.with_image, digests_of(image)))
+    if not (services or is_released) or any(runs(snapshot, each, image) for each in services):
         return False
     tasks = (task for each in services for task in snapshot.tasks.of_service(each.id))
     return not any(is_live(task) and task.revision_id in revisions for task in tasks)

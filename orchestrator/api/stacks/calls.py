@@ -25,7 +25,7 @@ from orchestrator.api.progress import shown_progress
 from orchestrator.api.services.calls import ServiceCalls
 from orchestrator.api.stacks import submission
 from orchestrator.api.stacks.carrying import ReleaseLoops
-from orchestrator.api.stacks.contents import captured, differences, loaded, present_of, stack_of
+from orchestrator.api.stacks.contents import captured, differences, loaded, present_of, service_named, stack_of
 from orchestrator.api.stacks.history import forget_stack
 from orchestrator.api.stacks.submission import Submitted
 from orchestrator.controllers.progress import measure
@@ -121,7 +121,7 @@ class StackCalls(ServiceCalls, ReleaseLoops):
         failures: dict[str, SwarmError] = {}
 
         async def pin(spec: ServiceSpec) -> list[str]:
-            stored, resolve = snapshot.services.by_name(spec.name), request.resolve_image.get(spec.name, "always")
+            stored, resolve = service_named(snapshot, spec.name), request.resolve_image.get(spec.name, "always")
             one = control.UpdateServiceRequest(
                 spec=merged(spec, stored.spec, keep_digest=resolve != "always") if stored else spec,
                 no_resolve_image=resolve == "never",

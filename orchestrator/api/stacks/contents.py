@@ -8,6 +8,7 @@ from typing import Any
 
 from swarm.errors import NotFound
 from swarm.v1.stacks_pb2 import Release, StackContents
+from swarm.v1.types_pb2 import Service
 
 from orchestrator.stacks.messages import from_contents
 from orchestrator.stacks.model import Kind, Present, Stack
@@ -30,6 +31,11 @@ def present_of(snapshot: Snapshot) -> Present:
         services=newest(kinds.SERVICE),
         feature_level=features.level_of(snapshot.cluster),
     )
+
+
+def service_named(snapshot: Snapshot, name: str) -> Service | None:
+    """A service that is being removed has given up its name."""
+    return next((service for service in snapshot.services.named(name) if not service.removing), None)
 
 
 def captured(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) -> Stack:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarm.errors import AlreadyExists, Conflict
+from swarm.errors import AlreadyExists, Conflict, InUse
 from swarm.ids import IdSource
 from swarm.packing import packed
 from swarm.specs.routes import needs_default_port
@@ -22,6 +22,7 @@ from orchestrator.api.services import changes as services
 from orchestrator.api.services.canaries import canary_warnings
 from orchestrator.api.services.guard_warnings import guard_warnings
 from orchestrator.api.services.routes import release_routes
+from orchestrator.api.stacks.contents import service_named
 from orchestrator.api.stacks.history import TRANSACTION_BYTES
 from orchestrator.api.stacks.reverting import as_rollback
 from orchestrator.api.volumes.single_writers import writer_warnings
@@ -35,6 +36,10 @@ from orchestrator.store.states import is_paused
 
 class TransactionFull(Exception):
     """The step needs a transaction of its own."""
+
+
+class StillHeld(InUse):
+    """Old tasks still hold a network, or the allocator a port. The step may work soon."""
 
 
 @dataclass
@@ -52,11 +57,22 @@ class Draft:
         self.snapshot = self.base
         self._size = 0
 
-    def run(self, steps: Iterable[plan.Step]) -> None:
+    def run(self, steps: Sequence[plan.Step]) -> None:
         """Raises SwarmError or TransactionFull. The steps before that one stay in the draft."""
         reported = {each.name for each in self.release.services}  # by an earlier transaction
+        first_service = next(
+            (step for step in steps if step.kind == "service" and not isinstance(step, plan.Remove)), None
+        )
         for step in steps:
-            lines = list(execute(self, [step]))
+            # Services stay together: the scheduler must know all that share a volume before it places one.
+            if step is first_service and self._size > TRANSACTION_BYTES / 4 and not self.is_trial:
+                raise TransactionFull
+            try:
+                lines = list(execute(self, [step]))
+            except (AlreadyExists, InUse) as error:
+                if step.kind == "service" or isinstance(step, plan.Remove):
+                    raise StillHeld(str(error)) from error
+                raise
             if not (isinstance(step, plan.Update) and step.kind == "service" and step.spec.name in reported):
                 self.release.steps.extend(lines)
 
@@ -84,7 +100,7 @@ class Draft:
         return bool(changes)
 
     def edit_service(self, name: str, edit: Callable[[types.ServiceSpec], types.ServiceSpec]) -> None:
-        if service := self.snapshot.services.by_name(name):
+        if service := service_named(self.snapshot, name):
             spec = edit(service.spec)
             if not needs_default_port(spec):
                 del spec.image_ports[:]
@@ -102,7 +118,9 @@ class Draft:
         """An earlier version with the same content becomes the newest again, so the tasks that still have it stay."""
         kind = kinds.kind_of(new)
         for old in reversed(self.snapshot.table(kind).versions(new.spec.name)):
-            if values_at(old, kind.versioned) == values_at(new, kind.versioned):
+            is_same = values_at(old, kind.versioned) == values_at(new, kind.versioned)
+            # The reaper may be removing a version that no revision names.
+            if is_same and any((kind, old.id) in kinds.used_by(each.spec) for each in self.snapshot.revisions):
                 return Update(kind.message(id=old.id, meta=old.meta, spec=new.spec, number=new.number))
         return Create(new)
 
@@ -113,7 +131,10 @@ class Draft:
         for kind, reference in kinds.references(spec.task):
             if snapshot.get(kind, reference.id) is None:
                 reference.id = ""  # the version is gone, and an earlier step has restored its content
-        old = snapshot.services.by_name(spec.name) or types.Service()
+        old = service_named(snapshot, spec.name) or types.Service()
+        if old.update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED and old.spec.mode != spec.mode:
+            old = copy_of(old)
+            old.ClearField("update_status")  # services that wait for its new replicas would take that for a failure
         if old.id:
             changes = services.update_service(snapshot, old, spec, old.meta.version, ids=self.ids)
         else:

@@ -86,7 +86,7 @@ class History:
         if self.releases and has_failed(self.last) and not all(self._serves(each, now) for each in services):
             return
         stack = captured(self.snapshot.with_changes(self._as_served(services)), self.name)
-        if stack.services and any(differences(self.served_stack(), stack)):
+        if (stack.services or self.served) and any(differences(self.served_stack(), stack)):
             self.add(Release(source=stacks.RELEASE_SOURCE_ADOPTED), stack)
             self.written(stack)
             self.last.state = stacks.RELEASE_STATE_SERVED

@@ -6,12 +6,12 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from swarm.clock import seconds_of
-from swarm.errors import AlreadyExists, InUse, SwarmError
+from swarm.errors import SwarmError
 from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.api.stacks.contents import by_name, captured, present_of, stack_of
-from orchestrator.api.stacks.draft import Draft, TransactionFull
+from orchestrator.api.stacks.draft import Draft, StillHeld, TransactionFull
 from orchestrator.api.stacks.history import Commits, History
 from orchestrator.api.stacks.outcomes import any_rolls_back, outcome_of
 from orchestrator.api.stacks.submission import add_rollback
@@ -63,8 +63,8 @@ def _write(history: History, now: float) -> list[Change]:
         return draft.changes
     except SwarmError as error:
         is_in_time = now < seconds_of(release.meta.updated_at) + leave_timeout(stack, present)
-        if isinstance(error, AlreadyExists | InUse) and (draft.changes or is_in_time):
-            return draft.changes  # old tasks still hold a network, or the allocator a port
+        if isinstance(error, StillHeld) and (draft.changes or is_in_time):
+            return draft.changes
         del release.steps[len(snapshot.releases[release.id].steps) :]
         rolls_back = any_rolls_back(snapshot, stack.services)
         _fail(history, stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED, error)
@@ -82,7 +82,7 @@ def _write(history: History, now: float) -> list[Change]:
 def _fail(history: History, state: stacks.ReleaseState.ValueType, error: SwarmError) -> None:
     if state != stacks.RELEASE_STATE_ROLLED_BACK:
         history.end(state, error)
-    elif history.last.restores or not history.served:
+    elif history.last.restores or not history.served_stack().services:
         history.end(stacks.RELEASE_STATE_FAILED, error)
     else:
         history.end(state, error)

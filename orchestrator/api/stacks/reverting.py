@@ -7,6 +7,7 @@ from swarm.specs.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
 
+from orchestrator.api.stacks.contents import service_named
 from orchestrator.controllers.runs import skip_run
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, merge_changes
 from orchestrator.store.states import ON_REQUEST, is_paused
@@ -14,11 +15,12 @@ from orchestrator.store.states import ON_REQUEST, is_paused
 
 def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: Release, now: float) -> list[Change]:
     """The service returns to its earlier revision with its rollback settings, and waits for no other. A job does not run."""
-    old = snapshot.services.by_name(name)
+    old = service_named(snapshot, name)
     (new,) = map(copy_of, snapshot.with_changes(changes).services.named(name))
     if old is not None:
         new.waiting = False
-        new.ClearField("canary")
+        if release.source != RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
+            new.ClearField("canary")
         if new.revision_id != old.revision_id:
             same = [each for each in snapshot.revisions.of_service(old.id) if each.spec.task == new.spec.task]
             if same:
@@ -27,7 +29,7 @@ def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: R
             if release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or new.previous_revision_id == new.revision_id:
                 new.previous_revision_id = ""
         if new.revision_id != old.revision_id or is_paused(old):
-            new.update_status.CopyFrom(_started(release, now))
+            new.update_status.CopyFrom(_started(snapshot, release, now))
         elif old.HasField("update_status"):
             new.update_status.CopyFrom(old.update_status)
     if is_job(new.spec):
@@ -35,8 +37,9 @@ def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: R
     return [] if new == old else merge_changes([*changes, Update(new)])
 
 
-def _started(release: Release, now: float) -> types.UpdateStatus:
+def _started(snapshot: Snapshot, release: Release, now: float) -> types.UpdateStatus:
     message = f"rolling back{ON_REQUEST}"
     if release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
-        message = f"rolling back: release {release.number - 1} of stack {release.stack} failed"
+        failed = snapshot.releases.of_stack(release.stack)[-2]
+        message = f"rolling back: {failed.failed_service or 'a step'} failed in release {failed.number} of its stack"
     return types.UpdateStatus(state=types.UPDATE_STATE_ROLLBACK_STARTED, started_at=timestamp(now), message=message)

@@ -6,7 +6,7 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import NamedTuple
 
-from swarm.errors import AlreadyExists, FailedPrecondition, InUse, NotFound, ResourceExhausted, SwarmError
+from swarm.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
 from swarm.ids import IdSource
 from swarm.names import some_of
 from swarm.specs.routes import route_secrets
@@ -14,9 +14,10 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import TaskSpec
 
-from orchestrator.api.stacks.contents import captured, differences, present_of, stack_of
-from orchestrator.api.stacks.draft import Draft
+from orchestrator.api.stacks.contents import captured, differences, present_of, service_named, stack_of
+from orchestrator.api.stacks.draft import Draft, StillHeld
 from orchestrator.api.stacks.history import Commits, History
+from orchestrator.stacks import checks
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import is_too_large
 from orchestrator.stacks.model import Stack
@@ -69,9 +70,9 @@ def roll_back(snapshot: Snapshot, name: str, number: int, now: float, *, ids: Id
 
 
 def add_rollback(history: History, target: Release, source: stacks.ReleaseSource.ValueType) -> None:
-    snapshot = history.snapshot
+    snapshot, present = history.snapshot, present_of(history.snapshot)
     states = [*(stack_of(snapshot, each) for each in history.releases), captured(snapshot, history.name)]
-    stack, guarded = restored_stack(stack_of(snapshot, target), states, present_of(snapshot))
+    stack, guarded = restored_stack(stack_of(snapshot, target), states, present)
     for spec in stack.services:
         for secret in route_secrets(spec.routes):
             secret.id = ""
@@ -84,6 +85,7 @@ def add_rollback(history: History, target: Release, source: stacks.ReleaseSource
         commit=target.commit,
         pruning=stacks.PRUNING_WHEN_SERVED,
     )
+    release.warnings.extend(checks.warnings(stack, present))
     if guarded:
         release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
     history.add(release, stack)
@@ -98,7 +100,7 @@ def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:
     """A job whose last run failed runs again, also if its spec is the same."""
     stack = deepcopy(stack)
     for spec in stack.services:
-        job = snapshot.services.by_name(spec.name)
+        job = service_named(snapshot, spec.name)
         if job is not None and job.runs and job.runs[-1].failed and not spec.schedule.cron:
             spec.task.force_update += 1
     return stack
@@ -111,7 +113,7 @@ def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: Id
     refuse(planned.refusals, closing)
     draft = Draft(snapshot, copy_of(release), now, ids, is_trial=True)
     try:
-        with suppress(AlreadyExists, InUse):
+        with suppress(StillHeld):
             draft.run(planned.steps)
             return None if planned.pruned else draft
     except SwarmError as error:
@@ -150,6 +152,7 @@ def _previous(history: History) -> Release | None:
         while served and current.source == stacks.RELEASE_SOURCE_ADOPTED and _tasks(current) == _tasks(served[-1]):
             current = served.pop()
         served = [each for each in served if each.number < (current.restores or current.number)]
+    served = [each for each in served if each.contents.services]
     if not served:
         raise FailedPrecondition(f'stack "{history.name}" has no earlier release that served; deploy files that work')
     return served[-1]

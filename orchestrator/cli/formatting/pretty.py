@@ -67,7 +67,9 @@ def _runs(service: types.Service) -> Iterator[str]:
     if service.runs:
         yield "Runs:"
     for run in service.runs:
-        yield field_line(str(run.number), ", ".join(_run(run)), 1)
+        yield field_line(
+            str(run.number), "skipped by a rollback of its stack" if run.skipped else ", ".join(_run(run)), 1
+        )
     if service.schedule_status.HasField("missed"):
         yield field_line("Missed", f"runs planned from {moment(service.schedule_status.missed)} on came too late")
 

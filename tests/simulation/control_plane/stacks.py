@@ -9,6 +9,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.stacks import submission
+from orchestrator.api.stacks.contents import service_named
 from orchestrator.api.stacks.history import Commits, reap
 from orchestrator.api.stacks.progression import advance
 from orchestrator.stacks.model import Stack
@@ -72,7 +73,7 @@ class StackWorld(ReleaseWorld):
 
     def deploy(self, stack: Stack) -> None:
         for spec in stack.services:
-            if stored := self.snapshot.services.by_name(spec.name):
+            if stored := service_named(self.snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))
         wanted = stacks.Release(pruning=stacks.PRUNING_WHEN_SERVED)
         self._write(submission.deploy(self.snapshot, stack, wanted, self.now, ids=self.new_id).commits)

@@ -129,6 +129,23 @@ def test_a_release_never_restores_a_service_that_a_user_removes(world: StackWorl
     assert not any(map(world.snapshot.table, (kinds.STACK, kinds.RELEASE, kinds.RELEASE_FILE)))
 
 
+def test_a_failed_release_does_not_bring_back_a_stack_whose_services_were_removed(world: StackWorld) -> None:
+    for service_id in list(world.snapshot.services.ids()):
+        world.remove_service(service_id)
+    world.release("B", worker="bad")
+    assert world.versions() == {"B"}
+
+
+def test_an_earlier_rollback_does_not_fail_the_next_release(world: StackWorld) -> None:
+    world.release("B", web="crashing")
+    stack = shop("A", worker="other")
+    stack.services[1].mode.replicated.replicas = 9
+    stack.services[2].depends_on.add(service="shop_web")
+    world.deploy(stack)
+    world.finish()
+    assert len(world.task_ids("web")) == 9
+
+
 def test_a_first_release_that_fails_stays_for_inspection() -> None:
     world = StackWorld(1)
     world.release("A", worker="bad")

@@ -70,7 +70,7 @@ def test_every_field_that_sounds_sensitive_was_considered() -> None:
     }
     hidden = {
         "CertificateAuthorityState.private_key_pem", "Cluster.unlock_key", "Notifications.url", "LocalContainerSpec.document",
-        "TaskProcess.command", "SiteKeys.acme_key_pem", "SiteKeys.ca_key_pem",
+        "TaskProcess.command", "SiteKeys.acme_key_pem", "SiteKeys.ca_key_pem", "LoginSpec.password",
     }  # fmt: skip
     public = {
         "BackupPlan.secret", "BackupStatus.secret_id", "AcmeSpec.dns_secret",  # which secret, not its data
@@ -86,7 +86,11 @@ def test_every_field_that_sounds_sensitive_was_considered() -> None:
 def requests_of(method: str) -> list[bytes]:
     """Requests for the planted objects. Those that could change something are empty."""
     kind = message_factory.GetMessageClass(METHODS[method].input_type)
-    wanted = {"reference": NAME, "references": [NAME], "processes": True} if method in FOR_VIEWERS else {}
+    wanted = (
+        {"reference": NAME, "references": [NAME], "processes": True, "stack": NAME, "number": 1}
+        if method in FOR_VIEWERS
+        else {}
+    )
     fields = {name: value for name, value in wanted.items() if name in kind.DESCRIPTOR.fields_by_name}
     variants = [{"kind": name} for row, name in ALLOWED_KINDS if row == method] or [{}]
     return [kind(**fields, **variant).SerializeToString() for variant in variants]

@@ -27,6 +27,7 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import inside_pb2 as inside
+from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
@@ -176,7 +177,12 @@ async def _plant(api: Api) -> None:
     service = (await api.service.CreateService(control.CreateServiceRequest(spec=spec, login=login), CONTEXT)).service
     task = types.Task(id=NAME, service_id=service.id, revision_id=service.revision_id, service_name=NAME, slot=1)
     task.node_id, task.desired_state, task.status.state = "m1", types.TASK_STATE_RUNNING, types.TASK_STATE_RUNNING
-    await api.transactions.commit([Create(task)])
+    release = stacks.Release(id="r1", stack=NAME, number=1, state=stacks.RELEASE_STATE_PENDING)
+    release.logins.add(service=NAME, login=login)
+    release.contents.services.append(spec)
+    release.contents.secrets.add(file_id="f1")
+    file = stacks.ReleaseFile(id="f1", stack=NAME, data=hidden.data)
+    await api.transactions.commit([Create(task), Create(release), Create(file)])
 
 
 @asynccontextmanager
