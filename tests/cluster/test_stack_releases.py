@@ -52,6 +52,7 @@ def test_a_stack_returns_to_the_release_that_served(tmp_path: Path) -> None:
 
         failed = lab.run(*deploy("C", works=False), timeout=300)
         assert failed.returncode == 7 and "runs release 2 again" in failed.stderr, failed.stderr
+        assert failed.stderr.count("| no module") == 1, failed.stderr
         lab.swarmctl("service", "rollback", "shop_web")
         assert seen() == "BB" + "ABC"
 

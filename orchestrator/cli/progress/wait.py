@@ -57,10 +57,12 @@ def wait(
     timeout: float | None = None,
     timeouts: Timeouts | None = None,
     canary: bool = False,
+    explains: bool = True,
     known: control.ServiceProgress | None = None,
 ) -> None:
     """Waits until a change of a service has finished. `service` is the service after the change. With `canary`, it
-    waits for the tasks of the service's canary. `known`: its outcome, if the caller has that already.
+    waits for the tasks of the service's canary. `known`: its outcome, if the caller has that already. `explains`: show
+    the last lines of a failed task.
 
     Raises NotConverged if the change failed, or after `timeout` seconds. Returns with a note on Ctrl-C.
     """
@@ -68,7 +70,7 @@ def wait(
     shown = display(quiet)
 
     def explain() -> None:
-        if not quiet and tracker.latest.tasks:
+        if explains and not quiet and tracker.latest.tasks:
             last_lines.of_failure(managers, name, service.meta.version)
 
     try:

@@ -15,6 +15,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
+from orchestrator.cli.progress import last_lines
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.client.failover import Outage
@@ -75,13 +76,15 @@ class Follower:
         known = next((each for each in self._begun.converged if each.summary.service.id == entry.id), None)
         left = self._deadline.left(f"service {entry.name}")
         try:
-            progress.wait(self._managers, service, quiet=self._flags.quiet, timeout=left, known=known)
+            progress.wait(self._managers, service, quiet=self._flags.quiet, timeout=left, known=known, explains=False)
         except (DeadlineExceeded, NotFound) as error:
             self._watch(lambda _: True, None)
             if not self._is_replaced():  # else this service may only have followed the one that failed
                 self._print_error(entry.name, error)
 
     def _print_error(self, service: str, error: SwarmError) -> None:
+        if service and not self._flags.quiet:
+            last_lines.of_failure(self._managers, service, self._release.meta.created_index)
         output.note(f"Error: {error}")
         self._errors[service] = error
 
