@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import contextlib
 import os
+import select
 import signal
 import socket
 
 from swarm.host import attaching
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import MAX_CONTENT, Frame
+
+STOP_TIMEOUT = 10.0  # seconds from SIGTERM to SIGKILL for a container whose client has gone
 
 
 class Attached:
@@ -87,3 +90,18 @@ class Attached:
         if self._process is not None and number != signal.SIGHUP:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 signal.pidfd_send_signal(self._process, signal.Signals(number))
+
+
+class Owned(Attached):
+    """A container that runs only for this client. It waits for a slow client, and stops when the client has gone."""
+
+    outlives_holder = False
+    stall_timeout = float("inf")
+
+    def signal(self, number: int) -> None:
+        if number != signal.SIGHUP:
+            super().signal(number)
+        elif self._process is not None:
+            super().signal(signal.SIGTERM)
+            if not select.select([self._process], (), (), STOP_TIMEOUT)[0]:
+                super().signal(signal.SIGKILL)

@@ -33,7 +33,7 @@ from collections import deque
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import MAX_CONTENT, BrokenConversation, Conversation, Frame
 
-from agent.exec.attached import Attached
+from agent.exec.attached import Attached, Owned
 from agent.exec.orders import LISTENER, MONITOR, Orders
 
 RECONNECT_TIMEOUT = 60.0  # seconds without a connection after which the command gets SIGHUP
@@ -286,7 +286,8 @@ def start(orders: Orders) -> Command | Attached:
     if orders.control:
         os.set_inheritable(MONITOR, False)
         monitor = socket.socket(fileno=MONITOR)
-        made = Attached(monitor, orders.control, orders.first_process, stdin=orders.stdin, terminal=orders.terminal)
+        kind = Owned if orders.owns_container else Attached
+        made = kind(monitor, orders.control, orders.first_process, stdin=orders.stdin, terminal=orders.terminal)
         made.resize(orders.rows, orders.columns)
         return made
     if not orders.in_container:
@@ -358,6 +359,8 @@ def _await_runtime(runtime: int, orders: Orders, stderr: int) -> int:
         os.killpg(runtime, signal.SIGKILL)
     os.close(ended)
     _, status = os.waitpid(runtime, 0)
+    with contextlib.suppress(OSError):
+        os.unlink(orders.process)  # noqa: PTH108 – it may have secret variables
     if status != 0:
         from agent.host.processes import kill_descendants  # slow to import
 

@@ -20,6 +20,7 @@ class Orders(NamedTuple):
     columns: int = 80
     control: str = ""  # see `Attached`, which there is instead of a command if this is set
     first_process: int = 0
+    owns_container: bool = False  # see `Owned`
 
     @property
     def socket(self) -> str:

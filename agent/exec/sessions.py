@@ -69,10 +69,11 @@ class Sessions:
         first_process: int,
         stdin: bool,
         terminal: Terminal | None,
+        owns_container: bool = False,
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Makes a session of a connection with a container's monitor. Raises what `begin` raises."""
         orders = self._orders(session_id, stdin, terminal)
-        orders = orders._replace(control=str(control), first_process=first_process)
+        orders = orders._replace(control=str(control), first_process=first_process, owns_container=owns_container)
         return await self._start_session(orders, monitor)
 
     def _orders(self, session_id: str, stdin: bool, terminal: Terminal | None) -> Orders:

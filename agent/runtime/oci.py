@@ -48,6 +48,7 @@ from agent.runtime.interface import (
 from agent.runtime.monitor import MonitorFiles
 from agent.runtime.observation import KILLED, MONITOR_LOST, Observation, no_container
 from agent.runtime.release import made_by_crun, release
+from agent.runtime.secret_variables import SecretVariables
 from agent.runtime.spec.access import Peer, grant_all, peers_of, updated_limits, with_access
 from agent.runtime.spec.compiled_filters import CompiledFilters
 from agent.runtime.spec.document import HostFacts, Specification, exec_process, specification
@@ -99,7 +100,8 @@ class OciRuntime(Observation):
         words, spec = self._prepare(settings, files)
         try:
             place = partial(_place_monitor, self._parent(settings.id))
-            await monitor.start(words, files, place, self._group(settings.id))
+            with self._secret_variables(settings.id).revealed(files.configuration, self._runtime_state(settings.id)):
+                await monitor.start(words, files, place, self._group(settings.id))
         except BaseException as error:
             # BaseException includes cancellation, which must not leave a half-created container behind either.
             await asyncio.shield(self.delete(settings.id))
@@ -108,6 +110,9 @@ class OciRuntime(Observation):
             raise
         self._filters.learn(spec.document, self._runtime_state(settings.id))
         return spec.warnings
+
+    def _secret_variables(self, container_id: str) -> SecretVariables:
+        return SecretVariables(self._directories.files / container_id)
 
     def notices(self, settings: ContainerSettings) -> tuple[str, ...]:
         """See `Runtime`."""
@@ -133,6 +138,7 @@ class OciRuntime(Observation):
         try:
             for directory in (files.bundle, files.run, settings.log_path.parent):
                 directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+            files.configuration.unlink(missing_ok=True)  # a power cut may leave the link of `SecretVariables`
             files.configuration.write_text(json.dumps(self._filters.added_to(spec.document)))
             if rotation.limit:
                 rotation.save(files.rotation)
@@ -318,17 +324,19 @@ class OciRuntime(Observation):
         return Streams(files.socket, files.control)
 
     async def exec(self, container_id: str, arguments: tuple[str, ...], *, timeout: float) -> ExecResult:
-        """Runs a command as the container's user in its environment.
+        """Runs a command as the container's user in its environment. The output shows no secret variables.
 
         Raises NotFound (no such container, or no such command in it) or FailedPrecondition (not running). After
         `timeout` seconds it kills the command and raises DeadlineExceeded.
         """
-        return await execute(
+        done = await execute(
             self.program(container_id, ExecSettings(arguments)),
             belongs=lambda pid: processes.in_group(pid, self._group(container_id)),
             timeout=timeout,
             pid_file=new_pid_file(self._files(container_id).run),
         )
+        output = self._secret_variables(container_id).masked(done.output.decode(errors="surrogateescape"))
+        return replace(done, output=output.encode(errors="surrogateescape"))
 
     def program(self, container_id: str, settings: ExecSettings) -> Program:
         """See `Runtime`.
@@ -339,7 +347,7 @@ class OciRuntime(Observation):
         self._check_running(container_id)
         document = json.loads(self._files(container_id).configuration.read_text())
         who = identity(Path(document["root"]["path"]), settings.user) if settings.user else None
-        process = exec_process(document["process"], settings, who)
+        process = exec_process(self._secret_variables(container_id).added_to(document["process"]), settings, who)
         if settings.privileged:
             grant_all(process, self._programs()[2])
         return Program(self._runtime_of(container_id), process, container_id)

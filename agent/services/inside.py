@@ -19,8 +19,9 @@ from agent.containers.engine import Engine
 from agent.exec.files import ProcessView, copier
 from agent.exec.sessions import Sessions, no_session
 from agent.node.host_usage import host_usage
-from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Terminal, own_program
+from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Streams, Terminal, own_program
 from agent.standalone.controller import StandaloneController
+from agent.tasks.worker import TaskWorker
 from agent.volumes.replication.freezing import Freezer
 
 CHUNK_BYTES = 256 << 10
@@ -34,7 +35,7 @@ class InsideService(NodeInsideServicer):
         self._freezer = freezer
 
     def _standalone(self, container_id: str) -> StandaloneController | None:
-        """Only a standalone container takes input, starts on request, and has files while it does not run."""
+        """Only a standalone container takes input from any client, and has files while it does not run."""
         container = self._engine.get(container_id)
         controller = self._engine.controller(container) if container is not None else None
         return controller if isinstance(controller, StandaloneController) else None
@@ -69,6 +70,8 @@ class InsideService(NodeInsideServicer):
         terminal = Terminal(size.rows or 24, size.columns or 80) if opening.HasField("terminal") else None
         if opening.HasField("attach") and (controller := self._standalone(opening.reference)):
             return await self._attach(controller, opening, terminal)
+        if opening.attach.start:
+            return await self._start_one_off(opening, terminal)
         program = await self._program(opening, has_terminal=terminal is not None)
         return await self._sessions.begin(opening.session_id, program, stdin=opening.stdin, terminal=terminal)
 
@@ -76,8 +79,6 @@ class InsideService(NodeInsideServicer):
         self, controller: StandaloneController, opening: inside.Opening, terminal: Terminal | None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connects to the container's own command, and starts it if that is wanted. Raises SwarmError."""
-        from swarm.host import attaching
-
         if not opening.attach.start:
             controller.check_running()
         with controller.clients.attach() as client:
@@ -89,22 +90,39 @@ class InsideService(NodeInsideServicer):
                 if not client.streams.done():
                     await starting
                     raise FailedPrecondition(f"another client started container {controller.record.name}; attach to it")
-                streams = client.streams.result()
-                state = await self._runtime.state(controller.id)
-                with await attaching.open_socket(streams.socket) as monitor:
-                    session = await self._sessions.attend(
-                        opening.session_id,
-                        monitor,
-                        streams.control,
-                        first_process=state.pid if state is not None else 0,
-                        stdin=opening.stdin and controller.record.spec.stdin,
-                        terminal=terminal,
-                    )
+                stdin = opening.stdin and controller.record.spec.stdin
+                session = await self._attend(opening, client.streams.result(), terminal, stdin=stdin)
                 client.connected.set()
                 await starting
             finally:
                 await cancelled(starting)
         return session
+
+    async def _start_one_off(
+        self, opening: inside.Opening, terminal: Terminal | None
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        container = self._engine.get(opening.reference)
+        if container is None or not isinstance(worker := self._engine.controller(container), TaskWorker):
+            raise NotFound(f"there is no container {opening.reference} on this node")
+        with worker.client.attaching():
+            return await self._attend(opening, container.streams(), terminal, stdin=opening.stdin, owns=True)
+
+    async def _attend(
+        self, opening: inside.Opening, streams: Streams, terminal: Terminal | None, *, stdin: bool, owns: bool = False
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        from swarm.host import attaching
+
+        state = await self._runtime.state(opening.reference)
+        with await attaching.open_socket(streams.socket) as monitor:
+            return await self._sessions.attend(
+                opening.session_id,
+                monitor,
+                streams.control,
+                first_process=state.pid if state is not None else 0,
+                stdin=stdin,
+                terminal=terminal,
+                owns_container=owns,
+            )
 
     async def _program(self, opening: inside.Opening, *, has_terminal: bool) -> Program:
         """Returns the program for the session. Raises NotFound or FailedPrecondition if the task does not run here."""

@@ -69,6 +69,7 @@ class PrepareProgress:
 
     message: str
     delay: str = ""
+    urgent: bool = False  # see `Report`
 
 
 @dataclass(frozen=True)

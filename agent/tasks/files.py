@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 from swarm.errors import InternalError, InvalidArgument, ResourceExhausted, is_disk_full
@@ -17,9 +18,11 @@ from swarm.specs.templates import Values, expanded_file
 from swarm.v1 import types_pb2 as types
 
 from agent.host import mounting
+from agent.runtime.secret_variables import SecretVariables
 from agent.session.objects import NamedObjects
 
 TIMEOUT = 20.0  # seconds to wait for the content from the managers
+MAX_VALUE = 120 << 10  # bytes; Linux allows 128 KiB for a variable with its name
 
 
 def open_store(directory: Path) -> None:
@@ -34,13 +37,17 @@ def open_store(directory: Path) -> None:
 
 async def provide(directory: Path, container: types.ContainerSpec, values: Values, objects: NamedObjects) -> None:
     """Writes the files into `directory`, named 0, 1, 2 … in the order of `files_of`. Raises Unavailable if the
-    content did not arrive, InvalidArgument for a bad placeholder, or ResourceExhausted."""
-    contents = await _contents(container, values, objects)
-    if contents:
-        await asyncio.to_thread(_write, directory, contents, [reference for _, reference in files_of(container)])
+    content did not arrive, InvalidArgument for a bad placeholder or variable, or ResourceExhausted."""
+    contents, variables = await _contents(container, values, objects)
+    if contents or variables:
+        references = [reference for _, reference in files_of(container)]
+        await asyncio.to_thread(_write, directory, contents, references, variables)
 
 
-async def _contents(container: types.ContainerSpec, values: Values, objects: NamedObjects) -> list[bytes]:
+async def _contents(
+    container: types.ContainerSpec, values: Values, objects: NamedObjects
+) -> tuple[list[bytes], dict[str, str]]:
+    """The contents of the files, and the values of the secret variables."""
     secrets = [(await objects.get(types.Secret, used.id, TIMEOUT)).spec for used in container.secrets]
     configs = [(await objects.get(types.Config, used.id, TIMEOUT)).spec for used in container.configs]
     environment = dict(entry.partition("=")[::2] for entry in container.env)
@@ -55,9 +62,25 @@ async def _contents(container: types.ContainerSpec, values: Values, objects: Nam
             )
         return raw[kind][name]
 
-    return [
-        expanded_file(spec.data, values, call) if spec.template_driver else spec.data for spec in (*secrets, *configs)
-    ]
+    def content(spec: types.FileSpec) -> bytes:
+        return expanded_file(spec.data, values, call) if spec.template_driver else spec.data
+
+    variables = {}
+    for used in container.secret_variables:
+        secret = await objects.get(types.Secret, used.id, TIMEOUT)
+        variables[used.target] = environment[used.target] = _value(used, content(secret.spec))
+    return [content(spec) for spec in (*secrets, *configs)], variables
+
+
+def _value(variable: types.FileReference, content: bytes) -> str:
+    """Drops line breaks at the end, as `$(cat FILE)` does. Raises InvalidArgument, which shows none of the content."""
+    if b"\0" not in content and len(content) <= MAX_VALUE:
+        with suppress(UnicodeDecodeError):
+            return content.decode().rstrip("\r\n")
+    raise InvalidArgument(
+        f'secret "{variable.name}" cannot be the variable {variable.target}: it is not text of at most '
+        f"{MAX_VALUE >> 10} KiB; use it as a file"
+    )
 
 
 def _by_target(references: Iterable[types.FileReference], specs: Iterable[types.FileSpec]) -> dict[str, bytes]:
@@ -65,9 +88,13 @@ def _by_target(references: Iterable[types.FileReference], specs: Iterable[types.
     return {used.target or used.name: spec.data for used, spec in zip(references, specs, strict=True)}
 
 
-def _write(directory: Path, contents: list[bytes], references: list[types.FileReference]) -> None:
+def _write(
+    directory: Path, contents: list[bytes], references: list[types.FileReference], variables: dict[str, str]
+) -> None:
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        if variables:
+            SecretVariables(directory).save(variables)
         for number, (content, reference) in enumerate(zip(contents, references, strict=True)):
             path = directory / str(number)
             path.unlink(missing_ok=True)

@@ -120,7 +120,8 @@ class TaskLaunch(Launch):
             "swarm.node": task.node_id,
         }
         environment = (*common.environment, *devices.environment(task.resources))
-        return replace(common, environment=environment, labels=common.labels | labels)
+        stdin = self.spec.one_off.stdin
+        return replace(common, environment=environment, labels=common.labels | labels, stdin=stdin, stdin_once=stdin)
 
     async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
         """Also applies what the managers know: the declaration, and the current generation."""

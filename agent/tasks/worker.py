@@ -18,7 +18,7 @@ from typing import Protocol
 
 from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
-from swarm.names import STACK_LABEL, task_name
+from swarm.names import AWAITS_CLIENT, STACK_LABEL, task_name
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import Backoff
 from swarm.specs.networks import partner_of
@@ -35,12 +35,14 @@ from agent.host.disk import disk_error
 from agent.host.layout import Owner
 from agent.runtime.interface import ContainerState
 from agent.runtime.observation import KILLED
+from agent.runtime.secret_variables import SecretVariables
 from agent.session.mirror import Mirror
 from agent.tasks import events, sidecars
 from agent.tasks.events import Command, Event
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop
+from agent.tasks.one_off import AwaitedClient
 from agent.tasks.records import TaskRecord, next_status
 from agent.volumes import guard
 
@@ -73,6 +75,7 @@ class TaskWorker:
         self.machine = TaskMachine()
         self.container = host.engine.add(task_id, Owner.TASK, self, self._placeholders)
         self.is_assigned = True
+        self.client = AwaitedClient()  # of a one-off task
         self.finished = asyncio.Event()  # the task has a final state, and has released its volumes
         self._networks: dict[str, types.Network] = {}
         self._stops_with_host = False
@@ -225,6 +228,9 @@ class TaskWorker:
             partial(self._others.partner, self.task),
         )
         await self.container.create(launch)
+        if launch.spec.HasField("one_off"):
+            self._post(events.PrepareProgress(AWAITS_CLIENT, urgent=True))
+            await self.client.wait()
         container, image = launch.spec.container, launch.image
         check = settings.health_check(container, image.config)
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
@@ -252,7 +258,8 @@ class TaskWorker:
 
     async def _last_line(self) -> str:
         try:
-            return await self._host.last_line(self.container.log_path)
+            line = await self._host.last_line(self.container.log_path)
+            return SecretVariables(self._backends.directories.files / self.task_id).masked(line)
         except OSError as error:  # report the exit code without it
             log.warning("task %s: its last output cannot be read: %s", self.task_id, error)
             return ""

@@ -78,6 +78,8 @@ GROUPS: dict[str, Group] = {
             "diff": Entry(".service.revisions:diff", "Show what differs between two revisions"),
             "stop": Entry(".service.scale:stop", "Stop the tasks of services, which can be started again"),
             "start": Entry(".service.scale:start", "Start services that were stopped"),
+            "restart": Entry(".service.scale:restart", "Replace the tasks of services"),
+            "run": Entry(".service.run:run", "Run a one-off command with a service's settings", REST_IS_COMMAND),
             "rebalance": Entry(".service.rebalance:rebalance", "Move tasks from crowded nodes to emptier ones"),
             "move": Entry(".service.move:move", "Move a service to another node, with its volumes"),
             "logs": Entry(".service.logs:logs", "Show the logs of a service or a task"),

@@ -50,6 +50,7 @@ from orchestrator.controllers.dependencies import describe, unmet_dependency
 from orchestrator.controllers.modes import Mode, mode_of
 from orchestrator.controllers.pace import awaits_verdict, monitor_period, outlived_at
 from orchestrator.controllers.restarts import exited_by_itself, failures_up_to, restart_at
+from orchestrator.controllers.runs import has_timed_out
 from orchestrator.controllers.service_view import ServiceState, Slot
 from orchestrator.controllers.slots import policy_of
 from orchestrator.controllers.stall_reason import remark_on, stall_reason
@@ -297,6 +298,8 @@ def _tasks(count: int) -> str:
 
 def _failure(state: ServiceState, progress: RolloutProgress) -> str:
     """Why the change has failed. Empty if it may still succeed."""
+    if has_timed_out(state) and not state.service.stopped:
+        return "its run exceeded the job's timeout and was stopped"
     restarting = [
         task for task in progress.pending if exited_by_itself(task) and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW
     ]

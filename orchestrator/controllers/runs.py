@@ -10,6 +10,8 @@ happens if an earlier run has not ended:
 * allow: the runs run concurrently.
 * replace: the new run stops the earlier ones. If several runs are late, only the latest starts.
 
+A run that exceeds the job's timeout gets no new tasks. It ends when its tasks have stopped, so runs do not overlap.
+
 The desired state of a job's tasks is RUNNING, not COMPLETE as in Docker. So agents need no special case for jobs.
 """
 
@@ -30,7 +32,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.controllers.service_view import ServiceState
 from orchestrator.controllers.updates import end_rollback
-from orchestrator.store import Snapshot, copy_of
+from orchestrator.store import Snapshot, copy_of, earliest
 
 MAX_CONCURRENT_RUNS = 20  # keeps a job that never ends from filling the cluster
 
@@ -95,8 +97,12 @@ def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) 
     service = copy_of(state.service)
     for run in open_runs(service):
         if run.number not in ended:
+            if run.HasField("ended_at") and seconds_of(service.spec.job_timeout):
+                run.started_at.CopyFrom(timestamp(state.now))  # further replicas or nodes get the whole time
             run.ClearField("ended_at")
             run.ClearField("failed")
+            if (deadline := _deadline(service, run)) is not None and deadline <= state.now:
+                run.timed_out = True
             continue
         run.failed = not ended[run.number]
         if not run.HasField("ended_at"):
@@ -111,7 +117,18 @@ def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) 
     over = [run for run in service.runs if run.HasField("ended_at") and run.number != service.runs[-1].number]
     for run in over[: max(0, len(over) + 1 - keep)]:
         service.runs.remove(run)
-    return Runs(service, wake_at)
+    return Runs(service, earliest([wake_at, *(_deadline(service, run) for run in service.runs)]))
+
+
+def _deadline(service: Service, run: JobRun) -> float | None:
+    timeout = seconds_of(service.spec.job_timeout)
+    return seconds_of(run.started_at) + timeout if timeout and not (run.timed_out or run.HasField("ended_at")) else None
+
+
+def has_timed_out(state: ServiceState) -> bool:
+    """Whether the timeout has failed the run that users requested last."""
+    last = last_run(state.service)
+    return last is not None and last.timed_out and last.failed and not is_run_requested(state)
 
 
 def _start(now: float, service: Service, planned: float | None, *, replaces: bool) -> None:

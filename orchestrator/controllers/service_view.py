@@ -16,6 +16,7 @@ from functools import cached_property
 from swarm.clock import timestamp
 from swarm.specs.modes import MAX_REPLICAS, is_job
 from swarm.specs.ports import port_key
+from swarm.specs.secret_variables import secrets_of
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -247,10 +248,10 @@ def _without_new_declarations(after: TaskSpec, before: TaskSpec) -> TaskSpec:
 def _to_compare(revision: ServiceRevision) -> TaskSpec:
     """The task spec. For a job without the versions of secrets, because a new password must not repeat what is done."""
     spec = revision.spec
-    if not spec.task.container.secrets or not is_job(spec):
+    if not is_job(spec) or not secrets_of(spec.task.container):
         return spec.task
     task = deepcopy(spec.task)
-    for secret in task.container.secrets:
+    for secret in secrets_of(task.container):
         secret.ClearField("id")
     return task
 

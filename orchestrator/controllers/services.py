@@ -12,6 +12,7 @@ from orchestrator.controllers.dependencies import unmet_dependency
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.modes.stopped import starts_at, with_stopped
+from orchestrator.controllers.one_offs import abandoned_at
 from orchestrator.controllers.pace import HandoverLimiter
 from orchestrator.controllers.reaper import reap_service
 from orchestrator.controllers.service_view import ServiceView
@@ -37,9 +38,13 @@ def reconcile_service(
     reaped = reap_service(snapshot, service_id, keys)
     if service is None or service.removing or revision is None:
         return reaped
+    if (remove_at := abandoned_at(snapshot, service)) is not None and remove_at <= now:
+        removed = copy_of(service)
+        removed.removing = True
+        return Decision((Update(removed),))
     view = ServiceView(snapshot, service, revision, now, new_id, budget, keys, agenda.idle, room, agenda.first_awake())
     decision = _reconcile(view, agenda)
-    return Decision(decision.changes + reaped.changes, decision.wake_at)
+    return Decision(decision.changes + reaped.changes, earliest([decision.wake_at, remove_at]))
 
 
 def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:

@@ -315,6 +315,8 @@ def changed_limits(spec: containers.LocalContainerSpec, given: Given) -> contain
 def _apply(spec: Any, chosen: Iterable[Setting], given: Given, around: SettingContext) -> None:
     for setting in chosen:
         setting.apply(spec, given, around)
+    for variable in spec.task.container.secret_variables:
+        raise InvalidArgument(f"--env {variable.target}: only services can use secrets; try `swarmctl service run`")
     for setting in chosen:
         try:
             setting.check(spec)

@@ -16,6 +16,7 @@ from swarm.specs.constraints import check_key
 from swarm.specs.modes import mode_name
 from swarm.specs.ports import port_key
 from swarm.specs.routes import route_labels, route_secrets, take_labels
+from swarm.specs.secret_variables import bind_secrets
 from swarm.specs.setting import value_at
 from swarm.v1 import types_pb2 as types
 
@@ -83,6 +84,7 @@ def read_spec(document: Loose) -> types.ServiceSpec:
         rest.pop(key)
     refuse_unknown(rest)
     take_labels(spec)
+    bind_secrets(spec.task.container, spec.task.container.env)
     return spec
 
 

@@ -34,7 +34,7 @@ def service_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """`now` is the wall-clock time."""
     counts = TaskCounts(snapshot)
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
-        if not service.removing:
+        if not service.removing and not service.spec.task.HasField("one_off"):
             yield from _service(snapshot, counts, service, now)
             if service.stopped:
                 yield _stopped(service)
@@ -76,7 +76,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             severity=severity,
         )
     elif (run := _last_ended(service)) is not None and run.failed:
-        reason = counts.problem(service)
+        reason = "it exceeded the job's timeout" if run.timed_out else counts.problem(service)
         yield finding(
             "service",
             name,

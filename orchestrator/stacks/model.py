@@ -53,6 +53,7 @@ class Stack:
     configs: list[types.FileSpec] = field(default_factory=list)
     services: list[types.ServiceSpec] = field(default_factory=list)  # each after those that it depends on
     external: list[tuple[Kind, str]] = field(default_factory=list)
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)  # of .env and the shell; diffs hide them
 
     def specs(self, kind: Kind) -> Sequence[Any]:
         specs: Sequence[Any] = getattr(self, f"{kind}s")

@@ -17,6 +17,7 @@ from swarm.specs.ports import PortKey
 from swarm.specs.route_conflicts import RouteConflict, route_conflicts
 from swarm.specs.route_guards import Prefix
 from swarm.specs.routes import needs_default_port, route_secrets, without_routes
+from swarm.specs.secret_variables import secrets_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 
@@ -323,7 +324,7 @@ def _with_ids(spec: types.ServiceSpec, ids: Mapping[tuple[Kind, str], str]) -> t
     for mount in container.mounts:
         if mount.type == types.MOUNT_TYPE_VOLUME and ("volume", mount.source) in ids:
             mount.declared.id, mount.declared.name = ids["volume", mount.source], mount.source
-    for secret in container.secrets:
+    for secret in secrets_of(container):
         secret.id = ids.get(("secret", secret.name), "")
     for named in route_secrets(spec.routes):
         named.id = ids.get(("secret", named.name), "")

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, Protocol
 
 from swarm.specs.routes import route_secrets
+from swarm.specs.secret_variables import secrets_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Release, ReleaseFile, Stack
@@ -96,7 +97,7 @@ SECRET = declare(
         rules.check_version,
         hidden=("spec.data",),
         versioned=("spec.data", "spec.template_driver"),
-        named_by=lambda task: task.container.secrets,
+        named_by=lambda task: secrets_of(task.container),
         on_disk=False,
     )
 )

@@ -155,6 +155,7 @@ ELSEWHERE = {
     "schedule-time-zone": "tests/unit/swarm/specs/test_schedules.py::test_the_next_firings",
     "schedule-concurrency": f"{_JOBS}::test_each_planned_time_leads_to_one_run",
     "schedule-catch-up": f"{_JOBS}::test_after_a_pause_late_runs_are_caught_up_within_the_window",
+    "job-timeout": f"{_JOBS}::test_a_run_that_exceeds_its_timeout_fails",
     "image": f"{_SCENARIOS}::test_a_healthy_rolling_update_never_falls_below_its_promise",
     "constraint-add": f"{_SPECS}::test_each_flag_of_update_changes_its_own_words",
     "constraint-rm": f"{_SPECS}::test_each_flag_of_update_changes_its_own_words",

@@ -74,7 +74,7 @@ class InsideService(InsideServicer):
     ) -> AsyncIterator[inside.ConnectResponse]:
         first = await first_request(requests)
         opening = first.opening
-        task = await self._task(opening.reference, ended=opening.resume)
+        task = await self._task(opening.reference, any_state=opening.resume or opening.attach.start)
         node = self.store.snapshot().nodes.get(task.node_id)
         if node is None:
             raise NotFound(f"the node of task {name_of_task(task)} was removed")
@@ -144,10 +144,10 @@ class InsideService(InsideServicer):
             host.node_id = node_id
         return response
 
-    async def _task(self, reference: str, *, ended: bool = False) -> types_pb2.Task:
-        """The task that a reference means. If `ended` is set, it may have ended."""
+    async def _task(self, reference: str, *, any_state: bool = False) -> types_pb2.Task:
+        """The task that a reference means. If `any_state` is set, it need not run."""
         try:
-            return running_task(self.store.snapshot(), reference, ended=ended)
+            return running_task(self.store.snapshot(), reference, any_state=any_state)
         except (NotFound, FailedPrecondition):
             # This manager's replica may be outdated.
             if self.consensus.leadership().is_leader:
@@ -156,19 +156,19 @@ class InsideService(InsideServicer):
                 raise Unavailable(
                     f'this manager has no leader and knows no running task "{reference}"; try again later'
                 ) from None
-            return running_task(self.store.snapshot(), reference, ended=ended)
+            return running_task(self.store.snapshot(), reference, any_state=any_state)
 
 
-def running_task(snapshot: Snapshot, reference: str, *, ended: bool = False) -> types_pb2.Task:
+def running_task(snapshot: Snapshot, reference: str, *, any_state: bool = False) -> types_pb2.Task:
     """The task with this name or id, or a running task of the service with this name.
 
     Of a service's tasks on nodes that are up, it prefers those that serve, and then the lowest slot.
 
-    If `ended` is set, the named task may have ended. Raises NotFound, InvalidArgument (ambiguous), FailedPrecondition (not
+    If `any_state` is set, the named task need not run. Raises NotFound, InvalidArgument (ambiguous), FailedPrecondition (not
     running)."""
     found = find_service_or_task(snapshot, reference)
     if isinstance(found, types_pb2.Task):
-        if ended or _runs(found):
+        if any_state or _runs(found):
             return found
         state = types_pb2.TaskState.Name(found.status.state).removeprefix("TASK_STATE_").lower()
         raise FailedPrecondition(f"task {name_of_task(found)} does not run: it is {state}")

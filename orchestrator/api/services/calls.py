@@ -31,6 +31,7 @@ from orchestrator.api.services.canaries import as_promoted, canary_warnings, wit
 from orchestrator.api.services.guard_warnings import guard_warnings
 from orchestrator.api.services.image_ports import set_image_ports
 from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image
+from orchestrator.api.services.one_offs import create_one_off
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.api.services.routes import check_proxy_ports, check_routes, check_secrets, release_routes
 from orchestrator.api.stacks.checks import check_stack
@@ -129,6 +130,15 @@ class ServiceCalls(Calls):
         service = require_written(await self._write_spec(request, decide))
         warnings += guard_warnings(snapshot, types_pb2.Service(), service)
         return control_pb2.CreateServiceResponse(service=service, warnings=warnings)
+
+    async def CreateOneOff(
+        self, request: control_pb2.CreateOneOffRequest, context: Context
+    ) -> control_pb2.CreateServiceResponse:
+        request.one_off.SetInParent()
+        check_managers(request, self.forwarder.level())
+        decide = partial(create_one_off, request=request, ids=self.ids)
+        written = await self._write(types_pb2.Service, request.request_id, decide)
+        return control_pb2.CreateServiceResponse(service=require_written(written))
 
     async def ListServices(
         self, request: control_pb2.ListRequest, context: Context

@@ -21,6 +21,7 @@ from swarm.names import (
 )
 from swarm.specs.modes import mode_name, replicas_of, set_replicas
 from swarm.specs.ports import PortKey, port_key
+from swarm.specs.secret_variables import bind_secrets
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, stacks_pb2, types_pb2
 
@@ -65,6 +66,10 @@ def update_service(
     """Expects a valid `spec`. Raises Conflict (the service changed since it was read), FailedPrecondition (it is being
     removed), InvalidArgument (name or mode changed), AlreadyExists (port), NotFound (network)."""
     check_updatable(service, version)
+    if service.spec.task.HasField("one_off"):
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" is a command of `service run`; wait for it, or remove it'
+        )
     if spec.name != service.spec.name:
         raise InvalidArgument(f'name: service "{service.spec.name}" cannot be renamed to "{spec.name}"; create another')
     if mode_name(spec) != mode_name(service.spec):
@@ -358,6 +363,13 @@ def with_object_ids(snapshot: Snapshot, spec: types_pb2.ServiceSpec) -> types_pb
         seen.add(network.id)
         attachment.network = network.id
     name_declared(snapshot, stored.task.container)
+    bind_secrets(stored.task.container)  # older clients change `env` alone
+    for variable in stored.task.container.secret_variables:
+        if snapshot.table(kinds.SECRET).by_name(variable.name) is None:
+            raise NotFound(
+                f'service "{spec.name}": secret "{variable.name[:80]}" of the variable {variable.target} was not found; '
+                "create it with `swarmctl secret create`"
+            )
     for kind, reference in kinds.references(stored.task):
         found = find(snapshot, kind, reference.id or reference.name)
         reference.id, reference.name = found.id, found.spec.name

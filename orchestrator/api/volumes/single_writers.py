@@ -14,10 +14,19 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Snapshot
+from orchestrator.store.states import is_live
 
 
 def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
-    """Raises FailedPrecondition if the service would be a second writer of a volume that allows one."""
+    """Raises FailedPrecondition if the service would be a second writer of a volume that allows one.
+
+    A one-off command conflicts only with services that have tasks now."""
+    is_one_off = spec.task.HasField("one_off")
+    advice = (
+        "stop that service first, or use `swarmctl exec`"
+        if is_one_off
+        else "change that, or mount the volume read-only"
+    )
     for mount in _written(spec):
         others = [
             (service.spec.name, each)
@@ -25,14 +34,14 @@ def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
             if service.spec.name != spec.name and not service.removing
             for each in _written(service.spec)
             if each.source == mount.source and "{{" not in mount.source
+            if not is_one_off or any(map(is_live, snapshot.tasks.of_service(service.id)))
         ]
         declared = volume_named(snapshot, mount.source).spec
         if is_single_writer(declared, mount.volume.spec, *(each.volume.spec for _, each in others)):
             why = _overlap(spec, mount, declared) or next((f'service "{name}" writes to it' for name, _ in others), "")
             if why:
                 raise FailedPrecondition(
-                    f'service "{spec.name}": volume "{mount.source}" allows a single writer, but {why}; change that, or '
-                    "mount the volume read-only"
+                    f'service "{spec.name}": volume "{mount.source}" allows a single writer, but {why}; {advice}'
                 )
 
 

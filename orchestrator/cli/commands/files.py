@@ -18,6 +18,7 @@ from swarm.specs.checks import in_field
 from swarm.specs.modes import is_job
 from swarm.specs.route_secrets import check_contents
 from swarm.specs.routes import route_secrets
+from swarm.specs.secret_variables import secrets_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import RouteSecret
@@ -123,11 +124,12 @@ class FileCommands(ObjectCommands):
                 check_contents(() if service.removing else service.spec.routes, {file.name: file})
 
     def _services(self, managers: Managers, file: Any) -> list[types.Service]:
-        """The services that use any version of the file."""
+        """The services that use any version of the file. One-off commands keep theirs."""
         return [
             service
             for service in list_services(managers)
-            if any(used.name == file.spec.name for used in self._used(service.spec))
+            if not service.spec.task.HasField("one_off")
+            and any(used.name == file.spec.name for used in self._used(service.spec))
         ]
 
     def _replaces_tasks(self, service: types.Service) -> bool:
@@ -138,7 +140,7 @@ class FileCommands(ObjectCommands):
         services = [
             service
             for service in filter(self._replaces_tasks, self._services(managers, file))
-            if any(used.name == file.spec.name for used in getattr(service.spec.task.container, f"{self._kind}s"))
+            if any(used.name == file.spec.name for used in self._used(types.ServiceSpec(task=service.spec.task)))
         ]
         if services:
             wanted = [control.Filter(key="service", value=service.id) for service in services]
@@ -193,7 +195,7 @@ def readable_text(data: bytes) -> str | None:
     return text if all(character.isprintable() or character in "\n\r\t" for character in text) else None
 
 
-SECRETS = FileCommands("secret", lambda spec: (*spec.task.container.secrets, *route_secrets(spec.routes)))
+SECRETS = FileCommands("secret", lambda spec: (*secrets_of(spec.task.container), *route_secrets(spec.routes)))
 CONFIGS = FileCommands("config", lambda spec: spec.task.container.configs)
 secret_create, secret_update = SECRETS.create_from_file(), SECRETS.update_from_file()
 secret_ls, secret_inspect, secret_rm = SECRETS.ls(), SECRETS.inspect(), SECRETS.rm()

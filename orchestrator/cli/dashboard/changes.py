@@ -74,10 +74,12 @@ def _roll_back(managers: Caller[ControlStub], form: Form, dry_run: bool) -> Effe
 
 def _of_service(changed: Changed, question: str) -> Effect:
     before, response = changed
-    lines = [
-        f"{title}: {', '.join(old) or 'none'} → {', '.join(new) or 'none'}"
-        for title, old, new in differences(before.spec, response.service.spec, {})
-    ]
+    lines = []
+    for title, old, new, hidden in differences(before.spec, response.service.spec, {}):
+        if old or new:
+            lines.append(f"{title}: {', '.join(old) or 'none'} → {', '.join(new) or 'none'}")
+        if hidden:
+            lines.append(f"{title} changes: {', '.join(hidden)}")
     return Effect(
         question, [*lines, *response.warnings, *effects(response.preview)], service_path(response.service.spec.name)
     )

@@ -85,7 +85,8 @@ def _run(run: types.JobRun) -> Iterator[str]:
     if not run.HasField("ended_at"):
         yield "running"
         return
-    end = "replaced by a later run" if run.replaced else "failed" if run.failed else "complete"
+    failure = "timed out" if run.timed_out else "failed"
+    end = "replaced by a later run" if run.replaced else failure if run.failed else "complete"
     yield f"{end} after {wording.duration(round(seconds_of(run.ended_at) - seconds_of(run.started_at)))}"
 
 

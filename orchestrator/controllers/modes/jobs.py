@@ -37,7 +37,7 @@ from orchestrator.controllers.runs import (
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.controllers.slots import begin_update, policy_of
 from orchestrator.store import Change, Snapshot, Update
-from orchestrator.store.states import is_ended
+from orchestrator.store.states import is_confirmed_stopped, is_ended
 
 MAX_ACTIVE = 2000  # tasks of a run at the same time, unless the job sets a limit
 
@@ -83,9 +83,9 @@ class Job(Mode):
         for slot in slots:
             by_run[slot.tasks[0].run][place_of(slot.tasks[0])] = slot
         ended = {
-            run.number: self._is_complete(view, by_run[run.number])
+            run.number: not run.timed_out and self._is_complete(view, by_run[run.number])
             for run in open_runs(view.service)
-            if self._has_ended(view, by_run[run.number])
+            if self._has_ended(view, run, by_run[run.number])
         }
         service, wake_at = bring_up_to_date(view, ended, history_limit(view.snapshot))
         changes: list[Change] = [Update(service)] if service != view.service else []
@@ -101,6 +101,9 @@ class Job(Mode):
 
     def _advance(self, view: ServiceView, run: JobRun, slots: dict[Place, Slot], stay: list[Slot]) -> Iterator[Change]:
         """Stops surplus tasks, creates missing ones, and adds the active slots to `stay`."""
+        if run.timed_out:
+            yield from _stopped(slots.values())
+            return
         places = self.places(view.snapshot, view.service, slots)
         under_way = 0
         missing: list[Place] = []
@@ -124,7 +127,10 @@ class Job(Mode):
         for place in missing[: max(0, min(self.max_concurrent(view.service) - under_way, MAX_ACTIVE))]:
             yield view.new_task((run.number, place), opens_slot=True)
 
-    def _has_ended(self, view: ServiceView, slots: dict[Place, Slot]) -> bool:
+    def _has_ended(self, view: ServiceView, run: JobRun, slots: dict[Place, Slot]) -> bool:
+        if run.timed_out:
+            tasks = (task for slot in slots.values() for task in slot.tasks)
+            return all(is_confirmed_stopped(task) or view.node_condition(task) is NodeCondition.LOST for task in tasks)
         places = self.places(view.snapshot, view.service, slots)
         if not places:
             return not self.follows_nodes  # a global job waits for the first suitable node

@@ -8,6 +8,7 @@ from dataclasses import replace
 from swarm.errors import InvalidArgument
 from swarm.specs.quantities import byte_count
 from swarm.specs.references import parse_image_reference
+from swarm.specs.secret_variables import secret_named
 
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.nodes import Node, Problems
@@ -25,7 +26,10 @@ def build_only_secrets(model: Node) -> set[str]:
     """The keys of the secrets that builds use and no service does. They stay on the user's machine."""
     services = model.get("services").values()
     of_builds = {one["source"] for service in services for one in service.get("build", {}).get("secrets", ())}
-    return of_builds - {one["source"] for service in services for one in service.get("secrets", ())}
+    files = {one["source"] for service in services for one in service.get("secrets", ())}
+    containers = (each for service in services for each in (service, *service.get("pre_start", ())))
+    values = (value for each in containers for value in each.get("environment", {}).values())
+    return of_builds - files - {secret_named(value) for value in values if value}
 
 
 def builds_of(project: Project, environment: Mapping[str, str], problems: Problems) -> list[Build]:

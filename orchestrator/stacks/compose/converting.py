@@ -27,8 +27,10 @@ from orchestrator.stacks.compose.keys import MODEL, SERVICE
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.mounts import Mounts
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
+from orchestrator.stacks.compose.pre_start import with_steps
 from orchestrator.stacks.compose.project_files import Files, ProjectFiles
 from orchestrator.stacks.compose.shapes import Items, Names, Record, Shape, Table
+from orchestrator.stacks.compose.variables import variable_words
 from orchestrator.stacks.model import Kind, Stack, in_order
 
 IMAGE = "com.docker.stack.image"
@@ -90,7 +92,10 @@ def converted(
     problems.check()
     stack.secrets += mounted.secrets.values()
     stack.configs += mounted.configs.values()
-    stack.services = [spec for key in in_order(dependencies(services)) if (spec := made[key]) is not None]
+    ordered = {key: spec for key in in_order(dependencies(services)) if (spec := made[key]) is not None}
+    stack.services = [each for key, spec in ordered.items() for each in with_steps(key, spec, project, problems)]
+    problems.check()
+    stack.variables = environment
     return stack
 
 
@@ -289,6 +294,9 @@ class _Service:
             yield "health-cmd", " ".join(test[1:])
         elif test:
             yield "health-cmd", test[1:]  # a list needs no shell, which some images lack
+
+    def _environment(self, node: Node) -> Iterator[tuple[str, Any]]:
+        yield "env", variable_words(plain(node), self._project)
 
     def _networks(self, node: Node) -> Iterator[tuple[str, Any]]:
         found = []

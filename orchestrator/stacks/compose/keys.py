@@ -131,6 +131,7 @@ SCHEDULE = Record({
 DEPLOY = Record({
     "mode": Text(words=("replicated", "global", "replicated-job", "global-job")),
     "x-schedule": SCHEDULE,
+    "x-timeout": _duration().to("job-timeout"),
     "x-domains": Shape().refused("write it beside image, not under deploy"),
     "replicas": Number(),
     "labels": Pairs().to("label", syntaxes.pair_words),
@@ -229,12 +230,23 @@ BUILD = Record({
     "isolation": Shape().refused(_NOT_IN_BUILDS, "default"),
 }, "context")  # fmt: skip
 
+PRE_START_STEP = Record({
+    "command": Command(),
+    "image": Text(),
+    "user": Text(),
+    "working_dir": Text(),
+    "environment": Pairs(bare=None),
+    "privileged": Boolean().refused(ISOLATED, False),
+    "per_replica": Boolean().refused("a step runs once for the service; do this work in the entrypoint", False),
+    "x-timeout": _duration(),
+})  # fmt: skip
+
 SERVICE = Record({
     "image": Text(),
     "build": BUILD,
     "command": Command(),
     "entrypoint": Command().to("entrypoint", syntaxes.shell_line),
-    "environment": Pairs(bare=None).to("env", syntaxes.pair_words),
+    "environment": Pairs(bare=None),
     "env_file": Items(ENV_FILE, lambda node: node.get("path"), alone=True),
     "labels": Pairs().to("container-label", syntaxes.pair_words),
     "label_file": Texts().refused("write the labels under labels"),
@@ -314,9 +326,9 @@ SERVICE = Record({
     "provider": Shape().refused(LOCAL_ONLY),
     "models": Shape().refused(LOCAL_ONLY),
     "use_api_socket": Boolean().refused("tasks cannot reach the swarm's API; run `swarmctl docker-api` beside them", False),
-    "pre_start": Shape().refused("the swarm runs no hooks; write a job, and depends_on with service_completed_successfully"),
-    "post_start": Shape().refused("the swarm runs no hooks"),
-    "pre_stop": Shape().refused("the swarm runs no hooks; use stop_signal"),
+    "pre_start": Items(PRE_START_STEP, id),
+    "post_start": Shape().refused("the swarm runs no hooks inside tasks"),
+    "pre_stop": Shape().refused("the swarm runs no hooks inside tasks; use stop_signal"),
     "oom_kill_disable": Boolean().refused(ISOLATED, False),
     "mac_address": Text().refused("the swarm chooses the addresses of tasks"),
     **{

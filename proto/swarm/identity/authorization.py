@@ -119,8 +119,8 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "CheckImages", "CheckStack", "CheckLogin", "TransferLeadership",
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",
             "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService", "ListBackups", "RequestBackup",
-            "RemoveVolumeCopy", "PublishImage", "UnpublishImage",
             "DeployStack", "StageReleaseFile", "RollBackStack", "ForgetStack",
+            "CreateOneOff", "RemoveVolumeCopy", "PublishImage", "UnpublishImage",
         )
     },
     **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "GetTraffic", "ExplainService", "ListEvents")},

@@ -8,12 +8,13 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from swarm.names import HOST_GATEWAY, MAX_HOST_NAME, is_domain, is_host_name
+from swarm.names import HOST_GATEWAY, MAX_HOST_NAME, is_domain, is_host_name, some_of
 from swarm.signals import parse_signal
 from swarm.specs import devices, fields, wording
 from swarm.specs.checks import check_labels, check_text, in_field, refuse
 from swarm.specs.files import Files
 from swarm.specs.references import parse_image_reference
+from swarm.specs.secret_variables import SCHEME, bind_secrets
 from swarm.specs.setting import (
     Flag,
     Given,
@@ -221,6 +222,17 @@ class Arguments(One):
         return () if new else super().flags(new=new)
 
 
+def file_variables(paths: Iterable[str], context: SettingContext) -> list[str]:
+    """The entries of the files of --env-file. Raises InvalidArgument."""
+    found = []
+    for path in paths:
+        lines = fields.environment_file(context.read_text(path), path)
+        if quoted := [line.partition("=")[0] for line in lines if re.match(r"""[^=]*=(['"]).*\1\s*(#|$)""", line)]:
+            context.warn(f"{path}: unlike Compose, --env-file keeps the quotes in the value of {some_of(quoted, 3)}")
+        found += lines
+    return found
+
+
 class Environment(Many):
     """Environment variables, also from files. `--env NAME` takes the value from the user's own environment."""
 
@@ -229,14 +241,18 @@ class Environment(Many):
         return (*super().flags(new=new), *([files] if new else []))
 
     def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
-        lines = [
-            line
-            for path in given.get("env-file") or ()
-            for line in fields.environment_file(context.read_text(path), path)
-        ]
+        lines = file_variables(given.get("env-file") or (), context)
         if lines:
             given = {**given, self.flag: [*lines, *(given.get(self.flag) or ())]}
         super().apply(spec, given, context)
+        written = [*(given.get(self.flag) or ()), *(given.get(self.add) or ())]
+        bind_secrets(spec.task.container, self.parsed(written, f"--{self.flag}", context))
+
+    def check(self, spec: types.ServiceSpec) -> None:
+        super().check(spec)
+        for reference in spec.task.container.secret_variables:
+            if not reference.name:
+                raise refuse(self.path, f"{reference.target[:80]} names no secret; write {SCHEME}NAME")
 
     def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
         return fields.environment(texts, context.environment, where)

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from swarm.errors import InvalidArgument
 
-MAX_SHOWN = 80  # characters of a line in an error
 _KEY = re.compile(r"\s*(?:export\s+)?([^\s=:#'\"]+)\s*([=:])?")
 _OPENING_QUOTE = re.compile(r"[^\S\n]*(['\"])")
 _QUOTED = {  # the value, and the rest of its last line
@@ -57,7 +56,7 @@ def raw_lines(text: str) -> list[str]:
 
 
 def entries(text: str, file: str) -> Iterator[Entry]:
-    """The entries of a `.env` file. A quoted value may span lines. Raises InvalidArgument."""
+    """The entries of a `.env` file. A quoted value may span lines. Raises InvalidArgument, which shows no value."""
     text = "\n".join(_lines(text)) + "\n"
     position, number = 0, 1
     while position < len(text):
@@ -73,8 +72,7 @@ def entries(text: str, file: str) -> Iterator[Entry]:
         elif key and _is_skipped(text[key.end() : end]):
             yield Entry(number, key[1], None)
         elif not _is_skipped(line):
-            shown = line if len(line) <= MAX_SHOWN else f"{line[:MAX_SHOWN]}…"
-            raise InvalidArgument(f"{file}:{number}: {shown!r} is not NAME=VALUE")
+            raise InvalidArgument(f"{file}:{number}: this line is not NAME=VALUE")
         position, number = end + 1, number + 1 + text.count("\n", position, end)
 
 
@@ -105,7 +103,7 @@ def _value(text: str, start: int) -> Value:
         raise InvalidArgument(f"the quote {opening[1]} is not closed")
     inner, rest = quoted.groups()
     if not _is_skipped(rest):
-        raise InvalidArgument(f"{rest.strip()!r} follows the closing quote")
+        raise InvalidArgument("text follows the closing quote")
     written = text[start : quoted.end()]
     if opening[1] == "'":
         inner = inner.replace("\\'", "'")

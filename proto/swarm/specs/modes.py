@@ -55,10 +55,11 @@ def set_replicas(spec: ServiceSpec, replicas: int) -> None:
 
 
 def check_job(spec: ServiceSpec) -> None:
-    """Raises InvalidArgument if a job has settings that jobs cannot have, or another service has a schedule."""
+    """Raises InvalidArgument if a job has settings that jobs cannot have, or another service has those of jobs."""
     if not is_job(spec):
-        if spec.HasField("schedule") and spec.schedule.ByteSize():
-            raise refuse("schedule", "is for jobs; use --mode replicated-job or global-job")
+        for field in ("schedule", "job_timeout"):
+            if getattr(spec, field).ByteSize():
+                raise refuse(field, "is for jobs; use --mode replicated-job or global-job")
         return
     if spec.task.restart.condition == RESTART_CONDITION_ANY:
         raise refuse("task.restart.condition", "a job is done when its tasks complete; use on-failure or none")

@@ -226,6 +226,8 @@ SECTIONS = (
         MaxConcurrent("max-concurrent", "mode.replicated_job.max_concurrent", Count(MAX_REPLICAS),
             "Maximum tasks of a job that run at a time (default: all)", title="Max concurrent"),
         *SCHEDULE,
+        One("job-timeout", "job_timeout", Span(minimum=1), "Stop and fail a run of a job after this time (0s: never)",
+            title="Job timeout"),
         Force(),
         Many("depends-on", "depends_on", "SERVICE[=CONDITION]",
             "Wait until another service is started (default), healthy or completed", noun="a service to wait for",

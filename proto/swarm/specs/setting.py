@@ -44,6 +44,7 @@ class SettingContext(NamedTuple):
 
     environment: Mapping[str, str] = {}  # for variables without a value
     read_text: Callable[[str], str] = str  # reads a file that a setting names
+    warn: Callable[[str], object] = str  # shows the user a warning
     network_id: Callable[[str], str] = str  # finds the id of a network, because stored specs use ids
 
 

@@ -69,6 +69,20 @@ def in_slot(text: str, service: str, slot: int) -> str:
     return _ACTION.sub(lambda found: known.get(found[1], found[0]), text) if slot and "{{" in text else text
 
 
+def as_first_replica(text: str, service: types.Service) -> str:
+    """Fills in the placeholders of the service, for a task of another service. Those of tasks and nodes stay."""
+    values = values_of(
+        types.Task(service_id=service.id, service_name=service.spec.name), service.spec, types.NodeDescription()
+    )
+
+    def fill(found: re.Match[str]) -> str:
+        if found[1] == ".Task.Slot" and service.spec.mode.WhichOneof("mode") in ("global", "global_job"):
+            return "{{.Node.ID}}"
+        return _value(found, values).replace("{{", '{{"{{"}}') if ".Service." in found[1] else found[0]
+
+    return _ACTION.sub(fill, text)
+
+
 def _value(found: re.Match[str], values: Values) -> str:
     name = found[1]
     if name in values.plain:

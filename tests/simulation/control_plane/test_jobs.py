@@ -378,3 +378,42 @@ def test_a_job_that_miscounts_is_found(monkeypatch: pytest.MonkeyPatch, name: st
         test_a_job_completes_each_slot_once_and_runs_few_at_a_time()
         for seed in range(12):
             test_a_random_day_of_jobs(seed)
+
+
+@pytest.mark.parametrize("trouble", ["hangs", "crashes", "has no node"])
+def test_a_run_that_exceeds_its_timeout_fails(trouble: str) -> None:
+    world, spec = World(3), job(completions=2, at_once=1)
+    world.job_seconds = (9999, 9999)
+    spec.job_timeout.seconds = 60
+    spec.task.container.image = "crashing" if trouble == "crashes" else "good"
+    spec.task.placement.constraints.extend(["node.labels.no==no"] if trouble == "has no node" else [])
+    service_id = world.create_service("slow", spec)
+    world.run(50)
+    assert not world.snapshot.services[service_id].runs[0].timed_out
+    world.new_leader()
+    world.run(60)
+    service = world.snapshot.services[service_id]
+    progress = measure(world.snapshot, service, types.UpdateStatus(), world.now)
+    assert progress.outcome == control.OUTCOME_FAILED and "exceeded the job's timeout" in progress.message
+    assert service.runs[0].failed and not world.containers()
+
+
+def test_a_hung_run_with_a_timeout_does_not_block_the_schedule() -> None:
+    world, spec = World(3), job(cron="* * * * *")
+    world.job_seconds = (9999, 9999)
+    spec.job_timeout.seconds = 70
+    service_id = world.create_service("slow", spec)
+    for _ in range(1200):
+        world.run(0.25)
+        assert len(world.containers()) <= 1
+    assert len(planned(world, service_id)) >= 3
+
+
+def test_later_replicas_get_the_whole_timeout() -> None:
+    world, spec = World(3), job()
+    spec.job_timeout.seconds = 60
+    service_id = world.create_service("count", spec)
+    world.run(100)
+    world.update_service(service_id, lambda spec: setattr(spec.mode.replicated_job, "total_completions", 2))
+    world.run(100)
+    assert sum(world.completions.values()) == 2

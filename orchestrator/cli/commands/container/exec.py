@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from orchestrator.cli.command_flags import CommandFlags
 from orchestrator.cli.container_host import container_named, session_caller
+from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import DETACH_KEYS, ContainerOrTask, DetachKeys, OnNode, session
 from orchestrator.cli.lazy import takes
 
@@ -19,18 +21,13 @@ if TYPE_CHECKING:
 
 
 @dataclass
-class ExecFlags:
+class ExecFlags(CommandFlags):
     interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Forward standard input")] = False
     tty: Annotated[bool, typer.Option("--tty", "-t", help="Allocate a pseudo-terminal")] = False
+    no_tty: Annotated[
+        bool, typer.Option("--no-tty", "-T", help="As in Compose: forward standard input, without a terminal")
+    ] = False
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Leave the command running in the background")] = False
-    env: Annotated[
-        list[str] | None, typer.Option("--env", "-e", metavar="NAME[=VALUE]", help="Set a variable; may be repeated")
-    ] = field(default=None)
-    env_file: Annotated[
-        list[str] | None, typer.Option("--env-file", metavar="FILE", help="File with a NAME=VALUE on each line")
-    ] = None
-    user: Annotated[str, typer.Option("--user", "-u", metavar="NAME|UID[:GROUP|GID]", help="Run as this user")] = ""
-    workdir: Annotated[str, typer.Option("--workdir", "-w", metavar="DIR", help="Working directory")] = ""
     detach_keys: DetachKeys = DETACH_KEYS
     privileged: Annotated[
         bool, typer.Option("--privileged", help="Run with all capabilities; for tasks, use `debug`")
@@ -49,21 +46,28 @@ def exec_(
     """Run a command in a running task on any node, or in a standalone container."""
     from swarm.v1 import inside_pb2 as inside
 
-    interactive = options.interactive and not options.detach
+    interactive = (options.interactive or options.no_tty) and not options.detach
     opening = inside.Opening(
         reference=target,
         stdin=interactive,
         exec=inside.ExecCommand(
             arguments=command,
-            environment=_environment(options),
+            environment=options.variables(),
             directory=options.workdir,
             user=options.user,
             privileged=options.privileged,
         ),
     )
     code = _run_session(
-        context, opening, tty=options.tty, keys=options.detach_keys, detached=options.detach, node=options.node
+        context,
+        opening,
+        tty=options.tty and not options.no_tty,
+        keys=options.detach_keys,
+        detached=options.detach,
+        node=options.node,
     )
+    if not (interactive or options.detach) and _has_unread_input():
+        output.note("Warning: the command did not get your standard input; add -i to forward it")
     raise typer.Exit(code)
 
 
@@ -134,11 +138,12 @@ def _run_session(
         return client.run()
 
 
-def _environment(options: ExecFlags) -> list[str]:
-    """The variables of env files and of the command line. The command line has priority."""
-    from swarm.specs.fields import environment, environment_file
+def _has_unread_input() -> bool:
+    """Whether standard input is a file or a pipe with data. Scripts often inherit an empty pipe."""
+    import fcntl
+    import termios
 
-    from orchestrator.cli.text_files import read_text
-
-    lines = [line for path in options.env_file or () for line in environment_file(read_text(path), path)]
-    return environment([*lines, *(options.env or ())], os.environ)
+    try:
+        return not os.isatty(0) and any(fcntl.ioctl(0, termios.FIONREAD, bytes(4)))
+    except OSError:  # it is closed, or a device
+        return False

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
 import typer
 from swarm.errors import AlreadyExists, CommandNotExecutable, CommandNotFound, NotFound, SwarmError
-from swarm.specs.setting import Given, SettingContext
+from swarm.specs.setting import Given
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import node_pb2 as node
 
@@ -18,7 +17,7 @@ from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import DETACH_KEYS, DetachKeys, OnNode, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.text_files import read_text
+from orchestrator.cli.setting_context import user_context
 from orchestrator.docker.run_settings import flags, new_container
 
 CREATE_TIMEOUT = 300.0  # seconds; a new volume gets the image's files
@@ -82,7 +81,7 @@ def exit_code(error: SwarmError) -> int:
 
 def _run(context: typer.Context, image: str, command: list[str], options: RunFlags, given: Given) -> int:
     host = ContainerHost(session(context), options.node)
-    spec = new_container(image, command, given, SettingContext(os.environ, read_text=read_text))
+    spec = new_container(image, command, given, user_context())
     # A terminal's input stays open for clients that attach later. Otherwise the command gets end of file.
     spec.stdin_once = spec.stdin and not options.detach and not spec.task.container.tty
     if not options.detach:
@@ -113,7 +112,7 @@ def create(
 
     Flags come before IMAGE; what follows it belongs to the container.
     """
-    spec = new_container(image, command or [], given, SettingContext(os.environ, read_text=read_text))
+    spec = new_container(image, command or [], given, user_context())
     spec.stdin_once = spec.stdin and not spec.task.container.tty
     output.line(_create(ContainerHost(session(context), options.node), spec, options))
 

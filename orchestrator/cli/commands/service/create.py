@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from itertools import count
 from typing import Annotated
 
 import typer
 from swarm.errors import AlreadyExists
 from swarm.specs.services import flags, new_spec
-from swarm.specs.setting import Given, SettingContext
+from swarm.specs.setting import Given
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli import completion
@@ -19,7 +18,7 @@ from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import list_services
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, ChangeFlags, show_warnings, wait_seconds
-from orchestrator.cli.text_files import read_text
+from orchestrator.cli.setting_context import user_context
 from orchestrator.cli.user_credentials import service_login
 
 
@@ -40,7 +39,7 @@ def create(
 
     Flags come before IMAGE; what follows it belongs to the container.
     """
-    spec = new_spec(image, command or (), given, SettingContext(os.environ, read_text=read_text))
+    spec = new_spec(image, command or (), given, user_context())
     seconds = wait_seconds(options)
     managers = session(context).control()
     login = service_login(managers, image) if options.with_registry_auth else None

@@ -1,4 +1,4 @@
-"""`swarmctl service scale | rollback | stop | start`."""
+"""`swarmctl service scale | rollback | stop | start | restart`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.modes import set_mode, set_replicas
 from swarm.specs.quantities import count
 from swarm.v1 import control_pb2 as control
@@ -17,7 +17,7 @@ from orchestrator.cli.finish import DRY_RUN, finish
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, Service, Services, for_each, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import roll_back
+from orchestrator.cli.objects import change_service, get_service, roll_back
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 
@@ -80,6 +80,35 @@ def stop(context: typer.Context, services: Services, *, options: WaitFlags) -> N
 def start(context: typer.Context, services: Services, *, options: WaitFlags) -> None:
     """Start services that were stopped."""
     _set_stopped(context, services, False, options)
+
+
+@takes(WaitFlags)
+def restart(context: typer.Context, services: Services, *, options: WaitFlags) -> None:
+    """Replace the tasks of services, as their --update-… settings say. The images stay the same.
+
+    A job runs again, and a stopped service starts.
+    """
+    wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+    managers = session(context).control()
+    changed: dict[str, types.Service] = {}
+
+    def forced(spec: types.ServiceSpec) -> types.ServiceSpec:
+        spec.task.force_update += 1
+        return spec
+
+    def restart_one(name: str) -> None:
+        service = get_service(managers, name)
+        if service.HasField("canary"):
+            raise FailedPrecondition(f'service "{name}" has a canary; promote it or roll it back first')
+        if volume := service.restore_stop.volume:
+            raise FailedPrecondition(f'service "{name}" waits for the restore of volume "{volume}"; finish that first')
+        changed[name] = change_service(managers, service.id, forced, no_resolve_image=True).response.service
+        if changed[name].stopped:
+            request = control.SetServiceStoppedRequest(reference=service.id)
+            changed[name] = managers.call(lambda stub: stub.SetServiceStopped, request).service
+        output.line(name)
+
+    _change_each(managers, services, restart_one, changed, options)
 
 
 def _set_stopped(context: typer.Context, services: list[str], stopped: bool, options: WaitFlags) -> None:

@@ -48,7 +48,7 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     lines = [visible(f"Refused: {refusal}") for refusal in planned.refusals or checked.problems]
     steps = [*planned.changes, *([] if options.prune else removals(stack, present))]
     for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):
-        lines += _lines(step, names, prune=options.prune)
+        lines += _lines(step, stack, names, prune=options.prune)
     for line in lines or ("No difference",):
         output.finished_line(line)
     if present.has_level(STACK_RELEASES):
@@ -82,7 +82,7 @@ def _same_content(
                 yield "config", spec.name
 
 
-def _lines(step: Step, names: Mapping[str, str], *, prune: bool) -> Iterator[str]:
+def _lines(step: Step, stack: Stack, names: Mapping[str, str], *, prune: bool) -> Iterator[str]:
     """`names`: of networks, by id."""
     match step:
         case Create():
@@ -91,7 +91,11 @@ def _lines(step: Step, names: Mapping[str, str], *, prune: bool) -> Iterator[str
             yield f"Changed {step.kind} {step.spec.name}: it has new content, and the tasks that use it are replaced"
         case Update():
             yield f"Changed {step.kind} {step.spec.name}"
-            shown = list(shown_differences(step.stored.spec, step.result, names)) if step.kind == "service" else []
+            shown = (
+                list(shown_differences(step.stored.spec, step.result, names, stack.variables.values()))
+                if step.kind == "service"
+                else []
+            )
             yield from (f"  {line}" for line in shown or _changed_fields(step.stored.spec, step.result))
         case Remove() if not (step.kind == "service" and step.stored.removing):
             subject = f"{step.kind} {step.stored.spec.name}"

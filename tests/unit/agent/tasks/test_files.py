@@ -12,6 +12,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import BindMount
+from agent.runtime.secret_variables import SecretVariables
 from agent.session.mirror import Mirror
 from agent.tasks.supervisor import TaskSupervisor
 from tests.support.waiting import until
@@ -117,3 +118,27 @@ async def test_files_of_tasks_that_are_gone_are_removed_at_the_next_start(host: 
     await host.sink.until("t1", types.TASK_STATE_RUNNING)
     await until(lambda: not left.exists())
     await tasks.close()
+
+
+def with_variable() -> types.ContainerSpec:
+    references = [types.FileReference(id="key", name="key", target="KEY")]
+    return types.ContainerSpec(image="web", env=["KEY=secret://key"], secret_variables=references)
+
+
+async def test_a_secret_variable_is_only_beside_the_files(host: FakeHost, tasks: TaskSupervisor) -> None:
+    deliver(host, secret("key", b"sesame={{\n"))
+    tasks.apply(mirror_of(make_revision(with_variable()), make_task()))
+    await host.sink.until("t1", types.TASK_STATE_RUNNING)
+    assert "sesame" not in f"{host.runtime.held['t1'].settings} {tasks.workers['t1'].container.view}"
+    variables = SecretVariables(host.engine().backends.directories.files / "t1")
+    assert variables.added_to({"env": ["KEY=secret://key", "A=1"]}) == {"env": ["KEY=sesame={{", "A=1"]}
+    assert variables.masked("bad sesame={{!") == "bad ********!"
+
+
+@pytest.mark.parametrize("rest", [b"\0", b"\xff", b"x" * 200_000], ids=["nul", "binary", "long"])
+async def test_a_secret_that_is_no_text_is_no_variable(host: FakeHost, tasks: TaskSupervisor, rest: bytes) -> None:
+    deliver(host, secret("key", b"sesame" + rest))
+    tasks.apply(mirror_of(make_revision(with_variable()), make_task()))
+    await host.sink.until("t1", types.TASK_STATE_REJECTED)
+    error = tasks.workers["t1"].status.error
+    assert 'secret "key" cannot be the variable KEY' in error and "sesame" not in error

@@ -10,7 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from swarm.errors import InvalidArgument
 from swarm.specs.backups import credentials
+from swarm.specs.containers import file_variables
 from swarm.specs.env_files import entries, raw_lines
+from swarm.specs.setting import SettingContext
 from swarm.v1.acme_pb2 import AcmeJob
 from swarm.v1.types_pb2 import BackupPlan
 
@@ -76,3 +78,10 @@ def test_an_error_in_a_secret_names_only_the_line(line: str) -> None:
     with pytest.raises(InvalidArgument, match='secret "vault": line 4 ') as refused:
         credentials(PLAN, f"{key}\n{line}".encode())
     assert "sesame" not in str(refused.value)
+
+
+def test_env_file_warns_of_the_quotes_that_it_keeps() -> None:
+    warnings: list[str] = []
+    context = SettingContext(read_text=lambda _: "A='b c'\nB=it's", warn=warnings.append)
+    assert file_variables([".env"], context) == ["A='b c'", "B=it's"]
+    assert warnings == [".env: unlike Compose, --env-file keeps the quotes in the value of A"]

@@ -30,6 +30,9 @@ from tests.unit.orchestrator.docker_api.support import SwarmClient, document
 # Docker has no words for these. An update through its API keeps them (see the test below).
 OURS = (
     "schedule",
+    "job_timeout",
+    "task.one_off",
+    "task.container.secret_variables",  # written in Env
     "depends_on",
     "rebalance",
     "task.container.devices",

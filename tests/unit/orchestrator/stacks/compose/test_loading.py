@@ -403,7 +403,7 @@ def test_a_long_env_file_is_read_in_one_go() -> None:
 
 def test_errors_in_env_files_name_the_line() -> None:
     text = "# note\n\nA='1\n2'\nB=2\n  not one\n"
-    with pytest.raises(InvalidArgument, match=r"\.env:6: 'not one' is not NAME=VALUE"):
+    with pytest.raises(InvalidArgument, match=r"\.env:6: this line is not NAME=VALUE"):
         loaded({"a.yaml": "services: {}", ".env": text})
 
 

@@ -361,3 +361,16 @@ async def test_a_manager_that_does_not_lead_knows_too_that_a_service_is_not_ther
     api.log.current = False
     with pytest.raises(Unavailable, match="has no leader"):
         await serving.Look(request, None)
+
+
+@pytest.mark.parametrize(
+    ("flags", "data", "read", "warns"),
+    [((), b"rows", b"", True), ((), b"", b"", False), (("-T",), b"rows", b"rows", False)],
+)
+def test_input_is_not_dropped_silently(
+    cluster: Cluster, flags: tuple[str, ...], data: bytes, read: bytes, warns: bool
+) -> None:
+    done = subprocess.run(
+        cluster.command("exec", *flags, "web", "cat"), input=data, capture_output=True, timeout=60, check=True
+    )
+    assert (done.stdout, b"add -i" in done.stderr) == (read, warns)

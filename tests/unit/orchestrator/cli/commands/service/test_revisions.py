@@ -59,10 +59,10 @@ def test_diff_prints_what_only_one_revision_has(swarmctl: Run) -> None:
     assert swarmctl("service", "diff", "web", "1").splitlines() == [
         "- Image: nginx:1",
         "+ Image: nginx:3",
-        "+ Env: A=1",
+        "+ Env: A",
     ]
     assert swarmctl("service", "diff", "web", "2", "1").splitlines() == [
-        "- Image: nginx:2", "+ Image: nginx:1", "- Env: A=1",
+        "- Image: nginx:2", "+ Image: nginx:1", "- Env: A",
     ]  # fmt: skip
     assert "has no revision 7; it has 1, 2, 3" in swarmctl("service", "diff", "web", "7", code=3)
 
@@ -222,3 +222,11 @@ def _run_tasks(managers: ServedApi, health: types.HealthState.ValueType = types.
             running.append(Update(changed))
     if running:
         managers.commit(running)
+
+
+@pytest.mark.usefixtures("three_revisions")
+def test_restart_changes_no_setting_and_starts_a_stopped_service(managers: ServedApi, swarmctl: Run) -> None:
+    swarmctl("service", "stop", "--detach", "web")
+    assert swarmctl("service", "restart", "--detach", "web") == "web\n"
+    assert swarmctl("service", "diff", "web", "3") == "+ Forced updates: 1\n"
+    assert not managers.api.snapshot.services.by_name("web").stopped

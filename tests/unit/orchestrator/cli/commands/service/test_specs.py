@@ -84,6 +84,7 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--schedule", "@daily", "--schedule-concurrency", "replace"],
         {"schedule.cron": "@daily", "schedule.concurrency": "replace"}),
     (["--schedule", "@daily", "--schedule-catch-up", "1h"], {"schedule.cron": "@daily", "schedule.catch_up": "1h"}),
+    (["--job-timeout", "1h"], {"job_timeout": "1h"}),
     (["--publish", "8080:80"], {"ports": [tcp(8080, 80)]}),
     (["--publish", "127.0.0.1:8080:80"], {"ports": [tcp(8080, 80, "127.0.0.1")]}),
     (["-p", "target=80,mode=host"], {"ports": [tcp(0, 80, mode="host")]}),

@@ -67,3 +67,33 @@ def test_diff_shows_what_deploy_refuses(stack: Run, old: str, new: str) -> None:
 @pytest.mark.parametrize("resolve", ["always", "changed", "never"])
 def test_deploying_the_same_files_changes_nothing(stack: Run, resolve: str) -> None:
     assert stack("deploy", COMPOSE, "--resolve-image", resolve) == ["Service s_web is up to date"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "line"),
+    [
+        ("env_file: .env", "~ Env: PW"),
+        ('command: "serve -a ${PW}"', "~ Args: (hidden"),
+        ('healthcheck: {test: "ping -p${PW}"}', "~ Health check: (hidden"),
+        ('labels: {users: "ann:${PW}"}', "~ Labels: (hidden"),
+    ],
+)
+def test_diff_prints_no_passwords(stack: Run, tmp_path: Path, keys: str, line: str) -> None:
+    text = COMPOSE.replace("image: x", f"image: x, {keys}")
+    (tmp_path / ".env").write_text("PW=sesame1\nOTHER=sesame2")
+    stack("deploy", text)
+    assert "sesame" not in str(stack("diff", COMPOSE))
+    (tmp_path / ".env").write_text("PW=sesame3\nOTHER=sesame2")
+    _, shown = stack("diff", text)
+    assert line in shown and "sesame" not in shown
+    (tmp_path / ".env").write_text("PW='a'sesame")
+    assert "sesame" not in str(stack("diff", text))
+
+
+def test_diff_follows_secret_variables_into_steps(stack: Run) -> None:
+    text = COMPOSE.replace("image: x", "image: x, environment: [PW=secret://pw], pre_start: [command: migrate]")
+    assert 'secret "pw" of the variable PW was not found' in str(stack("deploy", text))
+    text += "secrets: {pw: {content: sesame}}"
+    stack("deploy", text)
+    assert stack("diff", text) == ["No difference"]
+    assert stack("diff", text.replace("sesame", "barley")).count("  ~ Env: PW") == 2

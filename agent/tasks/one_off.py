@@ -1,0 +1,40 @@
+"""Holds back the start of a one-off task until its client has attached.
+
+So the client misses no output. And the command never runs twice, because no client attaches to a task's replacement.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from swarm.errors import DeadlineExceeded, FailedPrecondition
+
+ATTACH_TIMEOUT = 60.0  # seconds
+
+
+class AwaitedClient:
+    """The only client of one task."""
+
+    def __init__(self) -> None:
+        self._attached: asyncio.Event | None = None  # only while a client may attach
+
+    async def wait(self) -> None:
+        """Call it when the container is created. Raises DeadlineExceeded."""
+        self._attached = asyncio.Event()
+        try:
+            await asyncio.wait_for(self._attached.wait(), ATTACH_TIMEOUT)
+        except TimeoutError:
+            raise DeadlineExceeded(f"no client attached within {ATTACH_TIMEOUT:g} s") from None
+        finally:
+            self._attached = None
+
+    @contextmanager
+    def attaching(self) -> Iterator[None]:
+        """The task starts if the block succeeds. Raises FailedPrecondition."""
+        attached, self._attached = self._attached, None
+        if attached is None:
+            raise FailedPrecondition("the task does not wait for a client; repeat `swarmctl service run`")
+        yield
+        attached.set()

@@ -1,0 +1,78 @@
+"""Decides the temporary job that runs a command of `service run`.
+
+A job gets its image, addresses, secrets and volumes like any service. Its client removes it, or else
+`orchestrator.controllers.one_offs`.
+"""
+
+from __future__ import annotations
+
+from swarm.errors import FailedPrecondition
+from swarm.ids import IdSource
+from swarm.specs.checks import MAX_NAME
+from swarm.specs.commands import command_job
+from swarm.specs.services import changed_spec, check_service_spec
+from swarm.specs.setting import SettingContext
+from swarm.specs.volumes import keeps_data
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import CreateOneOffRequest
+
+from orchestrator.api.lookup import find_service
+from orchestrator.api.services.changes import check_updatable, create_service
+from orchestrator.scheduler.filters import demand_of
+from orchestrator.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.scheduler.volumes.primaries import is_excluded_by_name, primary_of
+from orchestrator.store import Change, Create, Snapshot, kinds
+from orchestrator.store.states import has_run, is_live
+from orchestrator.store.tables import node_name
+
+
+def create_one_off(snapshot: Snapshot, request: CreateOneOffRequest, *, ids: IdSource) -> list[Change]:
+    """Raises NotFound, InvalidArgument, FailedPrecondition."""
+    service = find_service(snapshot, request.reference)
+    check_updatable(service, service.meta.version)
+    suffix = f"-run-{ids()[-6:]}"
+    spec = _with_command(command_job(service, service.spec.name[: MAX_NAME - len(suffix)] + suffix), request)
+    if (node := _node_with_data(snapshot, service)) is not None:
+        spec.task.placement.constraints.append(f"node.id=={node.id}")
+    check_service_spec(spec)
+    changes = create_service(snapshot, spec, ids=ids)
+    job = snapshot.with_changes(changes).services.by_name(spec.name)
+    if job is not None and (own := snapshot.table(kinds.SERVICE_LOGINS).get(service.id)) is not None:
+        changes.append(Create(types.ServiceLogins(id=job.id, logins=own.logins)))
+    return changes
+
+
+def _with_command(job: types.ServiceSpec, request: CreateOneOffRequest) -> types.ServiceSpec:
+    spec = changed_spec(job, {"env-add": list(request.env)}, SettingContext())
+    spec.task.one_off.stdin = request.one_off.stdin
+    spec.task.log.CopyFrom(types.LogDriver(name="none"))  # the output may be a dump, or show secrets
+    container = spec.task.container
+    container.tty = request.tty
+    container.user = request.user or container.user
+    container.directory = request.directory or container.directory
+    if request.entrypoint:
+        container.command[:] = request.entrypoint
+    if request.args or request.entrypoint:
+        container.args[:] = request.args
+    return spec
+
+
+def _node_with_data(snapshot: Snapshot, service: types.Service) -> types.Node | None:
+    """The node with the data of the first replica. None if the scheduler may choose. Raises FailedPrecondition."""
+    name, spec = service.spec.name, service.spec.task
+    if not keeps_data(spec) or any(each.home.node_id for each in volumes_with_primary(snapshot, spec, name, 1)):
+        return None
+    first = types.Task(service_id=service.id, service_name=name, slot=1)
+    of_nodes = [task for task in snapshot.tasks.of_service(service.id) if not task.slot and has_run(task)]
+    primary = primary_of(snapshot, max(of_nodes, key=is_live, default=first), spec)
+    if primary is None or is_excluded_by_name(node := snapshot.nodes[primary.node_id], demand_of(spec)):
+        return None
+    is_up = node.status.state == types.NODE_STATE_READY
+    if is_up and node.spec.availability not in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
+        return node
+    if primary.volume:
+        raise FailedPrecondition(
+            f'service "{name}": its volume {primary.volume} is on {node_name(node)}, which is '
+            f"{'not active' if is_up else 'down'}; repeat when that node is back"
+        )
+    return None

@@ -1,0 +1,29 @@
+"""Derives a job that runs one command with the settings of a service, for `service run` and Compose's `pre_start`."""
+
+from __future__ import annotations
+
+from swarm.specs.modes import set_mode
+from swarm.specs.templates import as_first_replica
+from swarm.v1 import types_pb2 as types
+
+
+def command_job(service: types.Service, name: str) -> types.ServiceSpec:
+    """A job with one task that is not restarted. It gets none of the service's traffic, and has no checks.
+
+    It reserves no CPUs or memory, because it must fit beside the service on the node of their volumes."""
+    job = types.ServiceSpec(name=name, task=service.spec.task, endpoint_mode=types.ENDPOINT_MODE_DNSRR)
+    set_mode(job, "replicated-job")
+    task, container = job.task, job.task.container
+    task.restart.CopyFrom(types.RestartPolicy(condition=types.RESTART_CONDITION_NONE))
+    if task.HasField("reservations"):
+        task.reservations.nano_cpus = task.reservations.memory_bytes = 0
+    for network in task.networks:
+        network.CopyFrom(types.NetworkAttachmentConfig(network=network.network, container=network.container))
+    container.health.CopyFrom(types.HealthConfig(test=["NONE"]))
+    container.ClearField("readiness")
+    container.ClearField("start_timeout")
+    container.hostname = as_first_replica(container.hostname, service)
+    container.env[:] = [as_first_replica(entry, service) for entry in container.env]
+    for mount in container.mounts:
+        mount.source = as_first_replica(mount.source, service)
+    return job
