@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
+from swarm.builds.dockerfile.instruction import Location
 from swarm.errors import InternalError, InvalidArgument, SwarmError, kind_named
 from swarm.rpc.cancellation import first_failure
 
@@ -210,7 +211,7 @@ def _as_root(tree: graph.Tree) -> graph.Tree:
     if not isinstance(tree, Fetched):
         return tree
     copy = graph.Copy((graph.Selection(tree, "/"),), "/")
-    return graph.Step(graph.Scratch(), copy, graph.Location("--build-context", 1), "[internal] copy the build context")
+    return graph.Step(graph.Scratch(), copy, Location("--build-context", 1), "[internal] copy the build context")
 
 
 async def _roots(sources: Sources, trees: Sequence[graph.Tree], stack: AsyncExitStack) -> list[Path]:
@@ -219,7 +220,7 @@ async def _roots(sources: Sources, trees: Sequence[graph.Tree], stack: AsyncExit
 
 
 @contextmanager
-def _located(location: graph.Location, place: Path) -> Iterator[None]:
+def _located(location: Location, place: Path) -> Iterator[None]:
     """Adds the file and line of a step to its errors."""
     try:
         try:

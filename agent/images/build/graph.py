@@ -10,17 +10,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from swarm.builds.dockerfile.instruction import Location
+
 MAIN_CONTEXT = ""
 DEFAULT_HOSTNAME = "buildkitsandbox"
-
-
-@dataclass(frozen=True)
-class Location:
-    file: str
-    line: int
-
-    def __str__(self) -> str:
-        return f"{self.file}:{self.line}"
 
 
 # ------------------------------------------------------------------------------------------------------------------ sources

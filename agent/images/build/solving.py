@@ -8,6 +8,8 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from swarm.builds.dockerfile import parsing
+from swarm.builds.dockerfile.instruction import Location
 from swarm.errors import InvalidArgument, SwarmError, kind_named
 from swarm.rpc.cancellation import first_failure
 from swarm.v1.builds_pb2 import BuildOptions, BuildResult
@@ -16,7 +18,7 @@ from agent.images.build import graph, platforms
 from agent.images.build.bases import BaseImages, BaseStore
 from agent.images.build.cache import BuildCache
 from agent.images.build.client import BuildClient
-from agent.images.build.dockerfile import parsing, planning
+from agent.images.build.dockerfile import planning
 from agent.images.build.execution import Execution, SourceDigests
 from agent.images.build.exporting import export_files, export_image
 from agent.images.build.files import dockerfiles, ignoring
@@ -139,7 +141,7 @@ async def _planned(
     images: dict[graph.BaseImage, Snapshot] = {}
     slots = asyncio.Semaphore(_MAX_PULLS)
 
-    async def resolve(image: graph.BaseImage, location: graph.Location) -> None:
+    async def resolve(image: graph.BaseImage, location: Location) -> None:
         above = [stage.name for stage in dockerfile.stages if stage.name and stage.start.location.line < location.line]
         try:
             async with slots:

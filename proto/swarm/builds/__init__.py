@@ -1,1 +1,4 @@
-"""What clients and nodes both need for builds: `patterns` chooses files, and `urls` recognizes remote sources."""
+"""What clients and nodes both need for builds.
+
+`dockerfile` parses Dockerfiles, `patterns` chooses files, and `urls` recognizes remote sources.
+"""

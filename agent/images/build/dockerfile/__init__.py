@@ -1,6 +1,6 @@
 """Turns a Dockerfile into the graph of a build, with BuildKit's semantics. Pure.
 
-`parsing.parse` splits the file into stages and instructions, with `reading` for its lines. `planning.plan` finds the
+`swarm.builds.dockerfile` splits the file into stages and instructions. `planning.plan` finds the
 needed `stages` and applies their instructions to a `state`: `settings` change the image's configuration, `running` and
 `copying` add steps. `checks` finds likely mistakes, and `changes` applies settings without a build.
 Every refusal is an InvalidArgument with file and line.

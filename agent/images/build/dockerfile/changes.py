@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from swarm.builds.dockerfile.instruction import located
+from swarm.builds.dockerfile.limits import Budget
+from swarm.builds.dockerfile.parsing import read_instructions
+from swarm.builds.dockerfile.reading import Reader, decode
 from swarm.errors import InvalidArgument
 
-from agent.images.build.dockerfile.instruction import located
-from agent.images.build.dockerfile.limits import Budget
-from agent.images.build.dockerfile.parsing import read_instructions
-from agent.images.build.dockerfile.reading import Reader, decode
 from agent.images.build.dockerfile.settings import SETTINGS
 from agent.images.build.dockerfile.state import State
 from agent.images.build.graph import Scratch

@@ -7,11 +7,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import NamedTuple
 
+from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
+from swarm.builds.dockerfile.parsing import Dockerfile
 from swarm.errors import InvalidArgument
-
-from agent.images.build.dockerfile.instruction import Instruction, located, quoted
-from agent.images.build.dockerfile.parsing import Dockerfile
-from agent.images.build.graph import Location
 
 _MAX_FINDINGS = 100
 _SECRET = re.compile(

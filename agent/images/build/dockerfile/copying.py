@@ -7,9 +7,9 @@ import re
 from urllib.parse import unquote
 
 from swarm.builds import urls
+from swarm.builds.dockerfile.instruction import Instruction, quoted
 from swarm.errors import InvalidArgument
 
-from agent.images.build.dockerfile.instruction import Instruction, quoted
 from agent.images.build.dockerfile.running import file_name
 from agent.images.build.dockerfile.state import Scope, State, absolute
 from agent.images.build.files.attributes import mode_change

@@ -7,16 +7,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from swarm.builds.dockerfile.expansion import Expander
+from swarm.builds.dockerfile.instruction import Instruction, located, quoted
+from swarm.builds.dockerfile.limits import MAX_STEPS, Budget
+from swarm.builds.dockerfile.parsing import Dockerfile, check_frontend
 from swarm.builds.urls import without_credentials
 from swarm.errors import InvalidArgument
 
 from agent.images.build.dockerfile import platforms
 from agent.images.build.dockerfile.checks import Finding, instruction_findings, run_checks
 from agent.images.build.dockerfile.copying import plan_copy
-from agent.images.build.dockerfile.expansion import Expander
-from agent.images.build.dockerfile.instruction import Instruction, located, quoted
-from agent.images.build.dockerfile.limits import MAX_STEPS, Budget
-from agent.images.build.dockerfile.parsing import Dockerfile, check_frontend
 from agent.images.build.dockerfile.running import plan_run
 from agent.images.build.dockerfile.settings import SETTINGS
 from agent.images.build.dockerfile.stages import NeededStage, Search, Source, inherited_config

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import re
 
+from swarm.builds.dockerfile.instruction import quoted
 from swarm.errors import InvalidArgument
-
-from agent.images.build.dockerfile.instruction import quoted
 
 _ALIASES = {
     "x86_64": "amd64",

@@ -6,9 +6,9 @@ import shlex
 from collections.abc import Mapping
 from typing import Literal
 
+from swarm.builds.dockerfile.instruction import Instruction, quoted
 from swarm.errors import InvalidArgument
 
-from agent.images.build.dockerfile.instruction import Instruction, quoted
 from agent.images.build.dockerfile.mounts import plan_mounts
 from agent.images.build.dockerfile.state import Scope, State
 from agent.images.build.graph import DEFAULT_HOSTNAME, BindMount, Mount, Run, Text

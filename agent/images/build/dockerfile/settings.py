@@ -7,11 +7,11 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from swarm.builds.dockerfile.instruction import Instruction, quoted
 from swarm.errors import InvalidArgument
 from swarm.signals import parse_signal
 from swarm.specs import quantities
 
-from agent.images.build.dockerfile.instruction import Instruction, quoted
 from agent.images.build.dockerfile.state import State, absolute
 
 _PORTS = re.compile(r"(?:.*:)?([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp)?)?", re.IGNORECASE)

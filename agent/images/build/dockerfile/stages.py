@@ -10,16 +10,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from swarm.builds.dockerfile.expansion import Expander
+from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
+from swarm.builds.dockerfile.limits import MAX_INSTRUCTIONS
+from swarm.builds.dockerfile.parsing import Dockerfile, parse_trigger
 from swarm.errors import InvalidArgument
 from swarm.specs.references import parse_image_reference
 
 from agent.images.build.dockerfile import platforms
-from agent.images.build.dockerfile.expansion import Expander
-from agent.images.build.dockerfile.instruction import Instruction, located, quoted
-from agent.images.build.dockerfile.limits import MAX_INSTRUCTIONS
 from agent.images.build.dockerfile.mounts import mount_sources
-from agent.images.build.dockerfile.parsing import Dockerfile, parse_trigger
-from agent.images.build.graph import BaseImage, Location, Scratch, Tree
+from agent.images.build.graph import BaseImage, Scratch, Tree
 
 Source = Tree | int  # a number is the position of a stage
 

@@ -8,8 +8,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from agent.images.build.dockerfile.expansion import Expander
-from agent.images.build.dockerfile.limits import Budget
+from swarm.builds.dockerfile.expansion import Expander
+from swarm.builds.dockerfile.limits import Budget
+
 from agent.images.build.graph import HistoryEntry, Tree
 
 

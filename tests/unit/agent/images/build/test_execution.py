@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
+from swarm.builds.dockerfile.instruction import Location
 from swarm.errors import InvalidArgument
 
 from agent.images.build import graph
@@ -16,7 +17,7 @@ async def test_too_many_layers_are_refused_before_the_first_step() -> None:
     tree: graph.Tree = graph.Scratch()
     sources = SimpleNamespace(snapshots={tree: Snapshot(layers=MAX_LAYERS - 2)})
     for line in range(2, 7):
-        tree = graph.Step(tree, graph.Copy((), "/"), graph.Location("Dockerfile", line), "COPY")
+        tree = graph.Step(tree, graph.Copy((), "/"), Location("Dockerfile", line), "COPY")
     execution = Execution(None, None, None, sources, None, progress=None, fresh=())  # it cannot run a step
     with pytest.raises(InvalidArgument, match=f"Dockerfile:4: a stage can have at most {MAX_LAYERS} layers"):
         await execution.snapshot_of(tree)

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Any, TypeVar
 
 import pytest
+from swarm.builds.dockerfile.parsing import parse
 from swarm.errors import InvalidArgument
 
-from agent.images.build.dockerfile.parsing import parse
 from agent.images.build.dockerfile.planning import MissingImages, PlanOptions, plan
 from agent.images.build.graph import BaseImage, Plan, Step
 

@@ -6,10 +6,9 @@ import random
 import subprocess
 
 import pytest
+from swarm.builds.dockerfile.expansion import Expander
+from swarm.builds.dockerfile.limits import Budget
 from swarm.errors import InvalidArgument
-
-from agent.images.build.dockerfile.expansion import Expander
-from agent.images.build.dockerfile.limits import Budget
 
 VARIABLES = {"V": "v1.2.3", "EMPTY": "", "P": "a/b/é", "QUOTED": "'$V'"}
 

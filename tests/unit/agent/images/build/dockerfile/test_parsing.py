@@ -6,8 +6,8 @@ import json
 import random
 
 import pytest
+from swarm.builds.dockerfile.parsing import parse
 
-from agent.images.build.dockerfile.parsing import parse
 from agent.images.build.graph import BindMount, Run, Text
 from tests.unit.agent.images.build.dockerfile.plans import last, planned, refusal, steps
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from swarm.builds.dockerfile.instruction import Location
+from swarm.builds.dockerfile.parsing import parse
 
-from agent.images.build.dockerfile.parsing import parse
 from agent.images.build.dockerfile.planning import MissingImages, PlanOptions, plan
-from agent.images.build.graph import BaseImage, Context, Copy, Git, Location, MakeDirectory, Run, Scratch, Step
+from agent.images.build.graph import BaseImage, Context, Copy, Git, MakeDirectory, Run, Scratch, Step
 from tests.unit.agent.images.build.dockerfile.plans import AMD64, PATH, last, planned, refusal, steps
 
 

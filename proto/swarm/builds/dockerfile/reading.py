@@ -6,12 +6,10 @@ import codecs
 import re
 from collections.abc import Iterator
 
+from swarm.builds.dockerfile.instruction import HereDocument, Location, quoted
+from swarm.builds.dockerfile.limits import MAX_LINE_BYTES
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES
 from swarm.errors import InvalidArgument
-
-from agent.images.build.dockerfile.instruction import HereDocument, quoted
-from agent.images.build.dockerfile.limits import MAX_LINE_BYTES
-from agent.images.build.graph import Location
 
 _DIRECTIVE = re.compile(r"#\s*(syntax|escape|check)\s*=\s*(\S.*)", re.IGNORECASE)
 _NOT_TEXT = re.compile("[\0\ud800-\udfff]")

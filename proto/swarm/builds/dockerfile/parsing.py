@@ -9,12 +9,10 @@ from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from typing import Literal
 
+from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
+from swarm.builds.dockerfile.limits import MAX_INSTRUCTIONS, MAX_SOURCES
+from swarm.builds.dockerfile.reading import Reader, check_text, decode
 from swarm.errors import InvalidArgument
-
-from agent.images.build.dockerfile.instruction import Instruction, located, quoted
-from agent.images.build.dockerfile.limits import MAX_INSTRUCTIONS, MAX_SOURCES
-from agent.images.build.dockerfile.reading import Reader, check_text, decode
-from agent.images.build.graph import Location
 
 _Flags = Mapping[str, Literal["value", "values", "switch"]]
 _COPY_FLAGS: _Flags = {"chown": "value", "chmod": "value", "link": "switch", "exclude": "values"}

@@ -7,10 +7,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from swarm.builds.dockerfile.instruction import quoted
+from swarm.builds.dockerfile.limits import MAX_EXPANDED_LENGTH, MAX_NESTING, MAX_PATTERN_LENGTH, Budget
 from swarm.errors import InvalidArgument
-
-from agent.images.build.dockerfile.instruction import quoted
-from agent.images.build.dockerfile.limits import MAX_EXPANDED_LENGTH, MAX_NESTING, MAX_PATTERN_LENGTH, Budget
 
 _NAME = re.compile(r"\d+|[@*#?$!-]|\w*")
 _OPERATOR = re.compile(r"\}|:?[-+?]|##?|%%?|//?")

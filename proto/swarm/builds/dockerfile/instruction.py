@@ -8,7 +8,14 @@ from dataclasses import dataclass
 
 from swarm.errors import InvalidArgument
 
-from agent.images.build.graph import Location
+
+@dataclass(frozen=True)
+class Location:
+    file: str
+    line: int
+
+    def __str__(self) -> str:
+        return f"{self.file}:{self.line}"
 
 
 @dataclass(frozen=True)
