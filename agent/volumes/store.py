@@ -31,7 +31,7 @@ from swarm.host.process import run
 from swarm.names import SINGLE_WRITER_LABEL
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import carried_through
-from swarm.specs.volumes import binds, is_single_writer
+from swarm.specs.volumes import binds, is_single_writer, owner_of
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -434,8 +434,10 @@ class VolumeStore:
             content.mkdir(mode=0o755)
             if image is not None:
                 await _copy(image, content)
-                if not spec.name.startswith("anonymous."):  # those of tasks do not outlive a boot
-                    await durable.sync_trees(content)
+            if owner := owner_of(spec):  # -P follows none of the image's links; + means a number, not a name
+                await run(["chown", "-hRP", f"+{owner[0]}:+{owner[1]}", content], timeout=COPY_TIMEOUT)
+            if (image or owner) and not spec.name.startswith("anonymous."):  # those of tasks do not outlive a boot
+                await durable.sync_trees(content)
             await carried_through(asyncio.to_thread(self._write_spec, spec))
             if (lost := self.history.read(spec.name)) is not None and lost.version.branches:
                 self.history.forget(spec.name)  # its files were deleted, and the new ones must not pass for them

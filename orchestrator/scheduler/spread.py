@@ -32,7 +32,7 @@ from orchestrator.store import Snapshot
 from orchestrator.store.task_table import slot_key
 
 Refuses = Callable[[NodeTally], bool]
-Rank = tuple[bool, int, int, int, int, str]
+Rank = tuple[bool, int, int, int, int, int, str]
 
 AVOIDED_FROM = 3  # recent failures of a revision on a node before the node is avoided
 FAILURE_WINDOW = 300.0  # seconds for which a failure counts against its node
@@ -94,7 +94,8 @@ class SpreadTree:
         self._nodes[node_id] = tally, tasks, path
         failures = avoided.get(node_id, 0)
         rank = leaf.ranks[node_id] = (
-            not (companions.services and not failures and companions.are_on(tally)),
+            bool(failures and companions.direct.ids),
+            0 if failures else companions.distance(tally),
             tally.by_revision.get(revision.id, 0) + failures,
             failures,
             tasks,

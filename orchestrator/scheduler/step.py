@@ -5,8 +5,8 @@ may still get the node of its predecessor in the slot. Then it starts after its 
 even if the service's tasks should start first.
 
 A task with volumes or host directories returns to the node where its slot ran last, because its data is there. If that node
-cannot run it, a task with a named volume waits, and others get another node (`primaries`). A new task prefers nodes of the
-other services that use the same volumes.
+cannot run it, a task with a named volume waits, and others get another node (`primaries`). A new task joins the services
+that volumes link it to, or waits for room there (`companions`).
 
 Volumes with copies or backups have one primary node for all tasks (`volumes.placement`). The first task's node becomes it.
 
@@ -47,6 +47,8 @@ from orchestrator.scheduler.volumes.companions import Companions, companions
 from orchestrator.scheduler.volumes.contents import awaited_node
 from orchestrator.scheduler.volumes.placement import NEEDS, set_primary, volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import (
+    START_ELSEWHERE,
+    command_to_move,
     is_excluded_by_name,
     local_volumes,
     primary_of,
@@ -183,8 +185,33 @@ class _Group:
         if partner is not None:
             yield from (change for task in free for change in self._place_beside(task, partner))
             return
+        if self.sharing.linked.ids:
+            yield from (change for task in free for change in self._place_linked(task))
+            return
         for ports, alike in groupby(free, key=lambda task: tuple(map(port_key, task.host_ports))):
             yield from self._place_free(list(alike), ports)
+
+    def _linked_nodes(self) -> list[NodeTally]:
+        """The nodes of the linked services, as far as the revision's constraints allow them."""
+        linked = self.sharing.linked
+        ids = {linked.last_node, *(found.node.id for each in linked.ids for found in self.cache.nodes_with(each))}
+        used = filter(linked.are_on, (self.tallies[node_id] for node_id in sorted(ids) if node_id in self.tallies))
+        return [found for found in used if all(each.allows(found.node) for each in self.demand.constraints)]
+
+    def _place_linked(self, task: Task) -> Iterable[Change]:
+        """Assigns a task to the node of the linked services, or lets it wait for room there."""
+        allowed = self._linked_nodes()
+        if not allowed:
+            return self._place_free([task], tuple(map(port_key, task.host_ports)))
+        nearest, refusals = min(map(self.sharing.distance, allowed)), Refusals()
+        nodes = [found for found in allowed if self.sharing.distance(found) == nearest]
+        for found in sorted(nodes, key=lambda found: found.by_service.get(task.service_id, 0)):
+            if (assigned := self._assign_to(task, found, refusals, has_data=True)) is not None:
+                return [assigned]
+        why = explain_one(next(reversed(refusals.counts)), refusals, self.demand)
+        reason = f"no suitable node: it shares volumes with services on {node_name(found.node)}, which {why}"
+        service = self.snapshot.services.get(task.service_id) or self.revision
+        return waiting_because(self.now, task, f"{reason}{START_ELSEWHERE}{command_to_move(service.spec, found.node)}")
 
     def _place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
         """Assigns a sidecar to the node where most tasks of `partner` lack one."""
@@ -217,7 +244,7 @@ class _Group:
     def _return_to_primary(self, task: Task) -> Sequence[Change] | None:
         """Assigns a task to the node where its slot ran last, or lets it wait for its data there. None: any node will do."""
         primary = primary_of(self.snapshot, task, self.revision.spec.task)
-        if primary is None:
+        if primary is None or (not primary.volume and self._linked_nodes()):
             return None
         found, refusals = self.tallies[primary.node_id], Refusals()
         if not is_excluded_by_name(found.node, self.demand) and (message := self._why_missing(task, found)):

@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 
 from swarm.errors import FailedPrecondition
 from swarm.mesh import ENCRYPTED_OPTION, asks_for_encryption
+from swarm.names import OWNER_LABEL
 from swarm.v1 import types_pb2
 from swarm.v1.options_pb2 import known_since
 
@@ -22,6 +23,7 @@ FIREWALL = 5  # agents apply `ClusterSpec.firewall`
 ENCRYPTED_NETWORKS = 5  # older managers store the option `encrypted`, and ignore it
 CREATES_BIND_SOURCES = 4  # `Mount.create_source`
 STACK_RELEASES = 6  # managers store the releases of stacks, and carry them out
+VOLUME_OWNERS = 6  # older agents store the label `swarm.owner`, and ignore it
 TAKES_ROUTES = 6  # managers move a route to another service in one transaction
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
@@ -47,6 +49,8 @@ def needed_level(message: Message) -> Need:
     need = Need()
     if isinstance(message, types_pb2.NetworkSpec) and asks_for_encryption(message):
         need = Need(ENCRYPTED_NETWORKS, f"options.{ENCRYPTED_OPTION}")
+    if isinstance(message, types_pb2.VolumeSpec) and OWNER_LABEL in message.labels:
+        need = Need(VOLUME_OWNERS, f"labels.{OWNER_LABEL}")
     for field, value in message.ListFields():
         found = Need(_since(message.DESCRIPTOR, field.name), field.name)
         for part in _parts(field, value):

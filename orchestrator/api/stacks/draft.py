@@ -26,6 +26,7 @@ from orchestrator.api.stacks.contents import service_named
 from orchestrator.api.stacks.history import TRANSACTION_BYTES
 from orchestrator.api.stacks.reverting import as_rollback
 from orchestrator.api.volumes.single_writers import writer_warnings
+from orchestrator.api.volumes.splits import split_warnings
 from orchestrator.controllers.downtime import downtime_warnings
 from orchestrator.stacks import plan
 from orchestrator.stacks.execution import execute
@@ -158,6 +159,7 @@ class Draft:
         entry.decides |= new.spec != old.spec or new.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED
         entry.routes_changed |= bool(old.id) and new.spec.routes != old.spec.routes
         warnings = [*writer_warnings(before, new.spec, old.spec), *guard_warnings(before, old, new)]
+        warnings += split_warnings(self.snapshot, new)
         warnings += canary_warnings(old, new, UpdateServiceRequest())
         if new.revision_id != old.revision_id:
             warnings += downtime_warnings(before, new.spec)

@@ -24,6 +24,7 @@ from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volumes.copies import siblings
 from orchestrator.controllers.volumes.primaries import drain_target, take_promoted
 from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
+from orchestrator.scheduler.volumes.companions import linked_services
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.scheduler.volumes.placement import (
     NEEDS,
@@ -171,7 +172,7 @@ def move(
         advice = f"; to allow it: {to_allow(service, node)}" if refusals.constraints else ""
         raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}{advice}')
     response = control_pb2.MoveServiceResponse(service=service)
-    volumes = _names(snapshot, service, slot)
+    volumes = _moving(snapshot, service, slot)
     if not volumes:
         moves = [Move(task, node.id) for task in tasks if task.node_id != node.id]
         response.tasks.extend(each.task for each in moves)
@@ -180,8 +181,12 @@ def move(
         raise FailedPrecondition(f"volumes can move when every manager runs this version; {FINISH_UPGRADE}")
     _check_can_receive(node)
     changes: list[Change] = []
-    for name, source in volumes.items():
-        changed = _with_primary(snapshot, service, name, source, now=now, ids=ids)
+    for name, (user, source) in volumes.items():
+        if allow := to_allow(user, node):
+            raise FailedPrecondition(
+                f'service "{user.spec.name}" shares volumes and must move too; to allow it: {allow}'
+            )
+        changed = _with_primary(snapshot, user, name, source, now=now, ids=ids)
         if changed.home.node_id == node.id:
             changes += _stay(changed)
             continue
@@ -189,7 +194,7 @@ def move(
             remedy = (
                 remedy_commands(snapshot, changed)
                 if _has_primary(snapshot, name)
-                else _advice_without_primary(snapshot, service, name)
+                else _advice_without_primary(snapshot, user, name)
             )
             raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, changed)}; wait for it, or: {remedy}')
         _check_can_receive(snapshot.nodes[changed.home.node_id])
@@ -243,6 +248,16 @@ def _advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name
     )
 
 
+def _moving(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, tuple[types_pb2.Service, str]]:
+    """Like `_names`, but with the volumes of linked services, and each with a service that uses it."""
+    found = {name: (service, source) for name, source in _names(snapshot, service, slot).items()}
+    for other in linked_services(snapshot, service):
+        for name, source in _names(snapshot, other, 0).items():
+            if name not in found and primaries_of(snapshot, other, name):
+                found[name] = other, source
+    return found
+
+
 def _names(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, str]:
     """The volumes that move with a slot, each with its name in the spec. All slots move if `slot` is 0 or they share one."""
     sources, slots = sorted(local_volumes(snapshot, service.spec.task, with_fresh=False)), [slot]
@@ -262,8 +277,8 @@ def _movable(
     """The volumes of a slot that have yet to leave the node. Empty if one of them cannot move."""
     try:
         volumes = [
-            _with_primary(snapshot, service, *each, now=now, ids=ids)
-            for each in _names(snapshot, service, slot).items()
+            _with_primary(snapshot, user, name, source, now=now, ids=ids)
+            for name, (user, source) in _moving(snapshot, service, slot).items()
         ]
     except FailedPrecondition:  # the tasks wait for the node, and say so
         return []

@@ -6,15 +6,19 @@ mounts: an NFS export, a tmpfs, or another directory of the node (`type=none,o=b
 
 from __future__ import annotations
 
+import re
+
 from swarm.clock import seconds_of
 from swarm.leases import TAKEOVER_DELAY
-from swarm.names import FRESH_LABEL, SINGLE_WRITER_LABEL, is_volume_name
+from swarm.names import FRESH_LABEL, OWNER_LABEL, SINGLE_WRITER_LABEL, is_volume_name
 from swarm.specs.backups import check_plan
 from swarm.specs.checks import check_labels, check_text, refuse
+from swarm.specs.modes import replicas_of
 from swarm.v1 import types_pb2 as types
 
 DRIVER = "local"
 _OPTIONS = ("type", "o", "device")
+MAX_ID = (1 << 31) - 1  # of a user or group, as in Docker
 MAX_COPIES = 7
 SHORTEST_PERIOD = 1.0  # seconds between two copies
 MAX_OPTION = 4000  # characters; the kernel accepts one page
@@ -40,6 +44,7 @@ def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
         if spec.options.get(key, "").startswith("-"):
             raise refuse(f"{prefix}options.{key}", f"{spec.options[key]!r} must not begin with '-'")
 
+    _check_owner(spec, prefix)
     _check_copies(spec, prefix)
     if spec.HasField("backups"):
         if prefix:
@@ -49,6 +54,22 @@ def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
         if spec.backups.images:
             raise refuse("backups.images", "only the backups of the swarm's state can include images")
         check_plan(spec.backups)
+
+
+def owner_of(spec: types.VolumeSpec) -> tuple[int, int] | None:
+    """The user and the group of a new volume. Without a group, it has the user's number."""
+    found = re.fullmatch(r"([0-9]{1,10})(?::([0-9]{1,10}))?", spec.labels.get(OWNER_LABEL, ""))
+    return (int(found[1]), int(found[2] or found[1])) if found else None
+
+
+def _check_owner(spec: types.VolumeSpec, prefix: str) -> None:
+    if OWNER_LABEL not in spec.labels:
+        return
+    if (owner := owner_of(spec)) is None or max(owner) > MAX_ID:
+        text = spec.labels[OWNER_LABEL][:80]
+        raise refuse(f"{prefix}labels", f"{OWNER_LABEL} is {text!r}; write UID or UID:GID in numbers, as 1000:1000")
+    if spec.options:
+        raise refuse(f"{prefix}labels", f"{OWNER_LABEL} is not for volumes with options; set the owner on their device")
 
 
 def _check_copies(spec: types.VolumeSpec, prefix: str) -> None:
@@ -131,6 +152,13 @@ def copy_holders(volume: types.Volume) -> set[str]:
 def keeps_data(task: types.TaskSpec) -> bool:
     """Whether tasks leave data on their node: in volumes or in directories of the host."""
     return any(mount.type != types.MOUNT_TYPE_TMPFS for mount in task.container.mounts)
+
+
+def asks_to_spread(spec: types.ServiceSpec) -> bool:
+    """Whether the service's settings put its replicas on several nodes, each with its own volumes."""
+    placement, replicas = spec.task.placement, replicas_of(spec) or 0
+    has_host_port = any(port.mode == types.PUBLISH_MODE_HOST and port.published_port for port in spec.ports)
+    return replicas > (1 if placement.spread or has_host_port else placement.max_replicas_per_node or replicas)
 
 
 def is_directory(*specs: types.VolumeSpec) -> bool:

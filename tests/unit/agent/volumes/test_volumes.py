@@ -352,3 +352,19 @@ async def test_a_volume_whose_options_were_lost_is_still_listed(tmp_path: Path) 
     await volumes.create(types.VolumeSpec(name="data"))
     volumes.path(".data.spec").write_bytes(b"")
     assert [volume.spec.name for volume in await volumes.listed(sizes=False)] == ["data"]
+
+
+@pytest.mark.root
+async def test_only_a_new_volume_gets_its_owner(host: FakeHost, tmp_path: Path) -> None:
+    image, outside, volumes = (
+        tmp_path / "image/data",
+        tmp_path / "outside",
+        VolumeStore(Directories(host.state, host.state / "run")),
+    )
+    outside.mkdir()
+    (image / "link").symlink_to(outside)
+    for container, owner in (("t1", "1000:33"), ("t2", "7")):
+        await volumes.provide(container, types.VolumeSpec(name="data", labels={"swarm.owner": owner}), image)
+        paths = [volumes.path("data"), *volumes.path("data").iterdir()]
+        assert {(path.lstat().st_uid, path.lstat().st_gid) for path in paths} == {(1000, 33)}
+    assert outside.stat().st_uid == 0

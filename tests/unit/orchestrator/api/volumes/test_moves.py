@@ -323,3 +323,15 @@ def test_the_volume_of_a_slot_can_be_removed_only_if_the_service_has_given_up_th
     declarations.check_dispensable(snapshot, holder, "data-2")
     with pytest.raises(InUse, match='has the data of service "db"'):
         declarations.check_dispensable(snapshot, holder, "data-1")
+
+
+def test_a_move_takes_the_volumes_of_linked_services_along() -> None:
+    front = service("front")
+    front.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="static", target="/static")
+    objects = node(1), node(2), service(), task(1, "n1"), front
+    assert [each.spec.name for each in move(world(*objects))[1].volumes] == ["data"], "static does not exist yet"
+    objects += (task(1, "n1", "front"),)
+    assert [each.spec.name for each in move(world(*objects))[1].volumes] == ["data", "static"]
+    front.spec.task.placement.constraints.append("node.id==n1")
+    with pytest.raises(FailedPrecondition, match=r"--constraint-rm node\.id==n1 front"):
+        move(world(*objects))
