@@ -29,7 +29,9 @@ from orchestrator.api.services import changes as services
 from orchestrator.api.services import port_conflicts
 from orchestrator.api.services.canaries import as_promoted, canary_warnings, with_canary_tasks
 from orchestrator.api.services.guard_warnings import guard_warnings
+from orchestrator.api.services.image_configs import read_config
 from orchestrator.api.services.image_ports import set_image_ports
+from orchestrator.api.services.image_volumes import needs_volume_check, volume_warnings
 from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image
 from orchestrator.api.services.one_offs import create_one_off
 from orchestrator.api.services.port_conflicts import check_ports_free
@@ -320,6 +322,16 @@ class ServiceCalls(Calls):
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)
         )
+        if needs_volume_check(request.spec, before.spec):
+            config = await read_config(
+                snapshot,
+                task.container,
+                before.id,
+                self.agent_channel,
+                node_id=self.node_id,
+                auth=auth(task.container.image),
+            )
+            warnings += volume_warnings(request.spec, config)
         for own in found:
             warnings += own.warnings
             if own.publish_as is not None and not (

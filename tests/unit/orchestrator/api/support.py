@@ -7,6 +7,7 @@ import random
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -39,8 +40,22 @@ DIGEST = "sha256:" + "a" * 64
 CONTEXT: Any = None  # the handlers do not look at it
 
 
-def no_agents(node: types_pb2.Node) -> grpc.aio.Channel:
-    raise AssertionError("no agent is to be asked")
+class _OnlyImageConfigs:
+    """A channel to an agent that may only be asked for the configurations of images. Only `stateful` has a VOLUME."""
+
+    def unary_unary(self, path: str, **_: Any) -> Any:
+        def call(request: Any = None, **_: Any) -> Any:
+            assert path.endswith(("Images/Resolve", "Images/Inspect")), "no agent is to be asked"
+            config = '{"Volumes": {"/data": {}}}' if request.reference.startswith("stateful") else "{}"
+            return asyncio.sleep(0, SimpleNamespace(config=config))
+
+        return call
+
+    unary_stream = stream_unary = stream_stream = unary_unary
+
+
+def no_agents(node: types_pb2.Node) -> Any:
+    return _OnlyImageConfigs()
 
 
 async def no_snapshot() -> AsyncIterator[bytes]:
