@@ -14,6 +14,7 @@ from swarm import names
 from swarm.monitoring import table
 from swarm.monitoring.exposition import Metric
 from swarm.specs import checks, log_drivers, modes, ports, services, setting, values, volumes
+from swarm.specs.files import MAX_UNPACKED_BYTES
 
 from agent.images import archives as image_archives
 from agent.images import contexts
@@ -95,7 +96,7 @@ LIMITS = {
         ("defaults in one another: `${A:-${B:-…}}`", interpolation.MAX_DEPTH),
         (
             "directory of the project that a service mounts",
-            f"{project_files.MAX_FILES} files, {_size(project_files.MAX_BYTES)}",
+            f"{project_files.MAX_FILES} files, {_size(MAX_UNPACKED_BYTES)}; compressed, {_size(project_files.MAX_BYTES)}",
         ),
     ),
     "Logs": (

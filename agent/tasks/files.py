@@ -7,13 +7,17 @@ Nothing is stored on disk. After a restart of the host, the managers send the co
 from __future__ import annotations
 
 import asyncio
+import gzip
+import io
 import os
+import zlib
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from swarm.errors import InternalError, InvalidArgument, ResourceExhausted, is_disk_full
 from swarm.specs.file_paths import files_of, mode_of
+from swarm.specs.files import MAX_UNPACKED_BYTES
 from swarm.specs.templates import Values, expanded_file
 from swarm.v1 import types_pb2 as types
 
@@ -88,6 +92,17 @@ def _by_target(references: Iterable[types.FileReference], specs: Iterable[types.
     return {used.target or used.name: spec.data for used, spec in zip(references, specs, strict=True)}
 
 
+def _unpacked(content: bytes, name: str) -> bytes:
+    try:
+        with gzip.GzipFile(fileobj=io.BytesIO(content)) as file:
+            data = file.read(MAX_UNPACKED_BYTES + 1)
+    except (OSError, EOFError, zlib.error) as error:
+        raise InvalidArgument(f'"{name}" is not compressed with gzip; leave out gzip=true') from error
+    if len(data) > MAX_UNPACKED_BYTES:
+        raise InvalidArgument(f'"{name}" unpacks to more than {MAX_UNPACKED_BYTES >> 20} MiB; put it into the image')
+    return data
+
+
 def _write(
     directory: Path, contents: list[bytes], references: list[types.FileReference], variables: dict[str, str]
 ) -> None:
@@ -99,7 +114,7 @@ def _write(
             path = directory / str(number)
             path.unlink(missing_ok=True)
             path.touch(mode=0o600)
-            path.write_bytes(content)
+            path.write_bytes(_unpacked(content, reference.name) if reference.gzip else content)
             os.chown(path, reference.uid, reference.gid)
             path.chmod(mode_of(reference))
     except OSError as error:

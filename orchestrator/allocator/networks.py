@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 
 from swarm.mesh import asks_for_encryption
 from swarm.names import endpoint_mac
+from swarm.specs.networks import RESERVED
 from swarm.subnets import DEFAULT_POOL, SPARE_POOL, Ranges, is_summary, site_of
 from swarm.v1.types_pb2 import Cluster, Network, NetworkAttachment, NetworkSpec
 
@@ -90,7 +91,9 @@ class AddressPool:
         self._rotation = rotation
         self._subnet = ipaddress.IPv4Network(network.subnet)
         self._range = ipaddress.IPv4Network(network.spec.ip_range or network.subnet)
-        self._taken = {network.gateway, *network.spec.aux_addresses.values()}
+        auxiliary = network.spec.aux_addresses.items()
+        self._reserved = {address for name, address in auxiliary if name.startswith(RESERVED)}
+        self._taken = {network.gateway, *(address for name, address in auxiliary if not name.startswith(RESERVED))}
         self._services = snapshot.services
         for node in snapshot.nodes.with_attachments():
             given = (result.attachment for result in node.attachments)
@@ -121,6 +124,13 @@ class AddressPool:
         self._taken.add(_dotted(number))
         return True
 
+    def take_virtual_ip(self, text: str) -> bool:
+        """Like `take_requested`, but the address may be one that the network reserves for services."""
+        self._reserved.discard(text)
+        is_free = self.take_requested(text)
+        self._reserved.add(text)
+        return is_free
+
     def release(self, address: str) -> None:
         """Releases an address that was taken in this step."""
         self._taken.discard(address)
@@ -128,7 +138,8 @@ class AddressPool:
 
     def _is_taken(self, number: int) -> bool:
         address = _dotted(number)
-        return address in self._taken or address in self._held or self._services.is_virtual_ip(self.network.id, address)
+        is_known = address in self._taken or address in self._held or address in self._reserved
+        return is_known or self._services.is_virtual_ip(self.network.id, address)
 
     def attachment(self, address: str, aliases: Iterable[str]) -> NetworkAttachment:
         with_prefix = f"{address}/{self._subnet.prefixlen}"

@@ -87,7 +87,22 @@ def waits(snapshot: Snapshot, service_id: str) -> bool:
     if service.spec.endpoint_mode == ENDPOINT_MODE_DNSRR:
         return False
     wanted = [network_id for network_id, _ in networks_of(snapshot, service.spec.task)]
-    return [vip.network_id for vip in service.virtual_ips] != wanted
+    return [vip.network_id for vip in service.virtual_ips] != wanted or bool(_lacking_addresses(service))
+
+
+def _lacking_addresses(service: Service) -> dict[str, str]:
+    """The virtual IPs that the service asks for and does not have yet, by network."""
+    held = {vip.network_id: vip.address for vip in service.virtual_ips}
+    asked = {each.network: each.virtual_ip for each in service.spec.task.networks if each.virtual_ip}
+    return {network_id: address for network_id, address in asked.items() if held.get(network_id) != address}
+
+
+def _why_incomplete(service: Service) -> str:
+    """Why the tasks of a service must wait for its own allocation. Empty if they need not."""
+    if len(service.published_ports) != len(service.spec.ports):
+        return "no published port is free between 30000 and 32767"
+    lacking = _lacking_addresses(service)
+    return f"the address {min(lacking.values())} of its service is in use" if lacking else ""
 
 
 def _networks(snapshot: Snapshot, rotation: Rotation) -> list[Change]:
@@ -147,7 +162,8 @@ class _Allocation:
         """One virtual IP for each network of the service. None if a network has no free address."""
         if service.spec.endpoint_mode == ENDPOINT_MODE_DNSRR:
             return []
-        existing = {vip.network_id: vip for vip in service.virtual_ips}
+        lacking = _lacking_addresses(service)
+        existing = {vip.network_id: vip for vip in service.virtual_ips if vip.network_id not in lacking}
         wanted: list[VirtualIp] = []
         given: list[tuple[AddressPool, str]] = []
         for network_id, _ in networks_of(self.snapshot, service.spec.task):
@@ -155,8 +171,8 @@ class _Allocation:
                 wanted.append(existing[network_id])
                 continue
             pool = self.pool(network_id)
-            address = pool.take() if pool is not None else None
-            if pool is None or address is None:
+            address = lacking.get(network_id) or (pool.take() if pool is not None else None)
+            if pool is None or address is None or (network_id in lacking and not pool.take_virtual_ip(address)):
                 _release(given)
                 return None
             given.append((pool, address))
@@ -178,8 +194,8 @@ class _Allocation:
                 return
             wanted.append((ingress.id, []))
         host_ports = [port for port in service.published_ports if port.mode == PUBLISH_MODE_HOST]
-        if len(service.published_ports) != len(service.spec.ports):
-            yield from waiting_because(self.now, task, "no published port is free between 30000 and 32767")
+        if message := _why_incomplete(service):
+            yield from waiting_because(self.now, task, message)
             return
         attachments: list[NetworkAttachment] = []
         given: list[tuple[AddressPool, str]] = []

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from google.protobuf.message import Message
 from swarm.errors import InvalidArgument
 from swarm.specs.constraints import check_key
+from swarm.specs.file_paths import files_of
 from swarm.specs.modes import mode_name
 from swarm.specs.ports import port_key
 from swarm.specs.routes import route_labels, route_secrets, take_labels
@@ -182,7 +183,18 @@ def updated_spec(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.Se
     if is_new and spec.hides_platforms and spec.task.placement.platforms:
         del spec.task.placement.platforms[:]  # they belong to the old image
     spec.docker_defaults |= spec.task != before.task
+    _keep_options_of_items(spec, before)
+    return spec
+
+
+def _keep_options_of_items(spec: types.ServiceSpec, before: types.ServiceSpec) -> None:
+    """Docker has no names for these options, so a client that changes a list would drop them from its other items."""
     addresses = {port_key(port): port.host_ip for port in before.ports}
     for port in spec.ports:
         port.host_ip = addresses.get(port_key(port), "")
-    return spec
+    virtual_ips = {each.network: each.virtual_ip for each in before.task.networks}
+    for attachment in spec.task.networks:
+        attachment.virtual_ip = virtual_ips.get(attachment.network, "")
+    compressed = {file.id for _, file in files_of(before.task.container) if file.gzip}
+    for _, file in files_of(spec.task.container):
+        file.gzip = file.id in compressed

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from copy import deepcopy
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.mesh import asks_for_encryption
 from swarm.specs.modes import mode_name
+from swarm.specs.networks import RESERVED
 from swarm.specs.route_conflicts import route_conflicts
 from swarm.specs.route_secrets import check_contents
-from swarm.specs.volumes import binds
+from swarm.specs.volumes import asks_to_spread, binds
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.handover import overlap, port_conflicts
@@ -85,7 +87,10 @@ def _network_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterato
     networks = present.by_name("network")
     for spec in stack.networks:
         stored = networks[spec.name].spec if spec.name in networks else spec
-        fields = [one.name for one in spec.DESCRIPTOR.fields if getattr(spec, one.name) != getattr(stored, one.name)]
+        wanted, existing = _without_reserved(spec), _without_reserved(stored)
+        fields = [
+            one.name for one in spec.DESCRIPTOR.fields if getattr(wanted, one.name) != getattr(existing, one.name)
+        ]
         if not stack.owns(stored):
             yield FailedPrecondition(
                 f'network "{spec.name}" exists already, and this stack did not create it; write external: true to use it'
@@ -109,7 +114,47 @@ def _network_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterato
                 )
 
 
+def _without_reserved(spec: types.NetworkSpec) -> types.NetworkSpec:
+    """A service can also get a fixed address that its network did not reserve, if the address is free."""
+    made = deepcopy(spec)
+    for name in spec.aux_addresses:
+        if name.startswith(RESERVED):
+            del made.aux_addresses[name]
+    return made
+
+
 def warnings(stack: Stack, present: Present) -> Iterator[str]:
+    yield from _unmounted_volumes(stack, present)
+    yield from _split_volumes(stack)
+    yield from _ambiguous_names(stack, present)
+
+
+def _unmounted_volumes(stack: Stack, present: Present) -> Iterator[str]:
+    services = present.by_name("service")
+    for spec in stack.services:
+        kept = {mount.source for mount in _volume_mounts(spec)}
+        for mount in _volume_mounts(services.get(spec.name, types.Service()).spec):
+            if mount.source not in kept and binds(mount.volume.spec):
+                yield f"{spec.name} no longer gets the volume {mount.source} at {mount.target}; the data stays in that volume"
+
+
+def _split_volumes(stack: Stack) -> Iterator[str]:
+    """The scheduler keeps the services of a volume together, unless their own settings forbid that."""
+    users: dict[str, dict[str, types.ServiceSpec]] = {}
+    for spec in stack.services:
+        for mount in _volume_mounts(spec):
+            if binds(mount.volume.spec) and "{{" not in mount.source and not mode_name(spec).startswith("global"):
+                users.setdefault(mount.source, {})[spec.name] = spec
+    for volume, specs in users.items():
+        constraints = {frozenset(spec.task.placement.constraints) for spec in specs.values()} - {frozenset()}
+        if len(specs) > 1 and (len(constraints) > 1 or any(map(asks_to_spread, specs.values()))):
+            yield (
+                f"{' and '.join(specs)} share the volume {volume}, but their placement may put them on different "
+                "nodes, where they see different files"
+            )
+
+
+def _ambiguous_names(stack: Stack, present: Present) -> Iterator[str]:
     """Ambiguous names on shared networks. Tasks of a stack find its own `db`, but other tasks find that of every stack."""
     names = {network.id: network.spec.name for network in present.networks}
     taken = {

@@ -2,18 +2,22 @@
 
 As for a single service, a rollback never removes or changes a guard (`basic-auth`, `allow`). A route that returns has the
 guards that it had last. A secret with users keeps its newest content, so that a removed user stays removed.
+
+It also takes no volume from its path, because the data of the later release is there.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from copy import deepcopy
+from pathlib import PurePosixPath
 
 from swarm.specs.modes import is_job
 from swarm.specs.route_guards import Prefix, RouteTable, changed_guards, has_guards_of, prefix_of, with_guards_of
 from swarm.specs.routes import match_labels
+from swarm.specs.volumes import volume_mounts
 from swarm.v1.routes_pb2 import Route
-from swarm.v1.types_pb2 import ServiceSpec
+from swarm.v1.types_pb2 import MOUNT_TYPE_TMPFS, ContainerSpec, Mount, ServiceSpec
 
 from orchestrator.stacks.guards import placeholder
 from orchestrator.stacks.model import Present, Stack
@@ -38,6 +42,29 @@ def restored_stack(target: Stack, history: Sequence[Stack], present: Present) ->
     newest = {secret.name: secret for each in history for secret in each.secrets if secret.name in users & needed}
     stack.secrets = list(({secret.name: secret for secret in stack.secrets} | newest).values())
     return stack, kept
+
+
+def keep_volumes(stack: Stack, served: Stack) -> list[str]:
+    """Gives the services of `stack` the volumes that they have in `served` and would lose. Returns a warning for each."""
+    warnings, later = [], {spec.name: spec for spec in served.services}
+    for spec in (each for each in stack.services if each.name in later and not is_job(each)):
+        known = {mount.source for mount in volume_mounts(spec.task)}
+        for mount in volume_mounts(later[spec.name].task):
+            if mount.source not in known:
+                _replace_mount(spec.task.container, mount)
+                warnings.append(f"the rollback keeps the volume {mount.source} at {mount.target} of {spec.name}")
+    return warnings
+
+
+def _replace_mount(container: ContainerSpec, mount: Mount) -> None:
+    target = PurePosixPath(mount.target)
+    for old in [each for each in container.mounts if PurePosixPath(each.target) == target]:
+        is_copy = old.type == MOUNT_TYPE_TMPFS and old.read_only  # of project files, which would hide the data
+        container.mounts.remove(old)
+        for files in (container.secrets, container.configs) if is_copy else ():
+            for file in [each for each in files if target in PurePosixPath(each.target).parents]:
+                files.remove(file)
+    container.mounts.append(mount)
 
 
 def _keep_guards(stack: Stack, history: Sequence[Stack], table: RouteTable) -> list[Prefix]:

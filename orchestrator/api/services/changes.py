@@ -30,6 +30,7 @@ from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find, find_network
 from orchestrator.api.services.canaries import as_canary, as_promoted
 from orchestrator.api.services.routes import check_routes, name_secrets
+from orchestrator.api.services.virtual_ips import check_virtual_ips
 from orchestrator.api.volumes.declarations import name_declared
 from orchestrator.api.volumes.single_writers import check_writers
 from orchestrator.controllers.modes.stopped import starts_at, with_stopped
@@ -52,6 +53,7 @@ def create_service(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, ids: IdSo
     check_published_ports(snapshot, stored, service_id="")
     check_routes(snapshot, stored, types_pb2.ServiceSpec())
     check_writers(snapshot, stored)
+    check_virtual_ips(snapshot, stored)
     check_dependencies(snapshot, stored, known=())
     service_id, revision_id = ids(), ids()
     return [
@@ -81,6 +83,7 @@ def update_service(
     check_published_ports(snapshot, stored, service_id=service.id)
     check_routes(snapshot, stored, service.spec)
     check_writers(snapshot, stored)
+    check_virtual_ips(snapshot, stored)
     check_dependencies(snapshot, stored, known=[each.service for each in service.spec.depends_on])
     current = snapshot.revisions.get(service.revision_id)
     changed = copy_of(service)

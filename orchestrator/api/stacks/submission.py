@@ -22,7 +22,7 @@ from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import is_too_large
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import plan
-from orchestrator.stacks.restoring import restored_stack
+from orchestrator.stacks.restoring import keep_volumes, restored_stack
 from orchestrator.stacks.states import has_failed, has_outcome, has_served
 from orchestrator.store import Snapshot, copy_of, kinds
 
@@ -85,6 +85,8 @@ def add_rollback(history: History, target: Release, source: stacks.ReleaseSource
         commit=target.commit,
         pruning=stacks.PRUNING_WHEN_SERVED,
     )
+    for last in history.served[-1:]:
+        release.warnings.extend(keep_volumes(stack, stack_of(snapshot, last)))
     release.warnings.extend(checks.warnings(stack, present))
     if guarded:
         release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")

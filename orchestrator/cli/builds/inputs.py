@@ -69,7 +69,7 @@ def prepared(build: ImageBuild) -> Iterator[tuple[BuildOptions, Offer]]:
             found = find_dockerfile(root, build.file)
             text, dockerfile = read_limited(found, MAX_DOCKERFILE_BYTES), str(found.absolute())
             options.file = as_text(str(found.relative_to(root) if found.is_relative_to(root) else found))
-        directories[""] = _directory(root, dockerfile)
+        directories[""] = context_directory(root, dockerfile)
     elif _is_archive(start := sys.stdin.buffer.read(CHUNK)):
         options.contexts[""] = "archive:"
         archive = itertools.chain([start], chunks(sys.stdin.buffer))
@@ -82,7 +82,7 @@ def prepared(build: ImageBuild) -> Iterator[tuple[BuildOptions, Offer]]:
         options.dockerfile = _checked(text, options.file)
     options.contexts.update({name: source for name, source in build.contexts.items() if _is_remote(name, source)})
     local = {name: source for name, source in build.contexts.items() if name not in options.contexts}
-    directories |= {name: _directory(_existing(source), "") for name, source in local.items()}
+    directories |= {name: context_directory(_existing(source), "") for name, source in local.items()}
     for name, directory in directories.items():
         options.contexts[name] = f"client:{_key(directory, dockerfile)}"
     for name, secret in build.secrets.items():
@@ -138,7 +138,7 @@ def _checked(dockerfile: bytes, name: str) -> bytes:
     return dockerfile
 
 
-def _directory(root: Path, dockerfile: str) -> Directory:
+def context_directory(root: Path, dockerfile: str) -> Directory:
     """`dockerfile` is an absolute path, or empty."""
     for name in ignore_file_names(dockerfile)[0 if dockerfile else 1 :]:
         if (root / name).is_file():

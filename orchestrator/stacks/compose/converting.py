@@ -5,7 +5,7 @@ For most keys, `keys` names a flag of `service create`. This module converts the
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from swarm.errors import InvalidArgument
@@ -13,7 +13,7 @@ from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.backups import set_keep
 from swarm.specs.checks import InvalidField
 from swarm.specs.network_options import overlay_warnings
-from swarm.specs.networks import set_options
+from swarm.specs.networks import RESERVED, set_options
 from swarm.specs.quantities import duration
 from swarm.specs.routes import LABEL, is_route_label, route_secrets, show_route
 from swarm.specs.services import changed_spec, check_service_spec, new_spec, settings
@@ -22,14 +22,15 @@ from swarm.specs.volumes import DRIVER, check_volume_spec, failover_warning
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.compose.builds import build_only_secrets, builds_of, image_of
-from orchestrator.stacks.compose.finishing import dependencies
+from orchestrator.stacks.compose.finishing import dependencies, network_partner
 from orchestrator.stacks.compose.keys import MODEL, SERVICE
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.mounts import Mounts
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
 from orchestrator.stacks.compose.pre_start import with_steps
-from orchestrator.stacks.compose.project_files import Files, ProjectFiles
+from orchestrator.stacks.compose.project_files import Deployed, Files, ProjectFiles
 from orchestrator.stacks.compose.shapes import Items, Names, Record, Shape, Table
+from orchestrator.stacks.compose.syntaxes import joined
 from orchestrator.stacks.compose.variables import variable_words
 from orchestrator.stacks.model import Kind, Stack, in_order
 
@@ -43,7 +44,13 @@ _CONDITIONS = {
 
 
 def converted(
-    project: Project, environment: Mapping[str, str], files: Files, problems: Problems, *, builds: bool = True
+    project: Project,
+    environment: Mapping[str, str],
+    files: Files,
+    problems: Problems,
+    *,
+    builds: bool = True,
+    deployed: Callable[[], Deployed] = Deployed,
 ) -> Stack:
     """Raises InvalidArgument, which lists everything that the swarm cannot do. Without `builds`, it does not warn of them."""
     model, stack = project.model, Stack(project.name, project.directory)
@@ -83,7 +90,7 @@ def converted(
                 specs.append(_file(entry, project.name, environment, files))
     services = model.value["services"].value
     stack.builds = builds_of(project, environment, problems if builds else Problems(errors=problems.errors))
-    mounted = ProjectFiles(project.name, project.directory, files, problems)
+    mounted = ProjectFiles(project, stack.builds, files, deployed, problems)
     made = {
         key: _Service(key, service, project, names, mounted=mounted, problems=problems).spec()
         for key, service in services.items()
@@ -96,7 +103,17 @@ def converted(
     stack.services = [each for key, spec in ordered.items() for each in with_steps(key, spec, project, problems)]
     problems.check()
     stack.variables = environment
+    _reserve_addresses(stack)
     return stack
+
+
+def _reserve_addresses(stack: Stack) -> None:
+    """Keeps the services that are created first from getting the addresses that later ones ask for."""
+    networks = {spec.name: spec for spec in stack.networks if spec.subnet}
+    for spec in stack.services:
+        for attachment in spec.task.networks:
+            if attachment.virtual_ip and attachment.network in networks:
+                networks[attachment.network].aux_addresses[f"{RESERVED}{spec.name}"] = attachment.virtual_ip
 
 
 def _report_unsupported(node: Node, shape: Shape, problems: Problems) -> None:
@@ -200,7 +217,7 @@ class _Service:
         self, key: str, node: Node, project: Project, names: Names, *, mounted: ProjectFiles, problems: Problems
     ) -> None:
         self._key, self._node, self._project = key, node, project
-        self._mounts = Mounts(node, project, mounted, problems)
+        self._mounts = Mounts(key, node, project, mounted, problems)
         self._names, self._problems = names, problems
         self._given: dict[str, tuple[Node, Any]] = {}  # by flag
 
@@ -308,6 +325,8 @@ class _Service:
             own = filter(None, (self._key, self._node.get("container_name"), *self._linked_names()))
             aliases = dict.fromkeys([*own, *((options or {}).get("aliases") or ())])
             words = [f"name={name}", *(f"alias={alias}" for alias in aliases)]
+            if address := (options or {}).get("ipv4_address"):
+                words.append(joined({"ip": address}))
             found.append(",".join(words))
         yield "network", found
 
@@ -323,9 +342,12 @@ class _Service:
         yield "depends-on", found
 
     def _network_mode(self, node: Node) -> Iterator[tuple[str, Any]]:
+        if partner := network_partner(self._node):
+            yield "network", [f"container:{self._project.name}_{partner}"]
+            return
         if node.value not in ("host", "none") and not node.value.startswith("container:"):
             raise InvalidArgument(
-                f"{node.value!r} is not possible on a swarm; write networks, or host, none or container:NAME here"
+                f"{node.value!r} is not possible on a swarm; write networks, or host, none, service:NAME or container:NAME here"
             )
         yield "network", [node.value]
 

@@ -64,7 +64,18 @@ def _service(service: Node, variables: Mapping[str, str], read_text: ReadText, p
         problems.error(found["network_mode"], "cannot be combined with networks")
     if "network_mode" not in found and not found.get("networks", Node(None)).value:
         found["networks"] = service.with_value({"default": service.with_value(None)})
+    if partner := network_partner(service):
+        mode = found["network_mode"]
+        started = mode.with_value({"condition": mode.with_value("service_started"), "required": mode.with_value(True)})
+        written = found.get("depends_on", mode.with_value({}))
+        found["depends_on"] = written.with_value({partner: started, **written.value})
     return service.with_value(found)
+
+
+def network_partner(service: Node) -> str:
+    """The NAME of `network_mode: service:NAME`, or else empty. As in Compose, the service depends on it."""
+    kind, _, name = str(service.get("network_mode")).partition(":")
+    return name if kind == "service" else ""
 
 
 def _of_file(entry: Node, variables: Mapping[str, str], read_text: ReadText, problems: Problems) -> dict[str, Node]:

@@ -111,7 +111,7 @@ NETWORK_OF_SERVICE = Record(
         "aliases": Texts(),
         "priority": Number().ignored("all networks of a task are equal"),
         "gw_priority": Number().ignored("all networks of a task are equal"),
-        "ipv4_address": Text().refused("the swarm chooses the addresses of tasks; use the service's name"),
+        "ipv4_address": Text(),  # the service's virtual IP
         "ipv6_address": Text().refused("the swarm chooses the addresses of tasks; use the service's name"),
         "link_local_ips": Texts().refused("the swarm chooses the addresses of tasks"),
         "mac_address": Text().refused("the swarm chooses the addresses of tasks"),

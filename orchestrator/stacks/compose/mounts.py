@@ -3,30 +3,38 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from swarm.errors import InvalidArgument
 from swarm.names import STACK_LABEL
 
+from orchestrator.stacks.compose.builds import image_of
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.nodes import Node, Problems
-from orchestrator.stacks.compose.project_files import ProjectFiles
+from orchestrator.stacks.compose.project_files import MountingService, ProjectFiles
 from orchestrator.stacks.compose.syntaxes import joined
+
+_DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 
 
 class Mounts:
     """Each public method takes the key of a service that has its name, and yields flags with their values."""
 
-    def __init__(self, service: Node, project: Project, files: ProjectFiles, problems: Problems) -> None:
-        self._service, self._project, self._files, self._problems = service, project, files, problems
+    def __init__(self, key: str, service: Node, project: Project, files: ProjectFiles, problems: Problems) -> None:
+        self._key, self._service = key, service
+        self._project, self._files, self._problems = project, files, problems
 
     def volumes(self, node: Node) -> Iterator[tuple[str, Any]]:
-        targets = [str(mount.get("target")).rstrip("/") for mount in node.value]
-        for mount, target in zip(node.value, targets, strict=True):
-            inner = [other for other in targets if other.startswith(f"{target}/")]
+        targets = [Path(mount.get("target")) for mount in node.value]
+        targets += [Path(entry.partition(":")[0]) for entry in self._service.get("tmpfs") or ()]
+        image = image_of(self._key, self._service, self._project)
+        service = MountingService(f"{self._project.name}_{self._key}", image, targets)
+        for mount in node.value:
             with self._problems.at(mount):
-                if mount.get("type") == "bind" and self._is_local(mount.get("source")):
-                    yield from self._files.mount(mount, inner)
+                is_of_project = mount.get("type") == "bind" and self._is_of_project(mount.get("source"))
+                if is_of_project and (not self._names_node() or self._files.has_volume(mount, service)):
+                    yield from self._files.mount(mount, service)
                 else:
                     yield "mount", [self._mount(mount)]
 
@@ -37,11 +45,8 @@ class Mounts:
             options = mount.get("tmpfs") or {}
             return joined({**fields, "tmpfs-size": options.get("size"), "tmpfs-mode": options.get("mode")})
         if kind == "bind":
-            if source in ("/var/run/docker.sock", "/run/docker.sock"):
-                self._problems.warn(
-                    mount, "only nodes that run Docker, or `swarmctl docker-api` with this --socket, have this socket"
-                )
-            elif (mount.get("bind") or {}).get("create_host_path"):  # a directory would block the socket
+            # A directory would block the socket.
+            if source not in _DOCKER_SOCKETS and (mount.get("bind") or {}).get("create_host_path"):
                 fields["bind-create-src"] = True
             return joined({**fields, "source": source})
         if kind != "volume":
@@ -49,11 +54,13 @@ class Mounts:
         options = mount.get("volume") or {}
         fields |= {"volume-nocopy": options.get("nocopy"), "volume-subpath": options.get("subpath")}
         if not source:
-            return joined(fields)
+            own = (joined({"volume-label": f"{key}={value}"}) for key, value in (options.get("labels") or {}).items())
+            return ",".join([joined(fields), *own])
         declared = self._project.model.get("volumes")[source] or {}
         driver_options = declared.get("driver_opts") or {}
         device = driver_options.get("device", "")
-        if "bind" in driver_options.get("o", "").split(",") and (not device.startswith("/") or self._is_local(device)):
+        is_local = not device.startswith("/") or (self._is_of_project(device) and not self._names_node())
+        if "bind" in driver_options.get("o", "").split(",") and is_local:
             raise InvalidArgument(
                 f"{source} is the directory {device} of this machine, and tasks run on any node; mount it as a path, so that "
                 "the nodes get its files, or name a directory that the nodes have"
@@ -69,12 +76,13 @@ class Mounts:
             words += [joined({"volume-opt": f"{key}={value}"}) for key, value in driver_options.items()]
         return ",".join(words)
 
-    def _is_local(self, source: str) -> bool:
-        """Whether a path is on the user's machine and not on the node. With a constraint that names the node, it is there."""
+    def _is_of_project(self, source: str) -> bool:
+        return source in self._project.local_paths or f"{source}/".startswith(f"{self._project.directory}/")
+
+    def _names_node(self) -> bool:
+        """Whether a constraint names the node. The project's paths are then on that node, not on the user's machine."""
         constraints = ((self._service.get("deploy") or {}).get("placement") or {}).get("constraints") or []
-        chosen = any(text.replace(" ", "").startswith(("node.hostname==", "node.id==")) for text in constraints)
-        is_local = source in self._project.local_paths or f"{source}/".startswith(f"{self._project.directory}/")
-        return is_local and not chosen
+        return any(text.replace(" ", "").startswith(("node.hostname==", "node.id==")) for text in constraints)
 
     def tmpfs(self, node: Node) -> Iterator[tuple[str, Any]]:
         for entry in node.value:

@@ -1,97 +1,234 @@
 """Files and directories of the project that services mount, as `./nginx.conf:/etc/nginx/nginx.conf`.
 
-They are on the user's machine, and tasks run on any node. So the swarm gets each file as a config, or as a secret if
-other users of the machine cannot read it. A container sees what a read-only bind mount would show: a directory becomes
-a read-only tmpfs with the files in it. If there are no files yet, the service gets a volume, because
-it probably writes there.
+They are on the user's machine, and tasks run on any node. So the mount becomes one of three things:
+
+* A volume, if a service may write there and the directory has no files. It then stays a volume, whatever files appear.
+* Nothing, if the service's image is built with these files at the same path, as for `build: .` with `.:/code`.
+* A read-only copy. The swarm gets each file as a config, or as a secret if other users of the machine cannot read it.
+  A directory becomes a read-only tmpfs with the files in it.
 """
 
 from __future__ import annotations
 
+import gzip
 import os.path
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
+from typing import NamedTuple
 
 from swarm.errors import InvalidArgument
-from swarm.names import STACK_LABEL
+from swarm.names import STACK_LABEL, some_of
+from swarm.specs.file_paths import files_of
+from swarm.specs.files import MAX_UNPACKED_BYTES
+from swarm.specs.volumes import volume_mounts
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.nodes import Node, Problems
 from orchestrator.stacks.compose.syntaxes import joined
+from orchestrator.stacks.model import Build
 
 MAX_FILES = 100  # of one directory
-MAX_BYTES = 1000 << 10  # of one directory; the same as a single config may have
+MAX_BYTES = 1000 << 10  # of one directory as it is stored; the same as a single config may have
+MAX_NAMED = 8  # files in a warning
+_PATH_NAME = re.compile(r".*-[0-9a-f]{8}")  # see `ProjectFiles._name`
+
+Flags = Iterator[tuple[str, Sequence[str]]]  # of `service create`
 
 
 @dataclass(frozen=True)
 class Files:
-    """The user's files. Both functions take absolute paths."""
+    """The user's files. The functions take absolute paths, and raise InvalidArgument."""
 
     read: Callable[[str], bytes]
-    find: Callable[[str], Mapping[str, int]] = lambda path: {}
-    """The permissions of each file below a directory, by its relative path. For a file: its own, by an empty path. Stops after
-    MAX_FILES + 1 files."""
+    find: Callable[[str, Collection[str]], Mapping[str, int]] = lambda path, hidden: {}
+    """The permissions of each file below a directory, by its relative path. For a file: its own, by an empty path. Skips the
+    relative paths `hidden`, and stops after MAX_FILES + 1 files."""
+    read_found: Callable[[str], bytes] = lambda path: b""
+    """Stops after MAX_UNPACKED_BYTES + 1 bytes."""
+    left_out: Callable[[Build, str, str], Sequence[str] | None] = lambda build, source, target: None
+    """What a build ignores when it copies the directory `source` to `target`. None if it does not copy it there."""
+
+
+@dataclass(frozen=True)
+class Deployed:
+    """What earlier deployments left in the swarm."""
+
+    services: Sequence[types.ServiceSpec] = ()  # of the stack
+    filled_volumes: Collection[str] = ()  # on any node
+
+    def mount(self, service: str, target: str) -> types.Mount:
+        """Empty if the service has none there."""
+        mounts = (mount for spec in self.services if spec.name == service for mount in spec.task.container.mounts)
+        return next((mount for mount in mounts if Path(mount.target) == Path(target)), types.Mount())
+
+    def has_data(self, volume: str, copies: Collection[str]) -> bool:
+        """An unused volume counts only if the secrets and configs `copies` have not taken its place already."""
+        if any(mount.source == volume for spec in self.services for mount in volume_mounts(spec.task)):
+            return True
+        used = {file.name for spec in self.services for _, file in files_of(spec.task.container)}
+        return volume in self.filled_volumes and used.isdisjoint(copies)
+
+
+class MountingService(NamedTuple):
+    name: str  # in the swarm
+    image: str
+    targets: Sequence[Path]  # of all its mounts
 
 
 @dataclass
 class ProjectFiles:
-    """Collects the secrets and configs that the mounts of a stack need."""
+    """Collects the secrets and configs that the mounts of a stack need. Calls `deployed` only if a mount may hold data."""
 
-    stack: str
-    directory: str  # of the project
+    project: Project
+    builds: Sequence[Build]
     files: Files
+    deployed: Callable[[], Deployed]
     problems: Problems
     secrets: dict[str, types.FileSpec] = field(default_factory=dict)  # by name
     configs: dict[str, types.FileSpec] = field(default_factory=dict)
 
-    def mount(self, mount: Node, inner: Sequence[str]) -> Iterator[tuple[str, Sequence[str]]]:
-        """The flags of `service create` that show the source of a bind mount in the container. `inner`: the targets of other
-        mounts below this one, which hide its files. Raises InvalidArgument."""
-        source, target, is_read_only = mount.get("source"), mount.get("target"), mount.get("read_only")
-        found = self.files.find(source)
-        if not found and (is_read_only or "." in Path(target).name):
-            raise InvalidArgument(f"{source} does not exist, or has no files")
-        if not found:
-            name = self._name(source)
-            self.problems.warn(mount, f"{source} has no files, so the service gets the volume {name} instead")
-            label = f"{STACK_LABEL}={self.stack}"
-            yield "mount", [joined({"type": "volume", "source": name, "target": target, "volume-label": label})]
+    def has_volume(self, mount: Node, service: MountingService) -> bool:
+        """Whether an earlier deployment gave the service a volume for this mount."""
+        source, target = mount.get("source"), mount.get("target")
+        return self._is_written(source) and self.deployed().mount(service.name, target).source == self._name(source)
+
+    def mount(self, mount: Node, service: MountingService) -> Flags:
+        """Shows the source of a bind mount in the container. Raises InvalidArgument."""
+        source, target, is_read_only = mount.get("source"), Path(mount.get("target")), mount.get("read_only")
+        build = next((each for each in self.builds if service.image in (each.image, *each.tags)), None)
+        is_context = build is not None and Path(build.context) == Path(source)
+        if is_context and not is_read_only and self._use_image(mount, service, build):
+            self._check_data_stays(mount, service)
             return
+        hidden = [str(other.relative_to(target)) for other in service.targets if target in other.parents]
+        found = self.files.find(source, hidden)
+        if self._is_written(source) and "" not in found:
+            self._check_data_stays(mount, service)
+            copies = [self._name(str(Path(source) / path)) for path in found]
+            if (not found and "." not in target.name) or self.deployed().has_data(self._name(source), copies):
+                yield from self._volume(mount, has_files=bool(found))
+                return
+        if not found and not hidden:
+            raise InvalidArgument(f"{source} does not exist, or has no files")
+        try:
+            contents, is_compressed = self._contents(source, found)
+        except InvalidArgument as error:
+            if is_read_only and self._use_image(mount, service, build):
+                return
+            raise InvalidArgument(f"{error}; {self._advice(mount, build, is_context=is_context)}") from error
         if not is_read_only:
             self.problems.warn(
                 mount, "the service gets a read-only copy; if it writes there, name a volume instead of a path"
             )
-        hidden = tuple(f"{other}/" for other in inner)
-        found = {path: mode for path, mode in found.items() if not f"{Path(target) / path}/".startswith(hidden)}
-        if len(found) > MAX_FILES:
-            raise InvalidArgument(f"{source} has more than {MAX_FILES} files; {_PUT_ELSEWHERE}")
-        if "" not in found:
-            yield "mount", [joined({"type": "tmpfs", "target": target, "tmpfs-mode": "0755", "readonly": True})]
-        size = 0
-        for path, permissions in sorted(found.items()):
-            place = str(Path(source) / path)
-            try:
-                data = self.files.read(place)
-            except InvalidArgument as error:
-                raise InvalidArgument(f"{error}; {_PUT_ELSEWHERE}") from error
-            size += len(data)
-            if size > MAX_BYTES:
-                raise InvalidArgument(f"{source} is larger than {MAX_BYTES >> 10} KiB; {_PUT_ELSEWHERE}")
-            # What other users of this machine cannot read, other users of the swarm should not see either.
-            kind, specs = ("config", self.configs) if permissions & 0o004 else ("secret", self.secrets)
-            name = self._name(place)
-            specs[name] = types.FileSpec(name=name, data=data, labels={STACK_LABEL: self.stack})
-            mode = "0555" if permissions & 0o111 else "0444"
-            yield kind, [joined({"source": name, "target": str(Path(target) / path), "mode": mode})]
+        yield from self._copy(mount, found, contents, is_compressed=is_compressed)
 
     def _name(self, path: str) -> str:
         """Readable, and different for each path of the project."""
-        relative = os.path.relpath(path, self.directory)
+        relative = os.path.relpath(path, self.project.directory)
         readable = re.sub(r"[^a-zA-Z0-9.]+", "-", relative)[-30:].strip("-.")
-        return f"{self.stack[:20]}_{readable}-{sha256(relative.encode()).hexdigest()[:8]}"
+        return f"{self.project.name[:20]}_{readable}-{sha256(relative.encode()).hexdigest()[:8]}"
 
+    # -------------------------------------------------------------------------------------------------------- volumes
 
-_PUT_ELSEWHERE = "put them into an image or a volume, or choose the node with the constraint node.hostname==NAME"
+    def _is_written(self, source: str) -> bool:
+        services = self.project.model.value["services"].value.values()
+        mounts = (mount for service in services for mount in service.get("volumes") or ())
+        return any(mount.get("source") == source and not mount.get("read_only") for mount in mounts)
+
+    def _check_data_stays(self, mount: Node, service: MountingService) -> None:
+        """The same line can mean other data: without its node constraint, or in a checkout at another place."""
+        source, target = mount.get("source"), mount.get("target")
+        old = self.deployed().mount(service.name, target)
+        if old.type == types.MOUNT_TYPE_BIND and old.source == source and not old.read_only:
+            place, remedy = f"{source} on its node", "keep the constraint that names the node"
+        elif (
+            old.type == types.MOUNT_TYPE_VOLUME
+            and _PATH_NAME.fullmatch(old.source)
+            and old.source != self._name(source)
+        ):
+            place, remedy = f"the volume {old.source}", f"mount a volume with `name: {old.source}`"
+        else:
+            return
+        raise InvalidArgument(
+            f"the data of {target} is in {place}, and the service would lose it; {remedy}, or give it up with "
+            f"`swarmctl service update --mount-rm {old.target} {service.name}`"
+        )
+
+    def _volume(self, mount: Node, *, has_files: bool) -> Flags:
+        source = mount.get("source")
+        name = self._name(source)
+        self.problems.warn(
+            mount,
+            f"the service keeps the volume {name}, and does not get the files in {source}; "
+            "to get them instead, add :ro to each mount of this path"
+            if has_files
+            else f"{source} has no files, so the service gets the volume {name} instead",
+        )
+        fields = {"type": "volume", "source": name, "target": mount.get("target"), "readonly": mount.get("read_only")}
+        yield "mount", [joined({**fields, "volume-label": f"{STACK_LABEL}={self.project.name}"})]
+
+    # --------------------------------------------------------------------------------------------------------- images
+
+    def _use_image(self, mount: Node, service: MountingService, build: Build | None) -> bool:
+        """Whether the image's files can replace the mount. If so, warns of what differs."""
+        target = mount.get("target")
+        if build is None or any(other in Path(target).parents for other in service.targets):
+            return False
+        left_out = self.files.left_out(build, mount.get("source"), target)
+        if left_out is None:
+            return False
+        missed = [path for path in left_out if Path(target, path) not in service.targets]
+        without = f" (without the ignored {some_of(missed, MAX_NAMED)})" if missed else ""
+        self.problems.warn(
+            mount,
+            f"not mounted, because the image has these files{without}; what a task writes to {target} is lost with the "
+            "task, so mount volumes for data",
+        )
+        return True
+
+    def _advice(self, mount: Node, build: Build | None, *, is_context: bool) -> str:
+        """For files that do not fit into a copy."""
+        source, target = mount.get("source"), mount.get("target")
+        if build is not None and self.files.left_out(build, source, target) is not None:
+            return "the image has these files, so remove the mount, or name a volume if the service writes there"
+        if is_context:
+            return f"add `COPY . {target}` to the Dockerfile"
+        return "put them into an image or a volume, or choose the node with the constraint node.hostname==NAME"
+
+    # --------------------------------------------------------------------------------------------------------- copies
+
+    def _contents(self, source: str, paths: Collection[str]) -> tuple[dict[str, bytes], bool]:
+        """The contents by path, and whether they had to be compressed. Raises InvalidArgument if they do not fit."""
+        if len(paths) > MAX_FILES:
+            raise InvalidArgument(f"{source} has more than {MAX_FILES} files")
+        contents, size = {}, 0
+        for path in sorted(paths):
+            contents[path] = self.files.read_found(str(Path(source) / path))
+            size += len(contents[path])
+            if size > MAX_UNPACKED_BYTES:
+                raise InvalidArgument(f"{source} is larger than {MAX_UNPACKED_BYTES >> 20} MiB")
+        if size <= MAX_BYTES:
+            return contents, False
+        contents = {path: gzip.compress(data, mtime=0) for path, data in contents.items()}
+        if sum(map(len, contents.values())) > MAX_BYTES:
+            raise InvalidArgument(f"{source} is larger than {MAX_BYTES >> 10} KiB even if compressed")
+        return contents, True
+
+    def _copy(
+        self, mount: Node, permissions: Mapping[str, int], contents: Mapping[str, bytes], *, is_compressed: bool
+    ) -> Flags:
+        source, target = mount.get("source"), mount.get("target")
+        if "" not in contents:
+            yield "mount", [joined({"type": "tmpfs", "target": target, "tmpfs-mode": "0755", "readonly": True})]
+        for path, data in contents.items():
+            # What other users of this machine cannot read, other users of the swarm should not see either.
+            kind, specs = ("config", self.configs) if permissions[path] & 0o004 else ("secret", self.secrets)
+            name = self._name(str(Path(source) / path)) + (".gz" if is_compressed else "")
+            specs[name] = types.FileSpec(name=name, data=data, labels={STACK_LABEL: self.project.name})
+            mode = "0555" if permissions[path] & 0o111 else "0444"
+            fields = {"source": name, "target": str(Path(target) / path), "mode": mode, "gzip": is_compressed}
+            yield kind, [joined(fields)]

@@ -163,23 +163,27 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
 
 
 def network(text: str, where: str = "--network") -> types.NetworkAttachmentConfig:
-    """Parses `NAME` or `name=NAME,alias=ALIAS[,alias=ALIAS…]`."""
+    """Parses `NAME` or `name=NAME,alias=ALIAS[,alias=ALIAS…][,ip=ADDRESS]`."""
     if "=" not in text:
         if not text.strip():
             raise InvalidArgument(f"{where} needs the name of a network")
         return attachment_to(text.strip())
-    name, aliases = "", []
+    name, address, aliases = "", "", []
     for word in _separated(text, where):
         key, _, value = word.partition("=")
         if key.strip() == "name":
             name = value
         elif key.strip() == "alias" and value:
             aliases.append(value)
+        elif key.strip() == "ip" and value:
+            address = value
         else:
             raise InvalidArgument(f"{where} {text!r}: {word!r} is not known here; write name=NAME,alias=ALIAS")
     if not name:
         raise InvalidArgument(f"{where} {text!r} lacks name=NAME")
-    return attachment_to(name, aliases)
+    made = attachment_to(name, aliases)
+    made.virtual_ip = address
+    return made
 
 
 def spread(text: str, where: str = "--placement-pref") -> str:

@@ -9,14 +9,15 @@ from typing import Any
 from swarm.errors import InvalidArgument
 from swarm.specs.checks import check_text, refuse
 from swarm.specs.fields import octal, pairs
-from swarm.specs.quantities import count
+from swarm.specs.quantities import count, truth
 from swarm.specs.setting import Many, SettingContext
 from swarm.specs.values import MAX_UINT32
 from swarm.v1 import types_pb2 as types
 
 MAX_FILE_MODE = 0o7777
+MAX_UNPACKED_BYTES = 16 << 20  # of a compressed file; each task has it in memory
 SHORT_ID = 12  # characters, the same as in lists
-_KEYS = ("source", "target", "uid", "gid", "mode")
+_KEYS = ("source", "target", "uid", "gid", "mode", "gzip")
 
 
 def keyed_digest(key: bytes, data: bytes) -> bytes:
@@ -37,6 +38,7 @@ def file_reference(text: str, where: str) -> types.FileReference:
         gid=count(given.get("gid", "0"), where, MAX_UINT32),
         mode=mode or 0,
         mode_is_zero=mode == 0,
+        gzip=truth(given.get("gzip", "false"), f"{where} {text!r}:"),
     )
 
 

@@ -13,6 +13,7 @@ from swarm.v1.types_pb2 import NetworkAttachmentConfig, NetworkSpec, TaskSpec
 MTU_OPTIONS = ("com.docker.network.driver.mtu", "mtu")
 MAX_MTU = 65535
 BUILTIN = ("bridge", "host", "none")
+RESERVED = "service:"  # the prefix of the auxiliary addresses that services may take as virtual IPs
 SHARED = "container:"  # the prefix for the network of another container
 
 

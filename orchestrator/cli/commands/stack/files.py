@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-import itertools
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 from swarm.errors import InvalidArgument
 
+from orchestrator.cli.commands.stack.mounted import read_deployed, user_files
+from orchestrator.cli.invocation import session
 from orchestrator.cli.progress.flags import show_warnings
-from orchestrator.cli.text_files import read_content, read_text_if_there
+from orchestrator.cli.text_files import read_text_if_there
 from orchestrator.client import contexts
 from orchestrator.client.target import Target
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Project, Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
-from orchestrator.stacks.compose.project_files import MAX_FILES, Files
 from orchestrator.stacks.model import Stack
 
 StackName = Annotated[str, typer.Argument(metavar="STACK", help="Name of the stack")]
@@ -72,7 +73,8 @@ def read_stack(context: typer.Context, options: FileFlags, name: str, *, builds:
                 "the stack needs a name; give it as an argument, or write `name:` in the Compose file"
             )
         _check_context(project, context.find_root().obj, problems)
-        return converted(project, os.environ, Files(read_content, find_files), problems, builds=builds)
+        deployed = cache(lambda: read_deployed(session(context).control(), project.name))
+        return converted(project, os.environ, user_files(), problems, builds=builds, deployed=deployed)
 
 
 def _check_context(project: Project, target: Target, problems: Problems) -> None:
@@ -102,36 +104,6 @@ def reported_problems() -> Iterator[Problems]:
         yield problems
     finally:
         show_warnings(problems.warnings)
-
-
-def find_files(path: str) -> dict[str, int]:
-    """The user's files below a directory, for `Files.find`."""
-    here = Path(path)
-    try:
-        if here.is_dir():
-            return dict(itertools.islice(_files_below(path), MAX_FILES + 1))
-        if here.exists() and not here.is_file():
-            raise InvalidArgument(f"{path} is neither a file nor a directory")
-        return {"": here.stat().st_mode} if here.exists() else {}
-    except OSError as error:
-        raise InvalidArgument(f"{error.filename} cannot be read: {(error.strerror or str(error)).lower()}") from error
-
-
-def _files_below(top: str) -> Iterator[tuple[str, int]]:
-    """Path and permissions. Other users can read a file only if they can also enter its directories."""
-    closed: set[str] = set()
-    for directory, below, names in os.walk(top, onerror=_raised, followlinks=True):
-        if str(Path(directory).parent) in closed or not Path(directory).stat().st_mode & 0o001:
-            closed.add(directory)
-        here = Path(directory).resolve()
-        below[:] = [name for name in below if not here.is_relative_to((here / name).resolve())]  # links to a parent
-        for file in (Path(directory) / name for name in names if name not in (".gitkeep", ".gitignore")):
-            if file.is_file():
-                yield str(file.relative_to(top)), file.stat().st_mode & (~0o007 if directory in closed else ~0)
-
-
-def _raised(error: OSError) -> None:
-    raise error
 
 
 def escaped(value: Any) -> Any:

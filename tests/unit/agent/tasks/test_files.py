@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import gzip
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from swarm.packing import packed
+from swarm.specs.files import MAX_UNPACKED_BYTES
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -142,3 +144,16 @@ async def test_a_secret_that_is_no_text_is_no_variable(host: FakeHost, tasks: Ta
     await host.sink.until("t1", types.TASK_STATE_REJECTED)
     error = tasks.workers["t1"].status.error
     assert 'secret "key" cannot be the variable KEY' in error and "sesame" not in error
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(("size", "end"), [(5, None), (5, -4), (MAX_UNPACKED_BYTES + 1, None)])
+async def test_a_compressed_file_is_unpacked_whole_or_refused(
+    host: FakeHost, tasks: TaskSupervisor, size: int, end: int | None
+) -> None:
+    container = types.ContainerSpec(image="web", secrets=[types.FileReference(id="seed", name="seed", gzip=True)])
+    deliver(host, secret("seed", gzip.compress(bytes(size), 1)[:end]))
+    tasks.apply(mirror_of(make_revision(container), make_task()))
+    is_valid = (size, end) == (5, None)
+    await host.sink.until("t1", types.TASK_STATE_RUNNING if is_valid else types.TASK_STATE_REJECTED)
+    assert not is_valid or files_in(host)["/run/secrets/seed"].read_bytes() == bytes(size)

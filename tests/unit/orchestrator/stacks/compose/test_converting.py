@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
+from random import Random
 
 import pytest
 from swarm.errors import InvalidArgument
@@ -21,17 +22,18 @@ from orchestrator.stacks.model import Stack
 def stack(text: str, problems: Problems | None = None, files: Mapping[str, bytes] | None = None) -> Stack:
     problems, present = problems or Problems(), files or {}
 
-    def find(path: str) -> dict[str, int]:
+    def find(path: str, hidden: Collection[str]) -> dict[str, int]:
         """Files with `.sh` are programs, and those with `.key` are private."""
         found = {name.removeprefix(path).strip("/"): name for name in present if f"{name}/".startswith(f"{path}/")}
         return {
             relative: 0o600 if name.endswith(".key") else 0o755 if name.endswith(".sh") else 0o644
             for relative, name in found.items()
+            if not any(map(Path(relative).is_relative_to, hidden))
         }
 
     texts = {"/p/a.yaml": textwrap.dedent(text)}
     project = load(["a.yaml"], Workspace(Path("/p"), {}, texts.get), problems, name="s")
-    return converted(project, {"KEY": "sesame"}, Files(present.__getitem__, find), problems)
+    return converted(project, {"KEY": "sesame"}, Files(present.__getitem__, find, present.__getitem__), problems)
 
 
 def service(text: str, others: str = "", problems: Problems | None = None) -> types.ServiceSpec:
@@ -161,7 +163,11 @@ def test_restart_no_means_never() -> None:
         ("privileged: true", "services.web.privileged: tasks are isolated"),
         ("ports: ['[ff02::1]:5432:5432']", "services.web.ports: ports cannot be published on 'ff02::1'"),
         ("ports: ['9000-9010:90']", "services.web.ports: the swarm cannot choose a port from 9000-9010"),
-        ("networks: {default: {ipv4_address: 10.0.0.9}}", "the swarm chooses the addresses"),
+        ("networks: {default: {ipv6_address: 'fd00::9'}}", "the swarm chooses the addresses"),
+        ("network_mode: service:vpn", "services.web.network_mode: there is no service 'vpn'"),
+        ("network_mode: service:web", "the service depends on itself"),
+        ("network_mode: 'service:'", "is not possible on a swarm"),
+        ("volumes: [{type: volume, target: /d, volume: {labels: {swarm.owner: www}}}]", "write UID or UID:GID"),
         ("volumes: ['./conf:/conf:ro']", "/p/conf does not exist, or has no files"),
         ("volumes: ['~/a.conf:/a.conf']", "/a.conf does not exist"),
         ("mem_limit: 64m\ndeploy: {resources: {limits: {memory: 65m}}}", "conflicts with"),
@@ -193,7 +199,6 @@ def test_what_changes_nothing_is_only_remarked() -> None:
     ("keys", "warning"),
     [
         ("links: ['db:web', 'db:db', db]", "links[0]: web is the name of another service; use db"),
-        ("volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro']", "volumes[0]: only nodes that run Docker"),
     ],
 )
 def test_what_a_program_may_miss_is_a_warning(keys: str, warning: str) -> None:
@@ -283,7 +288,10 @@ def test_a_constraint_that_names_a_node_keeps_the_mount_of_a_path() -> None:
             {f"/p/conf/{number}": b"" for number in range(MAX_FILES + 1)},
             "/p/conf has more than 100 files; put them into",
         ),
-        ({"/p/conf/a": bytes(MAX_BYTES), "/p/conf/b": b"b"}, "/p/conf is larger than 1000 KiB; put them into an image"),
+        (
+            {"/p/conf/a": Random(0).randbytes(MAX_BYTES), "/p/conf/b": b"b"},
+            "1000 KiB even if compressed; put them into an image",
+        ),
     ],
 )
 def test_directories_that_are_too_large_for_configs(files: dict[str, bytes], reason: str) -> None:
@@ -589,3 +597,25 @@ def test_a_misspelt_or_misplaced_extension_gets_a_warning(keys: str, others: str
     problems = Problems()
     service(keys, others, problems)
     assert [advice in warning for warning in problems.warnings] == [True] * bool(advice)
+
+
+def test_every_node_has_dockers_socket() -> None:
+    problems = Problems()
+    service("volumes: ['/var/run/docker.sock:/var/run/docker.sock']", problems=problems)
+    assert not problems.warnings
+
+
+def test_a_service_uses_the_network_of_another_and_starts_after_it() -> None:
+    vpn, web = stack("services: {web: {image: x, network_mode: 'service:vpn'}, vpn: {image: x}}").services
+    assert [each.container for each in web.task.networks] == [each.service for each in web.depends_on] == [vpn.name]
+
+
+def test_a_fixed_address_is_reserved_for_its_service_alone() -> None:
+    found = stack(
+        """
+        services: {dns: {image: x, networks: {back: {ipv4_address: 10.9.0.2}}, pre_start: [{command: prepare}]}}
+        networks: {back: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}
+        """
+    )
+    assert [spec.task.networks[0].virtual_ip for spec in found.services] == ["", "10.9.0.2"]
+    assert dict(found.networks[0].aux_addresses) == {"service:s_dns": "10.9.0.2"}

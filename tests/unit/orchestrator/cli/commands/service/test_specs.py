@@ -36,7 +36,17 @@ def difference(old: Any, new: Any, path: str = "") -> dict[str, Any]:
 
 def file(name: str, **values: Any) -> dict[str, Any]:
     """A secret or config that a service uses."""
-    return {"id": "", "name": name, "target": "", "uid": 0, "gid": 0, "mode": 0, "mode_is_zero": False, **values}
+    return {
+        "id": "",
+        "name": name,
+        "target": "",
+        "uid": 0,
+        "gid": 0,
+        "mode": 0,
+        "mode_is_zero": False,
+        "gzip": False,
+        **values,
+    }
 
 
 def volume(source: str, target: str) -> dict[str, Any]:
@@ -93,7 +103,7 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
     (["-l", "a=1"], {"labels.a": "1"}),
     (["--container-label", "a=1"], {f"{BOX}.labels.a": "1"}),
     (["--network", "name=net,alias=db"],
-     {f"{TASK}.networks": [{"network": "net", "aliases": ["db"], "container": "", "driver_options": {}}]}),
+     {f"{TASK}.networks": [{"network": "net", "aliases": ["db"], "container": "", "driver_options": {}, "virtual_ip": ""}]}),
     (["--constraint", "node.role==worker"], {f"{TASK}.placement.constraints": ["node.role==worker"]}),
     (["--placement-pref", "spread=node.labels.z"], {f"{TASK}.placement.spread": ["node.labels.z"]}),
     (["--replicas-max-per-node", "2"], {f"{TASK}.placement.max_replicas_per_node": 2}),
@@ -163,9 +173,10 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--memory-swappiness", "7"], {f"{TASK}.limits.memory_swappiness": 7}),
     (["--log-driver", "syslog", "--log-opt", "tag=x"], {f"{TASK}.log.name": "syslog", f"{TASK}.log.options.tag": "x"}),
     (["--isolation", "default"], {}),
-    (["--network", "host"], {f"{TASK}.networks": [{"network": "host", "aliases": [], "container": "", "driver_options": {}}]}),
+    (["--network", "host"],
+     {f"{TASK}.networks": [{"network": "host", "aliases": [], "container": "", "driver_options": {}, "virtual_ip": ""}]}),
     (["--network", "container:vpn"],
-     {f"{TASK}.networks": [{"network": "none", "aliases": [], "container": "vpn", "driver_options": {}}]}),
+     {f"{TASK}.networks": [{"network": "none", "aliases": [], "container": "vpn", "driver_options": {}, "virtual_ip": ""}]}),
     (["--sysctl", "net.core.somaxconn=99"], {f"{BOX}.sysctls.net.core.somaxconn": "99"}),
     (["--ulimit", "nofile=5:6"], {f"{BOX}.ulimits": [{"name": "nofile", "soft": 5, "hard": 6}]}),
     (["--entrypoint", "sh -c 'a b'"], {f"{BOX}.command": ["sh", "-c", "a b"]}),
@@ -386,7 +397,7 @@ UPDATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--log-driver", "local"], {f"{TASK}.log.name": "local", f"{TASK}.log.options.tag": None}),
     (["--log-opt", "tag=new"], {f"{TASK}.log.options.tag": "new"}),
     (["--network-add", "net"],
-     {f"{TASK}.networks": [{"network": "id-of-net", "aliases": [], "container": "", "driver_options": {}}]}),
+     {f"{TASK}.networks": [{"network": "id-of-net", "aliases": [], "container": "", "driver_options": {}, "virtual_ip": ""}]}),
 ]  # fmt: skip
 
 

@@ -221,3 +221,15 @@ def test_a_wrong_request_writes_nothing(swarm: Swarm) -> None:
         with pytest.raises((InvalidArgument, NotFound)):
             swarm.served.call("DeployStack", each)
     assert not any(map(swarm.api.snapshot.table, (kinds.RELEASE, kinds.RELEASE_FILE, kinds.SECRET, kinds.SERVICE)))
+
+
+@pytest.mark.parametrize("earlier", ["", "'old:/data'", "'./seed:/data:ro'"])
+def test_a_rollback_takes_no_volume_from_its_path(swarm: Swarm, earlier: str) -> None:
+    (swarm.file.parent / "seed").mkdir()
+    (swarm.file.parent / "seed/row").write_text("1")
+    for image, mount in (("web:1", earlier), ("web:2", "'new:/data'")):
+        swarm.deploy(COMPOSE.replace("'web:1'", f"'{image}', volumes: [{mount}]") + "volumes: {old: , new: }")
+    assert "the rollback keeps the volume s_new at /data of s_web" in swarm.run("stack rollback -q s")
+    container = swarm.api.snapshot.services.named("s_web")[0].spec.task.container
+    assert (container.image, [mount.source for mount in container.mounts]) == ("web:1", ["s_new"])
+    assert not container.configs and not container.secrets

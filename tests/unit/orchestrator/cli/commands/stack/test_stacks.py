@@ -17,7 +17,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.builds.older_nodes import INLINE
-from orchestrator.cli.commands.stack.files import find_files
+from orchestrator.cli.commands.stack.mounted import find_files
 from orchestrator.stacks.plan import BUILT
 from orchestrator.store import features
 from tests.unit.orchestrator.cli.conftest import Result, Script
@@ -61,10 +61,10 @@ def test_all_mistakes_are_reported_before_anything_is_asked(swarmctl: Run, scrip
 
 
 def test_a_file_that_is_too_large_for_a_config_says_where_to_put_it(swarmctl: Run, compose: Path) -> None:
-    (compose.parent / "dump.sql").write_bytes(bytes(2 << 20))
+    (compose.parent / "dump.sql").write_bytes(bytes(17 << 20))
     compose.write_text("services: {web: {image: x, volumes: ['./dump.sql:/dump.sql:ro']}}")
     done = swarmctl("stack", "deploy", "-c", str(compose), "s")
-    assert done.code == 2 and "dump.sql is larger than 1 MiB" in done.err and "put them into an image" in done.err
+    assert done.code == 2 and "dump.sql is larger than 16 MiB" in done.err and "put them into an image" in done.err
 
 
 def test_a_stack_without_active_services_is_reported(swarmctl: Run, script: Script, compose: Path) -> None:

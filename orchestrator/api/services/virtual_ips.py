@@ -1,0 +1,34 @@
+"""Checks the virtual IPs that a service asks for."""
+
+from __future__ import annotations
+
+from swarm.errors import AlreadyExists, InvalidArgument
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.allocator.networks import AddressPool, allocate_network
+from orchestrator.allocator.rotation import Rotation
+from orchestrator.store import Snapshot
+
+
+def check_virtual_ips(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
+    """`spec` names its networks by id. Raises InvalidArgument, AlreadyExists."""
+    for wanted in (each for each in spec.task.networks if each.virtual_ip):
+        subject = f'service "{spec.name}" cannot have the address {wanted.virtual_ip[:80]!r}'
+        network = snapshot.networks.get(wanted.network)
+        if network is None or not network.spec.subnet:
+            raise InvalidArgument(f"{subject}: that needs a network that was created with a subnet")
+        if spec.endpoint_mode == types.ENDPOINT_MODE_DNSRR:
+            raise InvalidArgument(f"{subject}: with the endpoint mode dnsrr it has no virtual IP")
+        holders = [service for service in snapshot.services if _claims(service, network.id, wanted.virtual_ip)]
+        for other in holders:
+            if other.spec.name != spec.name and not other.removing:
+                raise AlreadyExists(f'{subject}: service "{other.spec.name}" has it; choose another one')
+        allocated = allocate_network(snapshot, network, (), Rotation()) or network  # a new one has no gateway yet
+        if not holders and not AddressPool(snapshot, allocated, Rotation()).take_virtual_ip(wanted.virtual_ip):
+            raise InvalidArgument(f"{subject}: choose a free address of {network.spec.subnet}")
+
+
+def _claims(service: types.Service, network_id: str, address: str) -> bool:
+    asked = ((each.network, each.virtual_ip) for each in service.spec.task.networks)
+    held = ((each.network_id, each.address) for each in service.virtual_ips)
+    return (network_id, address) in {*asked, *held}

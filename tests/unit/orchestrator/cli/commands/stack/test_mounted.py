@@ -1,0 +1,147 @@
+"""What the paths of a real checkout become, in the first deployment and in later ones."""
+
+from __future__ import annotations
+
+import gzip
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+from swarm.errors import InvalidArgument
+from swarm.specs.file_paths import files_of
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.commands.stack.mounted import user_files
+from orchestrator.stacks import checks
+from orchestrator.stacks.compose.converting import converted
+from orchestrator.stacks.compose.loading import Workspace, load
+from orchestrator.stacks.compose.nodes import Problems
+from orchestrator.stacks.compose.project_files import MAX_FILES, Deployed
+from orchestrator.stacks.model import Present, Stack
+
+UPLOADS = "image: x, volumes: ['./uploads:/uploads']"
+PINNED = "deploy: {placement: {constraints: [node.hostname==m1]}}"
+
+
+@dataclass
+class Checkout:
+    directory: Path
+    stack: Stack = field(default_factory=lambda: Stack("s"))
+    filled: tuple[str, ...] = ()
+    warnings: str = ""
+
+    def write(self, *paths: str, text: str = "text") -> None:
+        for path in paths:
+            (self.directory / path).parent.mkdir(parents=True, exist_ok=True)
+            (self.directory / path).write_text(text)
+
+    def fill(self, *directories: str) -> None:
+        self.write(*(f"{each}/{number}" for each in directories for number in range(MAX_FILES + 2)))
+
+    def deploy(self, *services: str) -> types.ContainerSpec:
+        """Takes the keys of each service, and returns the container of the last."""
+        listed = ", ".join(f"s{number}: {{{keys}}}" for number, keys in enumerate(services))
+        texts = {f"{self.directory}/compose.yaml": f"services: {{{listed}}}\nvolumes: {{data: }}"}
+        problems, before = Problems(), self.stack.services
+        project = load((), Workspace(self.directory, {"HOME": "/nonexistent"}, texts.get), problems, name="s")
+        self.stack = converted(project, {}, user_files(), problems, deployed=lambda: Deployed(before, self.filled))
+        present = Present(services=[types.Service(spec=spec) for spec in before])
+        self.warnings = "\n".join([*problems.warnings, *checks.warnings(self.stack, present)])
+        return self.stack.services[-1].task.container
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Checkout:
+    return Checkout(tmp_path)
+
+
+def copied(container: types.ContainerSpec) -> set[str]:
+    return {target for target, _ in files_of(container)}
+
+
+def test_hidden_directories_and_those_of_tools_take_no_place_in_a_copy(checkout: Checkout) -> None:
+    sources = [f"site/{name}/index.js" for name in "abcdwxyz"]
+    checkout.write(*sources)
+    checkout.fill("site/node_modules", "site/.git", "site/.venv", "site/tmp")
+    container = checkout.deploy("image: x, volumes: ['./site:/site/', /site/node_modules], tmpfs: /site/tmp")
+    assert copied(container) == {f"/{path}" for path in sources}
+
+
+def test_a_broken_link_is_not_left_out(checkout: Checkout) -> None:
+    checkout.write("conf/main")
+    (checkout.directory / "conf/site").symlink_to("missing")
+    with pytest.raises(InvalidArgument, match="conf/site cannot be read"):
+        checkout.deploy("image: x, volumes: ['./conf:/conf:ro']")
+
+
+def test_a_large_file_is_compressed(checkout: Checkout) -> None:
+    checkout.write("seed.sql", text="row\n" * 500_000)
+    ((_, file),) = files_of(checkout.deploy("image: x, volumes: ['./seed.sql:/seed.sql']"))
+    (spec,) = (*checkout.stack.configs, *checkout.stack.secrets)
+    assert file.gzip and gzip.decompress(spec.data) == b"row\n" * 500_000
+
+
+def test_the_image_replaces_a_mount_of_its_own_sources(checkout: Checkout) -> None:
+    checkout.fill("src", "env")
+    checkout.write("Dockerfile", text="FROM x")
+    keys = "image: app, volumes: ['.:/code']"
+    with pytest.raises(InvalidArgument, match=r"more than 100 files; add `COPY \. /code`"):
+        checkout.deploy(f"build: ., {keys}")
+    checkout.write("Dockerfile", text="FROM x\nCOPY . /code")
+    checkout.write(".dockerignore", text="env\n**/7")
+    worker = checkout.deploy(f"build: ., {keys}", keys)
+    assert not worker.mounts and not copied(worker)
+    assert "(without the ignored env, src/7)" in checkout.warnings
+
+    assert not checkout.deploy("build: ., volumes: ['./src:/code/src:ro']").mounts
+    for mounts in ("'./src:/code/src'", "'./env:/code/env:ro'", "'data:/code', './src:/code/src:ro'"):
+        with pytest.raises(InvalidArgument, match="more than 100 files"):
+            checkout.deploy(f"build: ., volumes: [{mounts}]")
+
+
+@pytest.mark.parametrize("change", ["a file", "many files", "a constraint", "a new name", "a removal"])
+def test_a_path_stays_a_volume(checkout: Checkout, change: str) -> None:
+    first = checkout.deploy(UPLOADS)
+    checkout.write("uploads/test.jpg")
+    if change == "many files":
+        checkout.fill("uploads")
+    if change == "a removal":
+        checkout.stack, checkout.filled = Stack("s"), (first.mounts[0].source,)
+    services = {"a constraint": [f"{UPLOADS}, {PINNED}"], "a new name": ["image: x", UPLOADS]}.get(change, [UPLOADS])
+    assert checkout.deploy(*services) == first
+    assert "keeps the volume" in checkout.warnings
+
+
+def test_a_reader_shares_the_volume_until_no_service_writes(checkout: Checkout) -> None:
+    reader = "image: x, volumes: ['./uploads:/uploads:ro']"
+    (mount,) = checkout.deploy(UPLOADS, reader).mounts
+    assert mount.read_only and mount.source == checkout.stack.services[0].task.container.mounts[0].source
+    checkout.write("uploads/logo")
+    checkout.filled = (mount.source,)
+    assert copied(checkout.deploy(reader)) == {"/uploads/logo"}
+    assert f"s_s0 no longer gets the volume {mount.source} at /uploads" in checkout.warnings
+    assert copied(checkout.deploy(UPLOADS)) == {"/uploads/logo"}, "the volume was given up"
+
+
+def test_a_line_that_would_mean_other_data_is_refused(checkout: Checkout) -> None:
+    checkout.deploy(f"{UPLOADS}, {PINNED}")
+    with pytest.raises(InvalidArgument, match="on its node, and the service would lose it; keep the constraint"):
+        checkout.deploy(UPLOADS)
+    (mount,) = checkout.deploy("image: x, volumes: ['~/world:/world']").mounts
+    checkout.directory /= "elsewhere"
+    with pytest.raises(InvalidArgument, match=f"mount a volume with `name: {mount.source}`"):
+        checkout.deploy("image: x, volumes: ['~/world:/world']")
+
+
+@pytest.mark.parametrize(
+    ("other", "is_split"),
+    [
+        (PINNED, False),
+        ("deploy: {replicas: 2}", False),
+        (PINNED.replace("m1", "m2"), True),
+        ("deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}", True),
+    ],
+)
+def test_placement_that_splits_a_shared_volume_is_a_warning(checkout: Checkout, other: str, is_split: bool) -> None:
+    checkout.deploy(*(f"image: x, volumes: ['data:/data'], {keys}" for keys in (PINNED, other)))
+    assert ("share the volume s_data" in checkout.warnings) == is_split
