@@ -15,12 +15,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from swarm.clock import Clock, timestamp
-from swarm.errors import DeadlineExceeded, SwarmError
+from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import HealthProbe
 
 from agent.containers.settings import HealthCheck
-from agent.runtime.interface import Paused, Runtime
+from agent.containers.url_checks import check_url
+from agent.runtime.interface import ContainerPhase, ExecResult, Paused, Runtime
 
 EARLY_PROBES = (0.1, 0.2, 0.4, 0.8, 1.6, 3.2)  # seconds between the first probes; then the start interval applies
 MAX_SUMMARY = 300  # characters of a failed check's output in a task's status
@@ -110,7 +111,7 @@ class HealthMonitor:
         check, probe = self._check, HealthProbe(started_at=timestamp(self._clock.wall()), exit_code=-1)
         try:
             async with asyncio.timeout(check.timeout + 1.0):
-                done = await self._runtime.exec(self._id, check.arguments, timeout=check.timeout)
+                done = await self._run()
             probe.exit_code, probe.output = done.exit_code, done.output.decode(errors="replace")[-MAX_OUTPUT:]
             summary = _summary(done.output) or f"the check exited with code {done.exit_code}"
         except Paused:
@@ -124,6 +125,25 @@ class HealthMonitor:
         probe.output = probe.output or summary
         probe.ended_at.CopyFrom(timestamp(self._clock.wall()))
         return ProbeResult(probe.exit_code == 0, summary, probe)
+
+    async def _run(self) -> ExecResult:
+        check = self._check
+        if not check.url:
+            return await self._runtime.exec(self._id, check.arguments, timeout=check.timeout)
+        pid = await self._pid()
+        try:
+            return await asyncio.wait_for(check_url(pid, check.url), check.timeout)
+        except TimeoutError:
+            await self._pid()  # it may have been frozen meanwhile
+            raise
+
+    async def _pid(self) -> int:
+        state = await self._runtime.state(self._id)
+        if state is None or state.phase is not ContainerPhase.RUNNING:
+            raise FailedPrecondition("the container does not run")
+        if state.paused:
+            raise Paused("the container is frozen")
+        return state.pid
 
 
 def _summary(output: bytes) -> str:

@@ -21,8 +21,10 @@ _LISTEN = "0A"
 def read_listeners(pid: int) -> list[Listener] | None:
     """Those in the network namespace of the process, by port. None if it has exited. Blocks, and raises OSError."""
     found: set[tuple[int, str]] = set()
-    for name in ("tcp6", "tcp"):
+    for name, counts in (("tcp6", "sockstat6"), ("tcp", "sockstat")):
         try:
+            if f"{name.upper()}: inuse 0" in Path(f"/proc/{pid}/net/{counts}").read_text():
+                continue  # much cheaper than the table, for which the kernel walks the connections of the whole host
             with Path(f"/proc/{pid}/net/{name}").open() as table:
                 found.update(parse_table(table))
         except (FileNotFoundError, ProcessLookupError):

@@ -17,6 +17,7 @@ from swarm.errors import InvalidArgument
 from swarm.names import HOST_NETWORK
 from swarm.signals import parse_signal
 from swarm.specs.file_paths import files_of
+from swarm.specs.health import has_check
 from swarm.specs.log_drivers import compresses, file_count, file_limit
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer, MountPoint
@@ -53,6 +54,8 @@ def stop_signal(container: types.ContainerSpec, image: ImageConfig | None) -> in
 
 # ------------------------------------------------------------------------------------------------------------ health
 
+READINESS_PERIOD = 5.0  # seconds; the default interval and timeout of a readiness check
+
 
 @dataclass(frozen=True)
 class HealthCheck:
@@ -64,12 +67,14 @@ class HealthCheck:
     start_period: float = 0.0
     start_interval: float = 5.0
     retries: int = 3
+    url: str = ""  # if there are no arguments
 
 
 def health_check(container: types.ContainerSpec, image: ImageConfig) -> HealthCheck | None:
     """The spec's check, else the image's. None if there is none, or if it is disabled with NONE."""
     spec, inherited = container.health, image.healthcheck or {}
-    arguments = _check_arguments(tuple(spec.test) or _words(inherited.get("Test")), image.shell)
+    url = "" if spec.test else spec.url
+    arguments = () if url else _check_arguments(tuple(spec.test) or _words(inherited.get("Test")), image.shell)
     if arguments is None:
         return None
 
@@ -83,6 +88,20 @@ def health_check(container: types.ContainerSpec, image: ImageConfig) -> HealthCh
         seconds(spec.start_period, "StartPeriod") or HealthCheck.start_period,
         seconds(spec.start_interval, "StartInterval") or HealthCheck.start_interval,
         spec.retries or int(_number(inherited.get("Retries"))) or HealthCheck.retries,
+        url,
+    )
+
+
+def readiness_check(container: types.ContainerSpec) -> HealthCheck | None:
+    spec = container.readiness
+    if not has_check(spec):
+        return None
+    return HealthCheck(
+        _check_arguments(tuple(spec.test), ("/bin/sh", "-c")) or (),
+        seconds_of(spec.interval) or READINESS_PERIOD,
+        seconds_of(spec.timeout) or READINESS_PERIOD,
+        retries=spec.retries or HealthCheck.retries,
+        url=spec.url,
     )
 
 

@@ -32,6 +32,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
+from agent.containers.listeners import read_listeners
 from agent.images.keeping import ImageKeeper
 from agent.logs.last_line import last_line
 from agent.network.firewall.addresses import PeerAddresses
@@ -126,6 +127,7 @@ class Member:
                 starts=asyncio.Semaphore(max(1, cores // CORES_PER_START)),
                 node=self.description,
                 last_line=last_line,
+                listeners=lambda pid: asyncio.to_thread(read_listeners, pid),
                 loops=parts.supervisor,
                 counters=parts.counters,
             ),

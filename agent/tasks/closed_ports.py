@@ -42,18 +42,26 @@ class ExpectedPorts:
         return ranked[:MAX_LISTENERS]
 
 
+def may_forward(spec: types.ServiceSpec) -> bool:
+    return any(name.upper().removeprefix("CAP_") in _MAY_FORWARD for name in spec.task.container.capabilities_add)
+
+
+def ports_of(task: types.Task, mirror: Mirror) -> ExpectedPorts:
+    networks = (mirror.networks.get(each.network_id) for each in task.attachments)
+    ingress_id = next((network.id for network in networks if network is not None and network.spec.ingress), "")
+    service = mirror.services.get(f"{ingress_id}/{task.service_id}") or ServiceEndpoint()
+    published = tcp_targets([*service.ports, *task.host_ports])
+    return ExpectedPorts(address_on(task, ingress_id), frozenset(service.route_ports), frozenset(published))
+
+
 def expected_ports(mirror: Mirror) -> Iterator[tuple[str, ExpectedPorts]]:
     """For each task that should listen, with its id."""
-    ingress_id = next((network.id for network in mirror.networks.values() if network.spec.ingress), "")
     for task in mirror.tasks.values():
         spec = mirror.spec_of(task)
-        if spec is None or task.desired_state != types.TASK_STATE_RUNNING:
-            continue
-        service = mirror.services.get(f"{ingress_id}/{task.service_id}") or ServiceEndpoint()
-        routed, published = frozenset(service.route_ports), frozenset(tcp_targets([*service.ports, *task.host_ports]))
-        capabilities = {name.upper().removeprefix("CAP_") for name in spec.task.container.capabilities_add}
-        if (routed or published) and not capabilities & _MAY_FORWARD:
-            yield task.id, ExpectedPorts(address_on(task, ingress_id), routed, published)
+        if spec is not None and task.desired_state == types.TASK_STATE_RUNNING and not may_forward(spec):
+            ports = ports_of(task, mirror)
+            if ports.routed or ports.published:
+                yield task.id, ports
 
 
 @dataclass(eq=False)

@@ -22,7 +22,7 @@ class Phase(enum.Enum):
     PREPARING = "preparing"
     READY = "ready"  # the container exists, but should not start yet
     STARTING = "starting"  # the start has begun
-    PROBING = "probing"  # the container runs; waiting for its health check
+    PROBING = "probing"  # the container runs; waiting until it is healthy and ready
     RUNNING = "running"
     DRAINING = "draining"  # removed from DNS names and virtual IPs; open connections may finish
     STOPPING = "stopping"  # the stop signal was sent
@@ -51,6 +51,7 @@ class Recovered:
     desired: types.TaskState.ValueType
     found: ContainerPhase | None
     has_health: bool
+    has_readiness: bool = False
 
 
 @dataclass(frozen=True)
@@ -77,6 +78,7 @@ class Prepared:
     image_digest: str
     has_health: bool
     notices: tuple[str, ...] = ()  # what the host cannot give the container
+    has_readiness: bool = False  # it must open a port, or pass a readiness check
 
 
 @dataclass(frozen=True)
@@ -114,6 +116,25 @@ class BecameUnhealthy:
 
 
 @dataclass(frozen=True)
+class BecameReady:
+    is_checked: bool = False  # by a readiness check
+    remark: str = ""  # it counts as running despite this
+
+
+@dataclass(frozen=True)
+class NotReady:
+    reason: str
+    error: str = ""  # set if its start timeout is over
+
+
+@dataclass(frozen=True)
+class NeverReady:
+    """The task has missed its deadline."""
+
+    error: str
+
+
+@dataclass(frozen=True)
 class Drained:
     """The task gets no new connections and its old ones have closed, or the time for draining is over."""
 
@@ -136,6 +157,9 @@ Event = (
     | Exited
     | BecameHealthy
     | BecameUnhealthy
+    | BecameReady
+    | NotReady
+    | NeverReady
     | Drained
     | CleanedUp
 )
@@ -183,6 +207,13 @@ class WatchHealth:
 
 
 @dataclass(frozen=True)
+class WatchReadiness:
+    """Leads to BecameReady, NotReady or NeverReady. `was_running`: the task was ready before the agent restarted."""
+
+    was_running: bool = False
+
+
+@dataclass(frozen=True)
 class Drain:
     """Wait until all nodes have removed the task from DNS and virtual IPs, and its connections have closed. Leads to
     Drained."""
@@ -208,4 +239,16 @@ class Forget:
     """Remove the task's record and its log."""
 
 
-Command = Report | Prepare | Start | WatchExit | WatchHealth | Drain | Stop | CleanUp | ReleaseRootfs | Forget
+Command = (
+    Report
+    | Prepare
+    | Start
+    | WatchExit
+    | WatchHealth
+    | WatchReadiness
+    | Drain
+    | Stop
+    | CleanUp
+    | ReleaseRootfs
+    | Forget
+)

@@ -61,6 +61,7 @@ class TaskHost:
     starts: asyncio.Semaphore  # limits concurrent starts, but not image pulls
     node: Callable[[], types.NodeDescription]  # the node's description, as the managers know it
     last_line: Callable[[Path], Awaitable[str]]  # reads the last line of a container's log
+    listeners: Callable[[int], Awaitable[list[types.Listener] | None]]  # see `read_listeners`
     loops: Supervisor  # restarts a worker that fails
     counters: TaskCounters = field(default_factory=TaskCounters)
 

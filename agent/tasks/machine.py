@@ -18,12 +18,14 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from swarm.listeners import NOT_READY, STARTED_ALTHOUGH
 from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase
 from agent.tasks.events import (
     Assigned,
     BecameHealthy,
+    BecameReady,
     BecameUnhealthy,
     CleanedUp,
     CleanUp,
@@ -34,6 +36,8 @@ from agent.tasks.events import (
     Event,
     Exited,
     Forget,
+    NeverReady,
+    NotReady,
     Phase,
     Prepare,
     Prepared,
@@ -49,6 +53,7 @@ from agent.tasks.events import (
     Unassigned,
     WatchExit,
     WatchHealth,
+    WatchReadiness,
 )
 
 # What crun and runc print if the command's file exists, but the program that should run it does not.
@@ -81,7 +86,7 @@ class TaskMachine:
         self.desired: types.TaskState.ValueType = types.TASK_STATE_UNSPECIFIED
         self.state: types.TaskState.ValueType = types.TASK_STATE_UNSPECIFIED
         self._assigned = True
-        self._has_health = False
+        self._has_health = self._has_readiness = False
         self._running = "running"  # the message of a task that runs; `service ps` shows what else it says
         self._outcome: _Outcome | None = None
 
@@ -124,6 +129,7 @@ class TaskMachine:
 
     def _on_recovered(self, event: Recovered) -> list[Command]:
         self.desired, self.state, self._has_health = event.desired, event.state, event.has_health
+        self._has_readiness = event.has_readiness
         if is_final(event.state):
             self.phase = Phase.DONE
             return []
@@ -144,7 +150,7 @@ class TaskMachine:
         ):
             if event.state >= types.TASK_STATE_STARTING:
                 return self._start()
-            return self._on_prepared(Prepared("", event.has_health))
+            return self._on_prepared(Prepared("", event.has_health, has_readiness=event.has_readiness))
         if event.state >= types.TASK_STATE_STARTING:
             return self._stopped_with_host(
                 "the container was lost while the node daemon was not running; did the host restart?"
@@ -161,6 +167,8 @@ class TaskMachine:
             commands = [WatchExit()]
             if event.has_health:
                 commands.append(WatchHealth(known_healthy=True))
+            if event.has_readiness:
+                commands.append(WatchReadiness(was_running=True))
         else:
             commands = self._on_started(Started(0))
         if is_stop(event.desired):
@@ -175,7 +183,7 @@ class TaskMachine:
         ]
 
     def _on_prepared(self, event: Prepared) -> list[Command]:
-        self._has_health = event.has_health
+        self._has_health, self._has_readiness = event.has_health, event.has_readiness
         self._running = "; ".join(("running", *event.notices))
         self.phase = Phase.READY
         waits = self.desired == types.TASK_STATE_READY
@@ -192,26 +200,44 @@ class TaskMachine:
     def _on_started(self, event: Started) -> list[Command]:
         if is_stop(self.desired) and self.phase is Phase.STARTING:
             return [WatchExit(), *self._stop_now()]
-        if self._has_health:
+        if self._has_health or self._has_readiness:
             self.phase = Phase.PROBING
             probing = Report(
                 types.TASK_STATE_STARTING,
-                "waiting for the health check",
+                "waiting for the health check" if self._has_health else NOT_READY,
                 health=types.HEALTH_STATE_STARTING,
                 pid=event.pid,
             )
-            return [probing, WatchExit(), WatchHealth()]
+            return [probing, WatchExit(), WatchHealth() if self._has_health else WatchReadiness()]
         self.phase = Phase.RUNNING
         return [Report(types.TASK_STATE_RUNNING, self._running, pid=event.pid, urgent=True), WatchExit()]
 
     # --------------------------------------------------------------------------------------------------- running
 
     def _on_healthy(self, event: BecameHealthy) -> list[Command]:
+        if self._has_readiness:
+            return [WatchReadiness()]
         self.phase = Phase.RUNNING
         return [Report(types.TASK_STATE_RUNNING, self._running, health=types.HEALTH_STATE_HEALTHY, urgent=True)]
 
+    def _on_ready(self, event: BecameReady) -> list[Command]:
+        self.phase = Phase.RUNNING
+        health = types.HEALTH_STATE_HEALTHY if self._has_health or event.is_checked else types.HEALTH_STATE_UNSPECIFIED
+        message = f"{self._running}{STARTED_ALTHOUGH}{event.remark}" if event.remark else self._running
+        return [Report(types.TASK_STATE_RUNNING, message, health=health, urgent=True)]
+
+    def _on_not_ready(self, event: NotReady) -> list[Command]:
+        is_running = self.phase is Phase.RUNNING
+        health = types.HEALTH_STATE_UNHEALTHY if is_running else types.HEALTH_STATE_STARTING
+        return [Report(self.state, f"{NOT_READY}: {event.reason}", event.error, health, urgent=is_running)]
+
+    def _on_never_ready(self, event: NeverReady) -> list[Command]:
+        return self._fail(_short(event.error))
+
     def _on_unhealthy(self, event: BecameUnhealthy) -> list[Command]:
-        error = _short(f"unhealthy: {event.output}" if event.output else "unhealthy")
+        return self._fail(_short(f"unhealthy: {event.output}" if event.output else "unhealthy"))
+
+    def _fail(self, error: str) -> list[Command]:
         self._outcome = _Outcome(
             Report(types.TASK_STATE_FAILED, "failed", error, health=types.HEALTH_STATE_UNHEALTHY, urgent=True)
         )
@@ -350,9 +376,14 @@ _TABLE: dict[tuple[Phase, type], Callable[..., list[Command]]] = {
     (Phase.PROBING, DesiredChanged): _M._on_desired_while_up,
     (Phase.PROBING, BecameHealthy): _M._on_healthy,
     (Phase.PROBING, BecameUnhealthy): _M._on_unhealthy,
+    (Phase.PROBING, BecameReady): _M._on_ready,
+    (Phase.PROBING, NotReady): _M._on_not_ready,
+    (Phase.PROBING, NeverReady): _M._on_never_ready,
     (Phase.PROBING, Exited): _M._on_exited,
     (Phase.RUNNING, DesiredChanged): _M._on_desired_while_up,
     (Phase.RUNNING, BecameUnhealthy): _M._on_unhealthy,
+    (Phase.RUNNING, BecameReady): _M._on_ready,
+    (Phase.RUNNING, NotReady): _M._on_not_ready,
     (Phase.RUNNING, Exited): _M._on_exited,
     (Phase.DRAINING, DesiredChanged): _M._on_desired,
     (Phase.DRAINING, Drained): _M._on_drained,
@@ -388,6 +419,11 @@ _IGNORED: frozenset[tuple[Phase, type]] = frozenset(
                 BecameUnhealthy,
                 Drained,
             )
+        ),
+        *(
+            (phase, kind)
+            for phase in (Phase.DRAINING, Phase.STOPPING, Phase.CLEANING, Phase.DONE, Phase.FORGOTTEN)
+            for kind in (BecameReady, NotReady, NeverReady)
         ),
         (Phase.FORGOTTEN, DesiredChanged),
     }

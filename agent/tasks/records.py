@@ -48,7 +48,7 @@ def next_status(before: types.TaskStatus, report: Report, now: float, container_
     status.state = report.state
     status.at.CopyFrom(timestamp(now))
     status.message, status.error = report.message, report.error
-    if report.health:
+    if report.health or report.state == types.TASK_STATE_RUNNING:
         status.health = report.health
     if report.state >= types.TASK_STATE_STARTING or report.image_digest:
         status.container.container_id = container_id
@@ -133,7 +133,8 @@ def _encode(record: TaskRecord) -> dict[str, object]:
         "error": status.error,
         "health": int(status.health),
         "stop_signal": int(record.stop_signal),
-        "check": asdict(record.health) if record.health else None,
+        "check": _encode_check(record.health) if record.health else None,
+        "open_ports": list(status.open_ports),
         "running_since": seconds_of(status.running_since) if status.HasField("running_since") else None,
         "container": {
             "id": status.container.container_id,
@@ -144,6 +145,11 @@ def _encode(record: TaskRecord) -> dict[str, object]:
             "out_of_memory": status.container.out_of_memory,
         },
     }
+
+
+def _encode_check(check: HealthCheck) -> dict[str, object]:
+    """Earlier releases refuse the key `url`."""
+    return {key: value for key, value in asdict(check).items() if key != "url" or value}
 
 
 def _decode(value: dict[str, object]) -> TaskRecord:
@@ -169,6 +175,8 @@ def _decode(value: dict[str, object]) -> TaskRecord:
     )
     if value["running_since"] is not None:
         status.running_since.CopyFrom(timestamp(_seconds(value["running_since"])))
+    if isinstance(ports := value.get("open_ports"), list):
+        status.open_ports.extend(ports)
     check = value["check"]
     health = HealthCheck(**{**check, "arguments": tuple(check["arguments"])}) if isinstance(check, dict) else None
     return TaskRecord(str(value["task"]), status, int(_seconds(value["stop_signal"])), health)

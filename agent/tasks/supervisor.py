@@ -21,6 +21,7 @@ from swarm.v1 import types_pb2 as types
 from agent.host.layout import Owner
 from agent.runtime.interface import ContainerState
 from agent.session.mirror import Mirror
+from agent.tasks.closed_ports import ExpectedPorts, ports_of
 from agent.tasks.host import TaskHost
 from agent.tasks.machine import is_stop
 from agent.tasks.records import TaskRecord
@@ -248,6 +249,9 @@ class TaskSupervisor:
         """The processes of the tasks in the state RUNNING, by task id."""
         running = (worker for worker in self.workers.values() if worker.machine.state == types.TASK_STATE_RUNNING)
         return {worker.task_id: worker.status.container.pid for worker in running}
+
+    def ports_of(self, task: types.Task) -> ExpectedPorts:
+        return ports_of(task, self._mirror)
 
     def partner(self, sidecar: types.Task, name: str) -> Partner | None:
         """A running container for a sidecar. `name` is its name or id, or the name of its service.

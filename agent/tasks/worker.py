@@ -12,6 +12,8 @@ import logging
 import random
 import signal
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
+from copy import deepcopy
 from dataclasses import replace
 from functools import partial
 from typing import Protocol
@@ -21,6 +23,7 @@ from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.names import AWAITS_CLIENT, STACK_LABEL, task_name
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import Backoff
+from swarm.specs.health import has_check, start_timeout
 from swarm.specs.networks import partner_of
 from swarm.specs.templates import Values, expanded, values_of
 from swarm.task_containers import as_container
@@ -38,11 +41,14 @@ from agent.runtime.observation import KILLED
 from agent.runtime.secret_variables import SecretVariables
 from agent.session.mirror import Mirror
 from agent.tasks import events, sidecars
+from agent.tasks.closed_ports import ExpectedPorts
 from agent.tasks.events import Command, Event
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop
 from agent.tasks.one_off import AwaitedClient
+from agent.tasks.ports import AwaitedPorts
+from agent.tasks.readiness import Readiness
 from agent.tasks.records import TaskRecord, next_status
 from agent.volumes import guard
 
@@ -55,7 +61,9 @@ _EXITED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_
 
 
 class OtherTasks(Protocol):
-    """What a worker must know of the node's other containers."""
+    """What a worker must know of the node's other containers and of its assignments."""
+
+    def ports_of(self, task: types.Task) -> ExpectedPorts: ...
 
     def partner(self, sidecar: types.Task, name: str) -> sidecars.Partner | None: ...
 
@@ -118,7 +126,9 @@ class TaskWorker:
         self.container.adopt(self._view(), found)
         desired = self.task.desired_state or types.TASK_STATE_REMOVE
         phase = found.phase if found is not None else None
-        self._post(events.Recovered(self.status.state, desired, phase, self.record.health is not None))
+        self._post(
+            events.Recovered(self.status.state, desired, phase, self.record.health is not None, self._has_readiness)
+        )
 
     def _post(self, event: Event) -> None:
         self._events.put_nowait(event)
@@ -183,6 +193,9 @@ class TaskWorker:
             case events.WatchExit():
                 self._spawn(self._watch_exit, _lost)
                 self._spawn(self._watch_partner, events.BecameUnhealthy)
+                self._spawn(self._record_ports, events.BecameUnhealthy)
+            case events.WatchReadiness():
+                self._spawn(partial(self._watch_readiness, command.was_running), events.BecameUnhealthy)
             case events.WatchHealth():
                 self._spawn(partial(self._watch_health, command.known_healthy), events.BecameUnhealthy)
             case events.Drain():
@@ -234,7 +247,7 @@ class TaskWorker:
         container, image = launch.spec.container, launch.image
         check = settings.health_check(container, image.config)
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
-        self._post(events.Prepared(image.digest, check is not None, launch.notices))
+        self._post(events.Prepared(image.digest, check is not None, launch.notices, self._has_readiness))
 
     async def _start(self) -> None:
         if self.spec is not None and self.spec.task.container.mounts:
@@ -277,6 +290,42 @@ class TaskWorker:
                 return
             if monitor.state != before:
                 self._post(events.BecameHealthy())
+
+    @property
+    def _has_readiness(self) -> bool:
+        return self.spec is not None and (has_check(self.spec.task.container.readiness) or bool(self._awaited_ports()))
+
+    def _awaited_ports(self) -> AwaitedPorts:
+        return AwaitedPorts.of(self.task, self.spec or types.ServiceSpec(), self._others.ports_of(self.task))
+
+    def _readiness(self) -> Readiness:
+        async def read() -> list[types.Listener] | None:
+            state = await self._backends.runtime.state(self.task_id)
+            return await self._host.listeners(state.pid) if state is not None and state.pid else None
+
+        listeners = partial(self.container.retry, "its ports cannot be read", read)
+        timeout, has_deadline = start_timeout(self.spec or types.ServiceSpec()), self.task.expected.has_deadline
+        return Readiness(self._backends, listeners, self._awaited_ports, self._post, timeout, has_deadline)
+
+    async def _watch_readiness(self, was_running: bool) -> None:
+        assert self.spec is not None
+        check = settings.readiness_check(self.spec.task.container)
+        monitor = self.container.health_monitor(check, known_healthy=False) if check else None
+        await self._readiness().watch(monitor, was_running=was_running)
+
+    async def _record_ports(self) -> None:
+        """The ports change no state, so they bypass the machine."""
+        if not self.task.attachments:
+            return
+        await self.container.until(lambda: self.status.state >= types.TASK_STATE_RUNNING)
+        async for ports in self._readiness().survey():
+            if self.machine.phase is events.Phase.RUNNING:
+                status = deepcopy(self.status)
+                status.open_ports[:] = ports
+                self.record = replace(self.record, status=status)
+                with suppress(SwarmError):  # the next agent process reads them again
+                    self._host.records.write(self.record)
+                self._host.sink.status(self.task_id, status, urgent=False)
 
     async def _drain(self) -> None:
         """Waits until all nodes have removed the task from DNS and virtual IPs, and its open connections have closed."""

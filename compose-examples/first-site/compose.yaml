@@ -5,5 +5,3 @@ services:
     ports: ["${PORT:-80}:80"]
     deploy:
       replicas: 3
-      update_config:
-        order: start-first

@@ -7,15 +7,8 @@ services:
     depends_on:
       db:
         condition: service_healthy
-    healthcheck:
-      test: python3 -c "import socket; socket.create_connection(('127.0.0.1', 8000))"
-      start_period: 60s
-      start_interval: 1s
     deploy:
       replicas: 3
-      update_config:
-        order: start-first
-        failure_action: rollback
 
   db:
     image: postgres:17

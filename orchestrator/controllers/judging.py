@@ -3,6 +3,9 @@
 New tasks fail if their rate is *clearly higher* than that of the old revisions, and if chance cannot explain the difference.
 Both are measured over the same seconds, so an outage or a client that hits both changes nothing. If no old task is left,
 the old figures are those of the last minutes. `manager.judge` gets the figures and stores the verdicts.
+
+Proxies do not see the tasks of an application behind a routed service such as nginx, its *front*. These are judged by the
+front's responses before and after they began to serve.
 """
 
 from __future__ import annotations
@@ -13,13 +16,14 @@ from math import exp, lgamma
 from typing import Generic, NamedTuple, TypeVar
 
 from swarm.clock import seconds_of
+from swarm.names import STACK_LABEL
 from swarm.specs.modes import canary_percent
 from swarm.traffic import MAX_WINDOW, count, errors
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
 
 from orchestrator.controllers.canaries import canary_state
-from orchestrator.controllers.pace import awaits_verdict, monitor_period
+from orchestrator.controllers.pace import awaits_verdict, gets_verdict, monitor_period
 from orchestrator.controllers.service_view import ServiceState
 from orchestrator.store import Change, Snapshot, Update, copy_of
 from orchestrator.store.states import is_serving
@@ -97,6 +101,7 @@ class Trial:
     old_serve: bool  # whether tasks of other revisions get requests now
     is_sticky: bool
     has_share: bool  # false if the tasks get only requests that ask for them, which are unlike those of the old tasks
+    front_id: str = ""
 
     @property
     def windows(self) -> Windows[float]:
@@ -105,8 +110,8 @@ class Trial:
 
 
 def is_judged(service: Service) -> bool:
-    """Whether the service has routes, and an update or a canary is under way. A rollback is never judged."""
-    if not service.spec.routes or service.removing or service.stopped:
+    """Whether the service may get verdicts, and an update or a canary is under way. A rollback is never judged."""
+    if not (service.spec.routes or STACK_LABEL in service.spec.labels) or service.removing or service.stopped:
         return False
     return not service.canary.failure if service.HasField("canary") else _is_updating(service)
 
@@ -126,6 +131,7 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
         task
         for task in serving
         if task.revision_id == state.revision.id
+        and gets_verdict(service, task)
         and (awaits_verdict(state.service, task) or (state.is_canary and not task.verdict.failure))
         and ages[task.id] >= min(monitor, INTERVAL)
     ]
@@ -141,11 +147,14 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
         old_serve=has_old and canary_percent(service) < 100,
         is_sticky=any(route.sticky for route in service.spec.routes),
         has_share=not state.is_canary or canary_percent(service) > 0,
+        front_id=tasks[0].expected.front_id,
     )
 
 
 def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
     """Why tasks fail, by id. A task fails by its own responses, or if it has its part in those of the whole revision."""
+    if trial.front_id:
+        return _failures_behind_front(trial, traffic)
     usual = _of_old(trial, traffic.during if trial.old_serve else traffic.remembered)
     others = [usual, *_excuses(trial, traffic)]
 
@@ -162,6 +171,20 @@ def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
             rate, when = whole if all_worse else own, "" if trial.old_serve else " before"
             found[task.id] = f"5xx responses: {rate} from the new revision, {usual} from the old one{when}"
     return found
+
+
+def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
+    """The errors must last until now, because a stop-first update causes some before its new task serves."""
+    windows = traffic.recent, traffic.during, traffic.lately, traffic.remembered
+    recent, during, lately, remembered = (Rate.of(*window.revisions.values()) for window in windows)
+    usual = remembered.without(during)
+    is_new = not trial.old_serve or during.exceeds(lately.without(during))
+    is_clear = during.errors >= MIN_ERRORS and during.exceeds(usual) and recent.exceeds(usual) and is_new
+    if not is_clear or chance(during, usual) >= SIGNIFICANCE:
+        return {}
+    return {
+        task.id: f"5xx responses of the site: {during} with the new revision, {usual} before" for task in trial.tasks
+    }
 
 
 def _of_old(trial: Trial, window: ServiceTraffic) -> Rate:

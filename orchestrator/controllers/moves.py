@@ -16,6 +16,7 @@ from swarm.v1.types_pb2 import (
     TaskStatus,
 )
 
+from orchestrator.controllers.expectations import Expectations
 from orchestrator.controllers.rebalancing import Move, plan_moves
 from orchestrator.controllers.update_defaults import effective_update
 from orchestrator.store import Create, Decision, Snapshot
@@ -42,7 +43,7 @@ def begin_moves(snapshot: Snapshot, moves: Iterable[Move], now: float, new_id: C
 def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task:
     service = snapshot.services[move.task.service_id]
     stop_first = effective_update(snapshot, service).order == UPDATE_ORDER_STOP_FIRST
-    return Task(
+    task = Task(
         id=task_id,
         service_id=service.id,
         revision_id=service.revision_id,
@@ -52,3 +53,4 @@ def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task
         status=TaskStatus(state=TASK_STATE_NEW, at=timestamp(now)),
         service_name=service.spec.name,
     )
+    return Expectations(snapshot, service).applied_to(task)

@@ -42,10 +42,15 @@ def monitor_period(config: UpdateConfig) -> float:
     return seconds_of(config.monitor) if config.HasField("monitor") else DEFAULT_MONITOR
 
 
+def gets_verdict(service: Service, task: Task) -> bool:
+    """Whether proxies see the task's responses, directly or through another service."""
+    return bool(service.spec.routes or task.expected.front_id)
+
+
 def awaits_verdict(service: Service, task: Task) -> bool:
-    """Whether this is a new task of a routed service's update, and its responses have not been judged yet."""
+    """Whether this is a new task of an update, and its responses have not been judged yet."""
     status = service.update_status
-    if not service.spec.routes or status.state != UPDATE_STATE_UPDATING or task.HasField("verdict"):
+    if not gets_verdict(service, task) or status.state != UPDATE_STATE_UPDATING or task.HasField("verdict"):
         return False
     return task.revision_id == service.revision_id and seconds_of(task.meta.created_at) >= seconds_of(status.started_at)
 

@@ -16,6 +16,7 @@ from heapq import nsmallest
 from typing import NamedTuple
 
 from swarm.clock import seconds_of
+from swarm.listeners import STARTED_ALTHOUGH
 from swarm.names import task_name
 from swarm.specs.schedules import next_firing, show_time
 from swarm.v1.control_pb2 import (
@@ -34,6 +35,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_PENDING,
     TASK_STATE_REJECTED,
     TASK_STATE_RUNNING,
+    TASK_STATE_STARTING,
     UPDATE_STATE_PAUSED,
     UPDATE_STATE_ROLLBACK_COMPLETED,
     UPDATE_STATE_ROLLBACK_PAUSED,
@@ -267,7 +269,11 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
     verb = "rolled back" if requested else "converged"
     if service.stopped:
         return OUTCOME_CONVERGED, f"service {name} is stopped"
-    remark = "its update is still paused" if is_paused(service) else _ended(progress.arrived)
+    remark = (
+        "its update is still paused"
+        if is_paused(service)
+        else _ended(progress.arrived) or _closed_port(progress.arrived)
+    )
     return OUTCOME_CONVERGED, f"service {name} {verb}" + (f": {remark}" if remark else "")
 
 
@@ -292,6 +298,14 @@ def _ended(tasks: Sequence[Task]) -> str:
     return f"{_tasks(completed)} ran to the end" + (f", {_tasks(running)} running" if running else "")
 
 
+def _closed_port(tasks: Sequence[Task]) -> str:
+    """Names a task that counts as running although the port of its route was closed."""
+    for task in tasks:
+        if problem := task.status.message.partition(STARTED_ALTHOUGH)[2]:
+            return f"when {task_name(task.service_name, task.slot, task.node_id)} started: {problem}"
+    return ""
+
+
 def _tasks(count: int) -> str:
     return f"{count} task" if count == 1 else f"{count} tasks"
 
@@ -300,6 +314,9 @@ def _failure(state: ServiceState, progress: RolloutProgress) -> str:
     """Why the change has failed. Empty if it may still succeed."""
     if has_timed_out(state) and not state.service.stopped:
         return "its run exceeded the job's timeout and was stopped"
+    for task in progress.pending:
+        if task.status.state == TASK_STATE_STARTING and task.status.error and not state.is_dirty(task):
+            return f"task {task_name(task.service_name, task.slot, task.node_id)} is {task.status.error}"
     restarting = [
         task for task in progress.pending if exited_by_itself(task) and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW
     ]

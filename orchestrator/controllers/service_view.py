@@ -36,6 +36,7 @@ from swarm.v1.types_pb2 import (
     UpdateOrder,
 )
 
+from orchestrator.controllers.expectations import Expectations
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.update_defaults import default_order
 from orchestrator.scheduler.volumes.contents import conflict_on
@@ -289,7 +290,11 @@ class ServiceView(ServiceState):
             task.slot = slot
         else:
             task.node_id = slot
-        return Create(task)
+        return Create(self._expectations.applied_to(task))
+
+    @cached_property
+    def _expectations(self) -> Expectations:
+        return Expectations(self.snapshot, self.service)
 
     @cached_property
     def _blank_task(self) -> Task:

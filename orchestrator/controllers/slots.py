@@ -23,11 +23,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from swarm.clock import seconds_of
+from swarm.specs.health import start_timeout
 from swarm.specs.modes import is_job
 from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     TASK_STATE_READY,
     TASK_STATE_RUNNING,
+    TASK_STATE_STARTING,
     UPDATE_ORDER_START_FIRST,
     UPDATE_ORDER_STOP_FIRST,
     UPDATE_STATE_PAUSED,
@@ -39,7 +41,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.outages import is_needless, outlasts_outage
-from orchestrator.controllers.pace import HandoverLimiter, config_of, outlived_at
+from orchestrator.controllers.pace import HandoverLimiter, config_of, gets_verdict, outlived_at
 from orchestrator.controllers.restarts import backoff, exited_by_itself, failures_up_to, restart_at
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.store import Change, Decision, Remove, SetDesiredState, earliest, kinds
@@ -136,7 +138,7 @@ def _is_abandoned(view: ServiceView, slot: Slot) -> bool:
     if not slot.older or not is_paused(view.service) or view.is_dirty(slot.newest) or not view.is_dirty(slot.older[-1]):
         return False
     newest = slot.newest
-    has_passed = not view.service.spec.routes or (newest.HasField("verdict") and not newest.verdict.failure)
+    has_passed = not gets_verdict(view.service, newest) or (newest.HasField("verdict") and not newest.verdict.failure)
     return newest.desired_state == TASK_STATE_READY or not is_healthy(newest) or not has_passed
 
 
@@ -223,12 +225,15 @@ def _enforce_drain(view: ServiceView, newest: Task, older: list[Task], plan: _Pl
 
 
 def _drain_deadline(view: ServiceView, drained: Task, newest: Task) -> float:
-    """When a task on a drained node has to stop: DRAIN_GRACE_PERIOD after its first successor was created.
+    """When a task on a drained node has to stop: DRAIN_GRACE_PERIOD after its first successor was created. A successor
+    that has started also gets its start timeout.
 
     After a retry the store may have dropped the first successor. Then the time of the drain is used instead."""
     retried = newest.consecutive_failures > 0
     since = view.snapshot.nodes[drained.node_id].meta.updated_at if retried else newest.meta.created_at
-    return seconds_of(since) + DRAIN_GRACE_PERIOD
+    is_awaited = newest.expected.has_deadline and newest.status.state >= TASK_STATE_STARTING and not is_ended(newest)
+    extra = start_timeout(view.service.spec) if is_awaited and not view.is_shutting_down(drained) else 0.0
+    return seconds_of(since) + DRAIN_GRACE_PERIOD + extra
 
 
 def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> bool:

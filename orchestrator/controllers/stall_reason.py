@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.clock import seconds_of
+from swarm.listeners import NOT_READY
 from swarm.names import task_name
 from swarm.v1.types_pb2 import (
     HEALTH_STATE_STARTING,
@@ -71,7 +72,7 @@ def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) ->
         return ""
     if status.error or is_ended(task):
         return status.error
-    if state <= TASK_STATE_PENDING:
+    if state <= TASK_STATE_PENDING or status.message.startswith(f"{NOT_READY}: "):
         return status.message
     if state == TASK_STATE_RUNNING and (not task.consecutive_failures or _is_slow(task, now)):
         return ""

@@ -7,6 +7,7 @@ The whole state of an update is in the store: in the service and its tasks. Thes
   `parallelism` slots are in flight. With routes, a slot also stays in flight until its new task has a verdict (`judging`).
   Slots whose new task cannot be placed do not count, so that the others proceed.
 * *failed*: a task of the new revision exited before it ran or within the monitor period, or the verdict on it is a failure.
+  Or it has failed its readiness check for as long as its start timeout.
 
 An update is complete when no slot is dirty or in flight and the last monitor period is over.
 """
@@ -15,9 +16,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from math import inf
 
 from swarm.clock import seconds_of, timestamp
 from swarm.names import task_name
+from swarm.specs.health import start_timeout
 from swarm.v1.types_pb2 import (
     FAILURE_ACTION_CONTINUE,
     FAILURE_ACTION_ROLLBACK,
@@ -47,7 +50,7 @@ from orchestrator.controllers.service_view import ServiceState, ServiceView, Slo
 from orchestrator.controllers.slots import begin_update, policy_of
 from orchestrator.controllers.update_defaults import failure_action
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
-from orchestrator.store.states import is_ended, is_healthy, is_unplaceable
+from orchestrator.store.states import is_ended, is_healthy, is_unplaceable, is_unready
 from orchestrator.store.task_table import SlotKey
 
 MAX_UNPLACED = 100  # new tasks of a service that wait for placement; more would only repeat the reason
@@ -154,19 +157,29 @@ def _measure(view: ServiceState, service: Service, config: UpdateConfig, slots: 
                 progress.unfinished += 1
             continue
         if newest.status.state == TASK_STATE_RUNNING and newest.desired_state == TASK_STATE_RUNNING:
-            ran_since = seconds_of(newest.status.recorded_at)
-            watched_until = outlived_at(service, newest)
-            settled_at = max(ran_since + delay, watched_until if awaits_verdict(service, newest) else 0.0)
-            if slot.older or slot.leaving or settled_at > view.now:
-                progress.in_flight += 1
-                progress.settling += [settled_at] if settled_at > view.now else []
-            if watched_until > view.now:
-                progress.watched.append(watched_until)
+            _count_running(view, service, slot, delay, progress)
         elif failure is None:  # the update does not wait for failed slots
             progress.unfinished += 1
             progress.unplaced += is_unplaceable(newest)
             progress.in_flight += _was_updated(view, slot) and not is_unplaceable(newest)
     return progress
+
+
+def _count_running(view: ServiceState, service: Service, slot: Slot, delay: float, progress: _UpdateState) -> None:
+    newest = slot.newest
+    if is_unready(newest):
+        if (until := _unready_until(view, newest)) > view.now:
+            progress.in_flight += 1
+            progress.settling += [until] if until < inf else []
+        return
+    ran_since = seconds_of(newest.status.recorded_at)
+    watched_until = outlived_at(service, newest)
+    settled_at = max(ran_since + delay, watched_until if awaits_verdict(service, newest) else 0.0)
+    if slot.older or slot.leaving or settled_at > view.now:
+        progress.in_flight += 1
+        progress.settling += [settled_at] if settled_at > view.now else []
+    if watched_until > view.now:
+        progress.watched.append(watched_until)
 
 
 def _was_updated(view: ServiceState, slot: Slot) -> bool:
@@ -179,7 +192,7 @@ def _failure(view: ServiceState, slot: Slot, began: float, monitor: float) -> Ta
     for task in reversed(slot.tasks):
         if task.revision_id != view.revision.id or seconds_of(task.meta.created_at) < began:
             continue
-        if task.verdict.failure:
+        if task.verdict.failure or (is_unready(task) and _unready_until(view, task) <= view.now):
             return task
         if exited_by_itself(task) and running_seconds(task) <= monitor:
             meant_to_end = task.status.state == TASK_STATE_COMPLETE and policy_of(view, task).condition not in (
@@ -189,6 +202,11 @@ def _failure(view: ServiceState, slot: Slot, began: float, monitor: float) -> Ta
             if not meant_to_end:
                 return task
     return None
+
+
+def _unready_until(view: ServiceState, task: Task) -> float:
+    """When an update stops waiting for a new task to become ready again."""
+    return seconds_of(task.meta.updated_at) + (start_timeout(view.revision.spec) or inf)
 
 
 def failures(view: ServiceState, slots: Sequence[Slot], total: int) -> str:
@@ -202,7 +220,8 @@ def _too_many(failed: Sequence[Task], config: UpdateConfig, slots: int) -> str:
     if is_tolerated or config.failure_action == FAILURE_ACTION_CONTINUE:
         return ""
     task = failed[0]
-    why = task.verdict.failure or task.status.error or f"it ended with exit code {task.status.container.exit_code}"
+    why = task.verdict.failure or task.status.error or (task.status.message if is_unready(task) else "")
+    why = why or f"it ended with exit code {task.status.container.exit_code}"
     return f"{len(failed)} failed, first {task_name(task.service_name, task.slot, task.node_id)}: {why}"
 
 

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
-from swarm.addresses import join_address
 from swarm.clock import seconds_of
-from swarm.listeners import ANY_ADDRESS, accepts, address_on, closed_targets, tcp_targets
-from swarm.names import some_of
+from swarm.listeners import accepts, address_on, closed_targets, tcp_targets, where_listening
 from swarm.routing import routed_service, task_port
 from swarm.specs.routes import route_name
 from swarm.v1 import types_pb2 as types
@@ -59,7 +57,7 @@ def _of_service(snapshot: Snapshot, service: types.Service, reports: Reports) ->
         "service",
         name,
         "not-listening",
-        f"accepts no connections on port {port}{some}, where {source} leads: it listens {_where(listeners)}",
+        f"accepts no connections on port {port}{some}, where {source} leads: it listens {where_listening(listeners)}",
         advice,
         severity=WARNING if some else CRITICAL,
         since=seconds_of(closed[0].since),
@@ -80,11 +78,3 @@ def _closed_published(service: types.Service, task: types.Task, report: types.Cl
     published = {port.target_port: port.published_port for port in ports}
     for target in closed_targets(report.listeners, tcp_targets(ports)):
         yield target, f"--publish {published[target]}:{target}"
-
-
-def _where(listeners: Sequence[types.Listener]) -> str:
-    places = dict.fromkeys(
-        f"port {each.port}" if each.address in ANY_ADDRESS else join_address(each.address, each.port)
-        for each in listeners
-    )
-    return f"only on {some_of(list(places))}" if places else "on no TCP port"

@@ -1,4 +1,4 @@
-"""The leader's look at the responses of new tasks, while a routed service has an update or a canary.
+"""The leader's look at the responses of new tasks, while a routed service, or one behind it, has an update or a canary.
 
 `controllers.judging` decides. The verdicts go to the tasks in the store, where the controllers find them. The agents keep the
 figures, so a new leader judges the same. A proxy that does not answer adds no requests, and too few requests pass a task.
@@ -16,11 +16,12 @@ from functools import partial
 
 from swarm.clock import Clock
 from swarm.errors import SwarmError
+from swarm.v1.types_pb2 import Service
 
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.traffic import read_traffic
 from orchestrator.controllers.judging import INTERVAL, Trial, Windows, is_judged, trial_of, verdicts
-from orchestrator.store import Store, Transactions, kinds
+from orchestrator.store import Store, Transactions
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +42,7 @@ class Judge:
         while True:
             await self._until_needed()
             snapshot, now = self.store.snapshot(), self.clock.wall()
-            services = list(filter(is_judged, snapshot.services.routed()))
+            services = list(filter(is_judged, snapshot.services))
             self._looked_at = {each.id: self._looked_at.get(each.id, float("-inf")) for each in services}
             trials = filter(None, (trial_of(snapshot, service, now) for service in services))
             await asyncio.gather(*(self._look(trial) for trial in trials if self._is_due(trial)))
@@ -52,20 +53,21 @@ class Judge:
     async def _until_needed(self) -> None:
         snapshot, watch = self.store.watch()
         with watch:
-            is_needed = any(map(is_judged, snapshot.services.routed()))
+            is_needed = any(map(is_judged, snapshot.services))
             while not is_needed:
                 events = await watch.next()
-                if events.changes is None or any(change.kind is kinds.SERVICE for change in events.changes):
-                    is_needed = any(map(is_judged, events.snapshot.services.routed()))
+                changed = (change.new for change in events.changes or () if isinstance(change.new, Service))
+                is_needed = any(map(is_judged, events.snapshot.services if events.changes is None else changed))
 
     def _is_due(self, trial: Trial) -> bool:
         return bool(trial.finished) or self.clock.monotonic() - self._looked_at[trial.service_id] >= INTERVAL
 
     async def _look(self, trial: Trial) -> None:
         self._looked_at[trial.service_id] = self.clock.monotonic()
-        read = partial(read_traffic, self.store.snapshot(), self.agent_channel, service_ids=[trial.service_id])
+        routed_id = trial.front_id or trial.service_id
+        read = partial(read_traffic, self.store.snapshot(), self.agent_channel, service_ids=[routed_id])
         reads = map(read, astuple(trial.windows))
-        traffic = Windows(*(each.services[trial.service_id] for each in await asyncio.gather(*reads)))
+        traffic = Windows(*(each.services[routed_id] for each in await asyncio.gather(*reads)))
         if changes := verdicts(self.store.snapshot(), trial, traffic):
             try:
                 await self.transactions.commit(changes)

@@ -6,6 +6,7 @@ agent sets those from ACCEPTED, and the node controller sets ORPHANED.
 
 from __future__ import annotations
 
+from swarm.listeners import NOT_READY
 from swarm.v1.types_pb2 import (
     HEALTH_STATE_HEALTHY,
     HEALTH_STATE_UNSPECIFIED,
@@ -71,11 +72,16 @@ def has_run(task: Task) -> bool:
 
 
 def is_healthy(task: Task) -> bool:
-    """Whether the task is RUNNING and its health check, if it has one, passes."""
+    """Whether the task is RUNNING and passes its health and readiness checks, if it has any."""
     return task.status.state == TASK_STATE_RUNNING and task.status.health in (
         HEALTH_STATE_UNSPECIFIED,
         HEALTH_STATE_HEALTHY,
     )
+
+
+def is_unready(task: Task) -> bool:
+    """Whether the task was ready, and now fails its readiness check."""
+    return task.status.state == TASK_STATE_RUNNING and task.status.message.startswith(NOT_READY)
 
 
 def is_serving(task: Task) -> bool:

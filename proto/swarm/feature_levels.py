@@ -24,6 +24,7 @@ ENCRYPTED_NETWORKS = 5  # older managers store the option `encrypted`, and ignor
 CREATES_BIND_SOURCES = 4  # `Mount.create_source`
 STACK_RELEASES = 6  # managers store the releases of stacks, and carry them out
 VOLUME_OWNERS = 6  # older agents store the label `swarm.owner`, and ignore it
+SAFE_UPDATES = 6  # `ClusterSpec.safe_updates`
 TAKES_ROUTES = 6  # managers move a route to another service in one transaction
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from swarm.addresses import join_address
+from swarm.names import some_of
 from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, Listener, PortConfig, Task
 
 ANY_ADDRESS = ("0.0.0.0", "::")
+NOT_READY = "not ready"  # begins the status message of a task that lacks a port or fails its readiness check
+STARTED_ALTHOUGH = "; when it started: "  # in that of a running task, before the problem with the port of its route
 
 
 def is_loopback(listener: Listener) -> bool:
@@ -41,3 +45,12 @@ def closed_targets(listeners: Collection[Listener], targets: Collection[int]) ->
     closed = sorted(port for port in targets if not accepts(listeners, port))
     used = {each.port for each in listeners}
     return closed if len(closed) == len(targets) else [port for port in closed if port in used]
+
+
+def where_listening(listeners: Iterable[Listener]) -> str:
+    """Completes "it listens …"."""
+    places = dict.fromkeys(
+        f"port {each.port}" if each.address in ANY_ADDRESS else join_address(each.address, each.port)
+        for each in listeners
+    )
+    return f"only on {some_of(list(places))}" if places else "on no TCP port"

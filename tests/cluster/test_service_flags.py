@@ -182,6 +182,16 @@ ELSEWHERE = {
     "dns": "tests/cluster/test_dns.py::test_other_names_go_to_the_hosts_servers_or_to_the_services_own",
     "dns-add": f"{_SPECS}::test_each_flag_of_update_changes_its_own_words",
     "dns-rm": f"{_SPECS}::test_each_flag_of_update_changes_its_own_words",
+    **dict.fromkeys(
+        ("health-url", "ready-url", "ready-interval", "start-timeout"),
+        "tests/cluster/test_readiness.py::test_a_task_gets_traffic_only_while_it_is_ready",
+    ),
+    **dict.fromkeys(
+        ("ready-timeout", "ready-retries"),
+        "tests/unit/agent/tasks/test_readiness.py::test_a_readiness_check_has_its_own_times",
+    ),
+    "ready-cmd": "tests/unit/agent/tasks/test_readiness.py::test_a_task_of_an_update_fails_if_its_check_never_passes",
+    "no-readycheck": "tests/unit/swarm/specs/test_health.py::test_a_check_is_a_url_or_a_command_or_off",
     "health-interval": f"{_HEALTH}::test_probes_are_frequent_at_first_and_then_at_the_interval",
     "health-timeout": f"{_HEALTH}::test_the_services_health_check_overrides_the_images",
     "health-retries": f"{_HEALTH}::test_failures_in_a_row_after_the_first_interval_are_unhealthy",

@@ -44,6 +44,7 @@ from orchestrator.controllers.downtime import downtime_warnings
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.progress import TaskCounts, measure, measure_canary
 from orchestrator.controllers.stall_reason import SLOW
+from orchestrator.controllers.update_defaults import default_order
 from orchestrator.findings.proxies import missing_proxies
 from orchestrator.identity.membership import require_cluster
 from orchestrator.images.catalog import similar_name, takes_names
@@ -151,7 +152,10 @@ class ServiceCalls(Calls):
         def show(snapshot: Snapshot) -> control_pb2.GetServiceResponse:
             service = find_service(snapshot, request.reference)
             notices = port_conflicts.notices(snapshot, service)
-            return control_pb2.GetServiceResponse(summary=summarize(TaskCounts(snapshot), service), notices=notices)
+            summary = summarize(TaskCounts(snapshot), service)
+            if order := default_order(snapshot, service):
+                summary.safe_order = order
+            return control_pb2.GetServiceResponse(summary=summary, notices=notices)
 
         return await self._shown(request, show)
 

@@ -38,6 +38,9 @@ def service_lines(summary: control.ServiceSummary, names: Mapping[str, str]) -> 
     if service.published_ports:  # these include the port numbers that the swarm chose
         del spec.ports[:]
         spec.ports.extend(service.published_ports)
+    if summary.safe_order:
+        spec.update.order, spec.update.failure_action = summary.safe_order, types.FAILURE_ACTION_ROLLBACK
+        spec.rollback.order = spec.rollback.order or summary.safe_order
     yield field_line("ID", service.id)
     yield from _section(SECTIONS[0], spec, names)
     if is_job(spec):

@@ -23,6 +23,7 @@ _TEXTS = {
         "ContainerSpec": "image image_digest stop_signal capabilities_add capabilities_drop",
         "ContainerStatus": "container_id image_digest",
         "Event": "type action id",
+        "Expectation": "front_id",
         "Finding": "type name problem advice kind severity",
         "DiagnoseResponse": "nodes",
         "GetStatusResponse": "leader",

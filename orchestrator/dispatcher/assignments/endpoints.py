@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from swarm.names import task_name
 from swarm.routing import route_ports
+from swarm.specs.health import has_check
 from swarm.specs.templates import expanded, values_of
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -65,9 +66,10 @@ def _phase(
     placed = not states.is_ended(task)
     stopping = placed and not states.is_wanted(task)
     serving = node_is_live and states.is_serving(task)
+    is_withdrawn = health == types.HEALTH_STATE_UNHEALTHY
     return Phase(
         placed=placed,
-        starting=placed and desired == types.TASK_STATE_RUNNING and not states.is_serving(task),
+        starting=placed and desired == types.TASK_STATE_RUNNING and not states.is_serving(task) and not is_withdrawn,
         probing=health == types.HEALTH_STATE_STARTING,
         stopping=stopping,
         serving=serving,
@@ -80,8 +82,8 @@ def awaits_health(phase: Phase, revision: types.ServiceRevision | None) -> bool:
     """Whether the task has yet to pass its health check.
 
     A check of the spec counts before the container starts, so that its first call works. Only the agent knows an image's."""
-    test = revision.spec.task.container.health.test[:1] if revision is not None else []
-    return phase.starting and (phase.probing or test not in ([], ["NONE"]))
+    is_checked = revision is not None and has_check(revision.spec.task.container.health)
+    return phase.starting and (phase.probing or is_checked)
 
 
 def endpoints_of(

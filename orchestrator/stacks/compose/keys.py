@@ -171,6 +171,7 @@ DEPLOY = Record({
 HEALTH = Record(
     {
         "test": HealthTest(),
+        "x-url": Text().to("health-url"),
         "disable": Boolean(),
         "interval": _duration().to("health-interval"),
         "timeout": _duration().to("health-timeout"),
@@ -178,6 +179,17 @@ HEALTH = Record(
         "start_period": _duration().to("health-start-period"),
         "start_interval": _duration().to("health-start-interval"),
     }
+)
+
+READINESS = Record(
+    {
+        "url": Text().to("ready-url"),
+        "command": Text().to("ready-cmd"),
+        "interval": _duration().to("ready-interval"),
+        "timeout": _duration().to("ready-timeout"),
+        "retries": Number().to("ready-retries"),
+    },
+    "url",
 )
 
 DEPENDENCY = Record(
@@ -263,6 +275,8 @@ SERVICE = Record({
     "dns_search": Texts().to("dns-search"),
     "dns_opt": Texts().to("dns-option"),
     "healthcheck": HEALTH,
+    "x-readiness": READINESS,
+    "x-start-timeout": _duration().to("start-timeout"),
     "cap_add": Texts().to("cap-add"),
     "cap_drop": Texts().to("cap-drop"),
     "devices": Texts().to("device"),

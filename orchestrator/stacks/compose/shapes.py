@@ -22,6 +22,9 @@ from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems
 MAX_SPLIT = 1 << 16  # ports that the ranges of one file name together
 EXTENSIONS = {  # the swarm's own keys, and where they belong
     "x-domains": "beside image",
+    "x-readiness": "beside image",
+    "x-start-timeout": "beside image",
+    "x-url": "under healthcheck",
     "x-schedule": "under deploy",
     "x-copies": "in a volume of the top-level volumes",
     "x-backups": "in a volume of the top-level volumes",

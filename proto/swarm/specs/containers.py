@@ -13,6 +13,7 @@ from swarm.signals import parse_signal
 from swarm.specs import devices, fields, wording
 from swarm.specs.checks import check_labels, check_text, in_field, refuse
 from swarm.specs.files import Files
+from swarm.specs.health import CHECK_SPAN, HEALTH_CHECK
 from swarm.specs.references import parse_image_reference
 from swarm.specs.secret_variables import SCHEME, bind_secrets
 from swarm.specs.setting import (
@@ -25,7 +26,6 @@ from swarm.specs.setting import (
     Setting,
     SettingContext,
     Switch,
-    exclude,
     unique,
 )
 from swarm.specs.values import MAX_TEXT, MAX_UINT32, Count, Number, Span, Text, Words
@@ -314,50 +314,6 @@ class Capabilities(Setting):
         return (" ".join(words),) if words else ()
 
 
-class HealthCommand(Setting):
-    """`--health-cmd` sets the check. `--no-healthcheck` also disables the check of the image."""
-
-    title = "Health check"
-
-    def flags(self, *, new: bool) -> Sequence[Flag]:
-        return (
-            Flag("health-cmd", "COMMAND", "Command of the health check"),
-            Flag("no-healthcheck", "", "Disable the health check, including the image's"),
-        )
-
-    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
-        others = [flag for flag in given if flag.startswith("health-")]
-        health = spec.task.container.health
-        if given.get("no-healthcheck"):
-            exclude(given, "no-healthcheck", others)
-            health.CopyFrom(types.HealthConfig(test=["NONE"]))
-        elif others and list(health.test) == ["NONE"]:
-            health.ClearField("test")
-        command = given.get("health-cmd")
-        if command is not None:  # a list comes from a Compose file, and runs without a shell
-            health.test[:] = (
-                ["CMD", *command] if isinstance(command, list) else ["CMD-SHELL", command] if command else []
-            )
-
-    def check(self, spec: types.ServiceSpec) -> None:
-        test, field = spec.task.container.health.test, "task.container.health.test"
-        if not test:
-            return
-        Words("").check(field, test)
-        if test[0] not in ("NONE", "CMD", "CMD-SHELL"):
-            raise refuse(field, f"begins with {test[0]!r}; it must begin with CMD, CMD-SHELL or NONE")
-        if test[0] == "NONE" and len(test) > 1:
-            raise refuse(field, "NONE takes no command")
-        if test[0] == "CMD" and len(test) < 2:
-            raise refuse(field, "CMD needs an executable to run")
-        if test[0] == "CMD-SHELL" and len(test) != 2:
-            raise refuse(field, "CMD-SHELL needs exactly one line for the shell")
-
-    def show(self, spec: types.ServiceSpec, names: Mapping[str, str]) -> Iterable[str]:
-        test = spec.task.container.health.test
-        return (" ".join(test),) if test else ()
-
-
 def _is_address(text: str) -> bool:
     try:
         ipaddress.ip_address(text)
@@ -377,7 +333,6 @@ def _plain_path(path: str) -> str:
 
 
 _BOX = "task.container"
-_HEALTH_SPAN = Span(minimum=0.001)
 
 CONTAINER = Section("Container", (
     Image("image", f"{_BOX}.image", Text("IMAGE"), "New image", title="Image"),
@@ -403,16 +358,16 @@ CONTAINER = Section("Container", (
         check=check_search_domain),
     Many("dns-option", f"{_BOX}.dns.options", "OPTION", "DNS option", noun="a DNS option",
         title="DNS options", check=check_resolver_option),
-    HealthCommand(),
-    One("health-interval", f"{_BOX}.health.interval", _HEALTH_SPAN, "Time between checks (default 30s)",
+    HEALTH_CHECK,
+    One("health-interval", f"{_BOX}.health.interval", CHECK_SPAN, "Time between checks (default 30s)",
         title="Health interval"),
-    One("health-timeout", f"{_BOX}.health.timeout", _HEALTH_SPAN, "Timeout of a check (default 30s)",
+    One("health-timeout", f"{_BOX}.health.timeout", CHECK_SPAN, "Timeout of a check (default 30s)",
         title="Health timeout"),
     One("health-retries", f"{_BOX}.health.retries", Count(MAX_UINT32),
         "Consecutive failed checks until unhealthy (default 3)", title="Health retries"),
     One("health-start-period", f"{_BOX}.health.start_period", Span(), "Startup time during which failed checks are ignored",
         title="Health start"),
-    One("health-start-interval", f"{_BOX}.health.start_interval", _HEALTH_SPAN, "Time between checks while starting",
+    One("health-start-interval", f"{_BOX}.health.start_interval", CHECK_SPAN, "Time between checks while starting",
         title="Health start every"),
     Capabilities(),
     Many("device", f"{_BOX}.devices", "DEVICE", "Device of the host: /dev/NAME[:/dev/NAME_INSIDE[:rwm]]", noun="a device",

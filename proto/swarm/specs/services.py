@@ -16,6 +16,7 @@ from swarm.specs.checks import check_count, check_labels, check_name, check_text
 from swarm.specs.constraints import check_key, parse_constraint
 from swarm.specs.containers import CONTAINER
 from swarm.specs.file_paths import files_of
+from swarm.specs.health import READINESS
 from swarm.specs.log_drivers import LogDriver
 from swarm.specs.modes import MAX_REPLICAS, MaxConcurrent, Mode, Replicas, check_job, replicas_of
 from swarm.specs.networks import SHARED, target_of
@@ -260,6 +261,7 @@ SECTIONS = (
     _policy("update", "Updates", Choice(types.FailureAction)),
     _policy("rollback", "Rollbacks", Choice(types.FailureAction, {"rollback": "a rollback cannot roll back"})),
     CONTAINER,
+    READINESS,
     Section("Reservations", (
         One("reserve-cpu", "task.reservations.nano_cpus", Cpus(), "CPUs that a node must have free for a task",
             title="CPUs"),

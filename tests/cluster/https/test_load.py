@@ -24,7 +24,7 @@ def assert_none_lost(requests: Requests, step: str) -> None:
 
 def test_no_request_is_lost_in_updates_rollbacks_and_drains(https: HttpsLab) -> None:
     lab = https.lab
-    https.deploy("shop", *SHOP, "--constraint=node.role==worker")
+    https.deploy("shop", *SHOP, "--constraint=node.role==worker", "--update-order=stop-first")
     sites = https.sites("shop.test")[:2]
     steps = (
         "service update --quiet --env-add=VERSION=2 shop",

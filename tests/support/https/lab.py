@@ -23,7 +23,7 @@ def host_programs(*more: str) -> list[str]:
     return [f"--mount=type=bind,source={path},target={path},readonly" for path in paths if Path(path).exists()]
 
 
-# The last arguments of `service create`. Without a health check, a task would get requests before it listens.
+# The last arguments of `service create`. The health check gives a slow machine more than the start timeout.
 ARGUMENTS = (
     *host_programs(sys.base_prefix, sys.prefix, str(APPLICATION)),
     "--stop-signal=SIGTERM",

@@ -460,6 +460,7 @@ class FakeHost:
         self.watermark = Gate()
         self.slept: list[float] = []
         self.mount_timeout = 10.0
+        self.listeners: Callable[[], list[types.Listener] | None] = lambda: None
         self.starts = 4  # at once
         self.volumes = VolumeStore(Directories(state, state / "run"))
 
@@ -468,6 +469,9 @@ class FakeHost:
         self.slept.append(seconds)
         self.clock.advance(seconds)
         await asyncio.sleep(0)
+
+    async def read_listeners(self, pid: int) -> list[types.Listener] | None:
+        return self.listeners()
 
     async def last_line(self, path: Path) -> str:
         return "cannot bind"
@@ -506,6 +510,7 @@ class FakeHost:
                     hostname="host", address="192.0.2.7", os="linux", architecture="amd64"
                 ),
                 last_line=self.last_line,
+                listeners=self.read_listeners,
                 loops=Supervisor("swarmd", self.clock, random.Random(7)),
                 counters=self.counters,
             ),

@@ -17,10 +17,29 @@ RUNS = 100
 Fails = Callable[[random.Random, float, str], bool]  # takes the time and the task
 
 
-def alarms(fails: Fails, *, rate: int, old: int = 3, new: int = 1, old_serve: bool = True, sticky: bool = False) -> int:
+def alarms(
+    fails: Fails,
+    *,
+    rate: int,
+    old: int = 3,
+    new: int = 1,
+    old_serve: bool = True,
+    sticky: bool = False,
+    front: str = "",
+) -> int:
     """In how many runs a new task fails. The new tasks serve from 0 to 5 s. `rate` is the requests a second."""
     old_ids, new_ids = [f"old{n}" for n in range(old)], [f"new{n}" for n in range(new)]
-    trial = Trial("s", "new", [Task(id=id_) for id_ in new_ids], frozenset(), 5.0, old_serve, sticky, has_share=True)
+    trial = Trial(
+        "s",
+        "new",
+        [Task(id=id_) for id_ in new_ids],
+        frozenset(),
+        5.0,
+        old_serve,
+        sticky,
+        has_share=True,
+        front_id=front,
+    )
     found = 0
     for seed in range(RUNS):
         rng, responses = random.Random(seed), Responses()
@@ -28,7 +47,7 @@ def alarms(fails: Fails, *, rate: int, old: int = 3, new: int = 1, old_serve: bo
             for _ in range(rate):
                 at = second - rng.random()
                 task = rng.choice(old_ids if at < 0 else [*new_ids, *(old_ids if old_serve else ())])
-                responses.add(second, task, task[:3], failed=fails(rng, at, task))
+                responses.add(second, front or task, front or task[:3], failed=fails(rng, at, task))
         found += bool(failures(trial, Windows(*(responses.last(seconds, 5) for seconds in astuple(trial.windows)))))
     return found
 
@@ -88,3 +107,9 @@ def test_the_chance_is_that_of_the_hypergeometric_distribution() -> None:
         failed = new.errors + old.errors
         ways = sum(comb(new.requests, n) * comb(old.requests, failed - n) for n in range(new.errors, failed + 1))
         assert chance(new, old) == pytest.approx(ways / comb(new.requests + old.requests, failed), rel=1e-4)
+
+
+def test_an_application_behind_nginx_is_judged_by_the_responses_of_nginx() -> None:
+    assert alarms(by_revision(0, 1), rate=10, old=1, front="nginx") >= 0.95 * RUNS
+    assert alarms(by_revision(0.3, 0.3), rate=10, old=1, front="nginx") == 0
+    assert alarms(lambda rng, at, task: -1 < at < 2, rate=10, old_serve=False, front="nginx") == 0

@@ -619,3 +619,16 @@ def test_a_fixed_address_is_reserved_for_its_service_alone() -> None:
     )
     assert [spec.task.networks[0].virtual_ip for spec in found.services] == ["", "10.9.0.2"]
     assert dict(found.networks[0].aux_addresses) == {"service:s_dns": "10.9.0.2"}
+
+
+@pytest.mark.parametrize("readiness", ["http://a/up", "{url: 'http://a/up', retries: 1}"])
+def test_checks_by_url(readiness: str) -> None:
+    box = service(
+        f"""
+        healthcheck: {{x-url: 'tcp://localhost:80'}}
+        x-readiness: {readiness}
+        x-start-timeout: 0s
+        """
+    ).task.container
+    assert (box.health.url, box.readiness.url) == ("tcp://localhost:80", "http://a/up")
+    assert box.HasField("start_timeout")

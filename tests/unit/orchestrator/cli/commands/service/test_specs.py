@@ -137,6 +137,13 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--health-retries", "4"], {f"{BOX}.health.retries": 4}),
     (["--health-start-period", "9s"], {f"{BOX}.health.start_period": "9s"}),
     (["--health-start-interval", "1s"], {f"{BOX}.health.start_interval": "1s"}),
+    (["--health-url", "tcp://:80"], {f"{BOX}.health.url": "tcp://:80"}),
+    (["--ready-url", "http://a/up"], {f"{BOX}.readiness.url": "http://a/up"}),
+    (["--ready-cmd", "true", "--ready-interval", "2s", "--ready-timeout", "1s", "--ready-retries", "4"], {
+        f"{BOX}.readiness.test": ["CMD-SHELL", "true"], f"{BOX}.readiness.interval": "2s",
+        f"{BOX}.readiness.timeout": "1s", f"{BOX}.readiness.retries": 4}),
+    (["--no-readycheck"], {f"{BOX}.readiness.test": ["NONE"]}),
+    (["--start-timeout", "9s"], {f"{BOX}.start_timeout": "9s"}),
     (["--no-healthcheck"], {f"{BOX}.health.test": ["NONE"]}),
     (["--mount", "source=v,target=/v,ro"], {f"{BOX}.mounts": [
         {**volume("v", "/v"), "read_only": True}]}),

@@ -1,0 +1,57 @@
+"""HTTP and TCP checks. The agent connects from inside the container's network namespace, so the image needs no tools.
+
+A check always goes to the container's own loopback address. The host of its URL is only the Host header.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from contextlib import closing, suppress
+from pathlib import Path
+
+from swarm.specs.health import CheckUrl, parse_check_url
+
+from agent.network.kernel.namespaces import NamespaceThreads
+from agent.runtime.interface import ExecResult
+
+MAX_RESPONSE = 64 << 10  # bytes that are read
+
+
+async def check_url(pid: int, text: str) -> ExecResult:
+    """The result is that of a command with the same job. The caller sets the timeout. Raises OSError."""
+    url = parse_check_url(text, "the check")
+    with closing(NamespaceThreads(1)) as threads:
+        connection = await threads.run(_socket_beside, pid, threads)
+    with connection:
+        try:
+            await asyncio.get_running_loop().sock_connect(connection, ("127.0.0.1", url.port))
+            passed, text = await _get(connection, url) if url.target else (True, "accepts connections")
+        except OSError as error:
+            passed, text = False, os.strerror(error.errno or 0).lower()
+    return ExecResult(0 if passed else 1, f"port {url.port}: {text}".encode())
+
+
+def _socket_beside(pid: int, threads: NamespaceThreads) -> socket.socket:
+    with threads.inside(Path(f"/proc/{pid}/ns/net")):
+        return socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+
+
+async def _get(connection: socket.socket, url: CheckUrl) -> tuple[bool, str]:
+    """Follows no redirect. It reads the body, because servers log an error if a client hangs up early."""
+    import h11  # most nodes never need it
+
+    loop, http = asyncio.get_running_loop(), h11.Connection(h11.CLIENT)
+    headers = [("Host", url.host), ("User-Agent", "swarm-check"), ("Accept", "*/*"), ("Connection", "close")]
+    await loop.sock_sendall(connection, http.send(h11.Request(method="GET", target=url.target, headers=headers)) or b"")
+    status = received = 0
+    with suppress(h11.RemoteProtocolError):
+        while received < MAX_RESPONSE and not isinstance(event := http.next_event(), h11.EndOfMessage):
+            if isinstance(event, h11.Response):
+                status = event.status_code
+            elif event is h11.NEED_DATA:
+                data = await loop.sock_recv(connection, 4096)
+                received += len(data)
+                http.receive_data(data)
+    return 200 <= status < 400, f"HTTP status {status}" if status else "no HTTP response"

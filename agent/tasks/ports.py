@@ -1,0 +1,68 @@
+"""Decides whether a new task accepts the connections that it should. Pure.
+
+A task with routes must open their ports. Any other must open those of the task before it, if the managers name them. But a
+release may change its ports on purpose. So other ports will do once they have been open for a while, and fewer ones will do
+when the time is up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from swarm.listeners import accepts, is_loopback, where_listening
+from swarm.routing import route_ports
+from swarm.specs.health import start_timeout
+from swarm.specs.modes import is_job
+from swarm.v1 import types_pb2 as types
+
+from agent.tasks.closed_ports import MAX_LISTENERS, ExpectedPorts, may_forward
+
+SETTLED_AFTER = 10.0  # seconds without a change, after which a program has probably opened all its ports
+
+
+def open_ports(listeners: Iterable[types.Listener]) -> list[int]:
+    """Those that other containers can connect to."""
+    return sorted({each.port for each in listeners if not is_loopback(each)})[:MAX_LISTENERS]
+
+
+@dataclass(frozen=True)
+class AwaitedPorts:
+    """False if the task need not open any."""
+
+    ports: frozenset[int] = frozenset()
+    is_routed: bool = False
+    has_deadline: bool = False
+    earlier: frozenset[int] = frozenset()  # of the routes of the task's revision, which may be older than the service's
+    address: str = ""
+
+    @classmethod
+    def of(cls, task: types.Task, spec: types.ServiceSpec, expected: ExpectedPorts) -> AwaitedPorts:
+        if is_job(spec) or may_forward(spec) or not start_timeout(spec) or not task.attachments:
+            return cls()
+        has_deadline = task.expected.has_deadline
+        if expected.routed:
+            return cls(expected.routed, True, has_deadline, frozenset(route_ports(spec)), expected.address)
+        return cls(frozenset(task.expected.ports), False, has_deadline)
+
+    def __bool__(self) -> bool:
+        return bool(self.ports)
+
+    def _closed(self, ports: Iterable[int], listeners: Sequence[types.Listener]) -> list[int]:
+        return sorted(port for port in ports if not accepts(listeners, port, self.address))
+
+    def problem(self, listeners: Sequence[types.Listener]) -> str:
+        """Empty if all are open."""
+        closed = self._closed(self.ports, listeners)
+        if not closed or (self.earlier and not self._closed(self.earlier, listeners)):
+            return ""
+        return f"port {closed[0]} is closed" + (f" (it listens {where_listening(listeners)})" if listeners else "")
+
+    def is_excused(self, listeners: Sequence[types.Listener], unchanged_for: float, *, is_late: bool) -> bool:
+        """Whether the task counts as running despite a `problem`."""
+        has_settled = bool(listeners) and unchanged_for >= SETTLED_AFTER
+        if self.is_routed:  # proxies send nothing to a closed port, and `status` reports it
+            return not self.has_deadline and (has_settled or is_late)
+        is_hidden = not {each.port for each in listeners}.isdisjoint(self._closed(self.ports, listeners))
+        others = 0 if is_hidden else len(open_ports(listeners))
+        return (others > 0 or not self.has_deadline) if is_late else (has_settled and others >= len(self.ports))

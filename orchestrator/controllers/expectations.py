@@ -1,0 +1,69 @@
+"""What a new task has to show before it replaces another. Pure. `agent.tasks.readiness` acts on it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cached_property
+
+from swarm.names import STACK_LABEL
+from swarm.specs.modes import is_job
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Expectation, Service, Task
+
+from orchestrator.controllers.update_defaults import DATABASE_PORTS, clients_of, has_safe_updates, serving_task
+from orchestrator.store import Snapshot
+from orchestrator.store.states import is_serving
+from orchestrator.store.task_table import slot_key
+
+
+@dataclass
+class Expectations:
+    """For the new tasks of one service in one snapshot."""
+
+    snapshot: Snapshot
+    service: Service
+
+    def applied_to(self, new: Task) -> Task:
+        """Sets `new.expected`."""
+        if self._is_awaited and (expected := self._of(new)).ByteSize():
+            new.expected.CopyFrom(expected)
+        return new
+
+    def _of(self, new: Task) -> Expectation:
+        slot = () if new.opens_slot else self.snapshot.tasks.in_slot(new.service_id, slot_key(new))
+        ran = [task for task in reversed(slot) if task.status.HasField("running_since")]
+        same = next((task for task in ran if task.revision_id == new.revision_id), None)
+        is_update = bool(slot) and same is None and slot[-1].revision_id != new.revision_id
+        # A slow task is given up only for one that works, or once to fail its update.
+        expected = Expectation(has_deadline=new.canary or is_update or any(map(self._serves, slot)))
+        model = same or next(iter(ran), None) or self._sibling
+        if self._inherits_ports and model is not None:
+            expected.ports.extend(model.status.open_ports)
+            if is_update and DATABASE_PORTS.isdisjoint(expected.ports):
+                expected.front_id = self._front_id
+        return expected
+
+    def _serves(self, task: Task) -> bool:
+        node = self.snapshot.nodes.get(task.node_id)
+        return is_serving(task) and node is not None and node.status.state != NODE_STATE_DOWN
+
+    @cached_property
+    def _is_awaited(self) -> bool:
+        spec = self.service.spec
+        return not is_job(spec) and bool(
+            self._inherits_ports or spec.routes or spec.task.container.readiness.ByteSize()
+        )
+
+    @cached_property
+    def _inherits_ports(self) -> bool:
+        spec = self.service.spec
+        avoids_downtime = STACK_LABEL in spec.labels or spec.update.order == UPDATE_ORDER_START_FIRST
+        return avoids_downtime and not spec.routes and has_safe_updates(self.snapshot, spec)
+
+    @cached_property
+    def _sibling(self) -> Task | None:
+        _, healthy = self.snapshot.tasks.running(self.service.id)
+        return serving_task(self.snapshot, self.service) if healthy else None
+
+    @cached_property
+    def _front_id(self) -> str:
+        return min((each.id for each in clients_of(self.snapshot, self.service) if each.spec.routes), default="")

@@ -1,0 +1,164 @@
+"""Updates of services without update settings, and what the controllers expect of new tasks."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from typing import Any
+
+import pytest
+from swarm.names import STACK_LABEL
+from swarm.specs.services import changed_spec, new_spec
+from swarm.specs.setting import SettingContext
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.controllers.downtime import downtime_warnings
+from orchestrator.controllers.moves import begin_moves
+from orchestrator.controllers.rebalancing import Move
+from orchestrator.controllers.stall_reason import stall_reason
+from orchestrator.controllers.update_defaults import has_safe_defaults
+from orchestrator.docker.service_spec import as_sent_back, updated_spec
+from orchestrator.store import Update, copy_of
+from orchestrator.store.states import is_paused, was_rolled_back
+from tests.simulation.control_plane.world import Agent, World
+
+DOMAIN = {"domain": ["shop.test,port=80"]}
+NGINX = {"domain": ["front.test,port=80"], "depends-on": ["web"]}
+
+
+class Shop(World):
+    """A stack with `web`, which listens on `port`, and another service. Tasks need `warm_up` seconds."""
+
+    def __init__(self, web: dict[str, Any], other: dict[str, Any], port: int = 80, *, is_on: bool = True) -> None:
+        self.port, self.warm_up = port, 0.0
+        super().__init__(1, nodes=2)
+        cluster = copy_of(self.snapshot.cluster)
+        cluster.spec.safe_updates = is_on
+        self.commit("api", [Update(cluster)])
+        self.web, self.other = (
+            self.create_service(name, new_spec("good", (), {"label": [f"{STACK_LABEL}=a"], **flags}, SettingContext()))
+            for name, flags in (("web", web), ("other", other))
+        )
+        self.settle()
+        [self.old] = self.serving(self.web)
+
+    @property
+    def service(self) -> types.Service:
+        return self.snapshot.services[self.web]
+
+    def report(self, agent: Agent, task_id: str, status: types.TaskStatus) -> None:
+        if status.HasField("running_since") and self.port:
+            status.open_ports[:] = [self.port]
+        delay = self.warm_up if status.state == types.TASK_STATE_RUNNING else 0.0
+        self.after(delay, lambda: World.report(self, agent, task_id, status))
+
+    def release(self, image: str) -> str:
+        """Returns the announcement."""
+        before = self.snapshot
+        assert not downtime_warnings(before, self.service.spec)
+        self.update_service(self.web, lambda spec: setattr(spec.task.container, "image", image))
+        return "".join(downtime_warnings(before, self.service.spec))
+
+    def keeps_old_task(self) -> bool:
+        return [task.id for task in self.serving(self.web)] == [self.old.id]
+
+
+@pytest.mark.parametrize(
+    ("web", "other"),
+    [
+        ({**DOMAIN, "label": [], "update-monitor": "9s"}, {}),
+        ({"publish": ["80:80"], "mount": ["source=static,target=/static,ro", "type=tmpfs,target=/tmp"]}, {}),
+        ({}, NGINX),
+        ({}, {"env": ["API=http://web/"]}),
+        ({}, {"env": ["API=web:80"]}),
+    ],
+)
+def test_a_server_starts_first_and_rolls_back(web: dict, other: dict) -> None:
+    shop = Shop(web, other)
+    assert shop.release("crashing") == ""
+    shop.settle()
+    assert was_rolled_back(shop.service) and shop.keeps_old_task()
+
+
+@pytest.mark.parametrize(
+    ("web", "other", "port", "said"),
+    [
+        ({}, NGINX, 0, ""),
+        ({}, {"env": ["SCRAPE=web:9808"]}, 9808, ""),
+        ({}, {"env": ["ROLE=web", "API=http://webshop"]}, 80, "order: start-first"),
+        ({}, NGINX, 6379, "port 6379 is that of a database."),
+        ({**DOMAIN, "mount": ["source=media,target=/media"]}, {}, 80, "it writes to media"),
+        ({"publish": ["published=81,target=80,mode=host"]}, {}, 80, "mode: ingress"),
+    ],
+)
+def test_workers_and_writers_never_run_twice(web: dict, other: dict, port: int, said: str) -> None:
+    shop = Shop(web, other, port)
+    announced = shop.release("crashing")
+    assert said in announced and bool(said) == bool(announced)
+    for _ in range(200):
+        shop.run(0.2)
+        assert sum(task.id in shop.containers() for task in shop.tasks(shop.web)) <= 1
+    assert was_rolled_back(shop.service) and shop.serving(shop.web)
+
+
+@pytest.mark.parametrize(
+    ("web", "is_on"),
+    [(DOMAIN, False), ({"label": [], "publish": ["80:80"]}, True), ({**DOMAIN, "update-delay": "1s"}, True)],
+)
+def test_others_keep_dockers_defaults(web: dict, is_on: bool) -> None:
+    shop = Shop(web, {}, is_on=is_on)
+    shop.release("crashing")
+    shop.run(10)
+    assert is_paused(shop.service) and not shop.keeps_old_task()
+
+
+def test_the_client_that_changes_the_tasks_chooses_the_defaults() -> None:
+    shop = Shop({}, {})
+    sent = as_sent_back(shop.service.spec)
+    sent.mode.replicated.replicas = 2
+    assert has_safe_defaults(shop.snapshot, updated_spec(deepcopy(sent), shop.service.spec))
+    sent.task.container.image = "next"
+    dockers = updated_spec(sent, shop.service.spec)
+    assert not has_safe_defaults(shop.snapshot, dockers)
+    assert has_safe_defaults(shop.snapshot, changed_spec(dockers, {"force": True}, SettingContext()))
+
+
+@pytest.mark.parametrize("cause", ["update", "drain", "rebalancing"])
+def test_the_old_task_serves_until_a_slow_successor_has_opened_its_port(cause: str) -> None:
+    shop = Shop({}, NGINX)
+    shop.warm_up = 50
+    if cause == "update":
+        shop.release("next")
+    elif cause == "drain":
+        shop.set_availability(shop.old.node_id, types.AVAILABILITY_DRAIN)
+    else:
+        [target] = shop.agents.keys() - {shop.old.node_id}
+        shop.commit("api", begin_moves(shop.snapshot, [Move(shop.old, target)], shop.now, shop.new_id))
+    shop.run(49)
+    new, front_id = shop.tasks(shop.web)[-1], shop.other if cause == "update" else ""
+    assert shop.keeps_old_task()
+    assert new.expected == types.Expectation(ports=[80], has_deadline=True, front_id=front_id)
+    shop.settle()
+    assert [task.id for task in shop.serving(shop.web)] == [new.id]
+
+
+def test_restarts_and_new_replicas_await_the_port_without_a_deadline() -> None:
+    shop = Shop({}, NGINX)
+    shop.container_ends(shop.agents[shop.old.node_id], shop.old.id)
+    shop.settle()
+    shop.scale(shop.web, 2)
+    shop.settle()
+    assert [task.expected for task in shop.serving(shop.web)] == [types.Expectation(ports=[80])] * 2
+
+
+def test_an_update_fails_if_its_task_does_not_stay_ready() -> None:
+    shop = Shop({**DOMAIN, "ready-cmd": "check"}, {})
+    shop.release("next")
+    shop.run(4)
+    new = copy_of(shop.serving(shop.web)[-1])
+    new.status.health, new.status.message = types.HEALTH_STATE_UNHEALTHY, "not ready: no database"
+    shop.report(shop.agents[new.node_id], new.id, new.status)
+    shop.run(30)
+    assert stall_reason(shop.snapshot, shop.service, shop.now) == "web.1: not ready: no database"
+    shop.settle()
+    assert was_rolled_back(shop.service) and shop.keeps_old_task()
+    assert shop.service.update_status.message.endswith("not ready: no database")

@@ -1,0 +1,131 @@
+"""When a task counts as running: by its ports, and by its readiness check."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+from swarm.addresses import split_address
+from swarm.clock import seconds_of
+from swarm.v1 import types_pb2 as types
+from swarm.v1.dispatcher_pb2 import ServiceEndpoint
+
+from agent.containers.settings import HealthCheck, readiness_check
+from agent.runtime.interface import ExecResult
+from tests.support.waiting import until
+from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
+
+RUNNING, FAILED = types.TASK_STATE_RUNNING, types.TASK_STATE_FAILED
+INGRESS = types.Network(id="net", spec=types.NetworkSpec(ingress=True))
+CHECKED = {"readiness": {"test": ["CMD", "check"]}}
+
+
+class Program(AsyncExitStack):
+    """A task that opens `sockets` after 25 s. Its checks exit with `code`."""
+
+    def __init__(self, path: Path, sockets: str = "", route: int = 0, expected: dict | None = None, **settings) -> None:
+        super().__init__()
+        self.host, self.code = FakeHost(path), 0
+        self.began = self.host.clock.wall()
+        found = [types.Listener(address=host, port=port) for host, port in map(split_address, sockets.split())]
+        self.host.listeners = lambda: found if self.host.clock.wall() >= self.began + 25 else []
+        self.host.runtime.exec = self._check
+        task = make_task(attached=True)
+        task.expected.CopyFrom(types.Expectation(**expected or {}))
+        service = ServiceEndpoint(network_id="net", service_id="s1", route_ports=[route] if route else [])
+        self.mirror = mirror_of(make_revision(types.ContainerSpec(image="web", **settings)), INGRESS, service, task)
+
+    async def _check(self, *_: object, timeout: float) -> ExecResult:
+        return ExecResult(self.code, b"no database")
+
+    async def start_agent(self) -> None:
+        await self.aclose()
+        self.tasks = self.host.supervisor()
+        self.push_async_callback(self.tasks.close)
+        await self.tasks.prepare_recovery()
+        self.tasks.apply(self.mirror)
+
+    async def status(self, wanted: Callable[[types.TaskStatus], object]) -> types.TaskStatus:
+        await until(lambda: wanted(self.tasks.workers["t1"].status))
+        return self.host.sink.last("t1")
+
+
+@pytest.mark.parametrize(
+    ("route", "old", "has_deadline", "sockets", "state", "seconds", "text"),
+    [
+        (80, [], True, "0.0.0.0:80", RUNNING, 25, ""),
+        (80, [], True, "", FAILED, 60, "not ready after 60 s (--start-timeout): port 80 is closed"),
+        (80, [], True, "127.0.0.1:80", FAILED, 60, "only on 127.0.0.1:80"),
+        (80, [], True, "0.0.0.0:81", FAILED, 60, "only on port 81"),
+        (80, [], False, "0.0.0.0:81", RUNNING, 35, "when it started: port 80 is closed"),
+        (80, [], False, "", RUNNING, 60, "port 80 is closed"),
+        (0, [80], True, "[::]:80", RUNNING, 25, ""),
+        (0, [80], True, "", FAILED, 60, "port 80 is closed"),
+        (0, [80], True, "127.0.0.1:80 0.0.0.0:81", FAILED, 60, "port 80 is closed"),
+        (0, [80], True, "0.0.0.0:81", RUNNING, 35, ""),
+        (0, [80, 81], True, "0.0.0.0:81", RUNNING, 60, ""),
+        (0, [80], False, "", RUNNING, 60, ""),
+        (0, [], True, "", RUNNING, 0, ""),
+    ],
+)
+async def test_a_task_runs_when_its_ports_are_open(
+    tmp_path: Path, *, route: int, old: list[int], has_deadline: bool, sockets: str, state: int, seconds: int, text: str
+) -> None:
+    async with Program(tmp_path, sockets, route, {"ports": old, "has_deadline": has_deadline}) as program:
+        await program.start_agent()
+        await program.status(lambda status: status.state >= RUNNING)
+        status = await program.host.sink.until("t1", state)
+        assert text in (status.error or status.message)
+        assert seconds <= round(seconds_of(status.at) - program.began) <= seconds + 3
+        assert state == FAILED or not status.health
+
+
+async def test_a_start_timeout_of_zero_awaits_no_port(tmp_path: Path) -> None:
+    async with Program(tmp_path, "", 80, {"has_deadline": True}, start_timeout={}) as program:
+        await program.start_agent()
+        await program.status(lambda status: status.state == RUNNING)
+
+
+async def test_a_healthy_task_must_still_open_its_port(tmp_path: Path) -> None:
+    async with Program(tmp_path, "127.0.0.1:80", 80, {"has_deadline": True}, health={"test": ["CMD", "x"]}) as program:
+        await program.start_agent()
+        await program.status(lambda status: status.state == FAILED)
+
+
+async def test_the_managers_learn_the_open_ports(tmp_path: Path) -> None:
+    async with Program(tmp_path, "0.0.0.0:80 [::]:80 127.0.0.1:81") as program:
+        await program.start_agent()
+        await program.status(lambda status: status.state == RUNNING)
+        program.host.clock.advance(30)
+        assert (await program.status(lambda status: status.open_ports)).open_ports == [80]
+
+
+async def test_a_failing_readiness_check_withdraws_a_task_and_never_stops_it(tmp_path: Path) -> None:
+    async with Program(tmp_path, **CHECKED) as program:
+        program.code = 1
+        await program.start_agent()
+        assert (await program.status(lambda status: status.error)).state == types.TASK_STATE_STARTING
+        program.code = 0
+        await program.status(lambda status: status.state == RUNNING and not status.error)
+        program.code = 1
+        status = await program.status(lambda status: status.health == types.HEALTH_STATE_UNHEALTHY)
+        assert (status.state, status.message) == (RUNNING, "not ready: no database")
+        await program.start_agent()
+        program.code = 0
+        await program.status(lambda status: status.health == types.HEALTH_STATE_HEALTHY)
+        assert not program.host.runtime.held["t1"].signals
+
+
+async def test_a_task_of_an_update_fails_if_its_check_never_passes(tmp_path: Path) -> None:
+    async with Program(tmp_path, expected={"has_deadline": True}, **CHECKED) as program:
+        program.code = 1
+        await program.start_agent()
+        await program.status(lambda status: status.state == FAILED and "no database" in status.error)
+
+
+def test_a_readiness_check_has_its_own_times() -> None:
+    times = {"interval": {"seconds": 2}, "timeout": {"seconds": 1}, "retries": 7}
+    check = readiness_check(types.ContainerSpec(readiness={"url": "tcp://:1", **times}))
+    assert check == HealthCheck((), 2, 1, retries=7, url="tcp://:1")
