@@ -12,6 +12,7 @@ from orchestrator.controllers.service_view import ServiceState
 from orchestrator.controllers.update_defaults import (
     DATABASE_PORTS,
     effective_update,
+    has_sidecar,
     open_ports,
     serving_task,
     why_not_twice,
@@ -38,8 +39,8 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
         return []
     reason = why_not_twice(snapshot, service) or "its old task stops first"
     warning = f"service {spec.name} will be down for a moment: {reason}."
-    if ports & DATABASE_PORTS:
-        return [warning]  # two of them would damage or lose data
+    if ports & DATABASE_PORTS or has_sidecar(snapshot, service):
+        return [warning]  # start-first would do harm, or would not help
     if not all(map(is_ingress, spec.ports)):
         return [f"{warning}\n  To avoid that, publish its ports with `mode: ingress`."]
     line = _KEYS if STACK_LABEL in spec.labels else _FLAGS

@@ -9,7 +9,13 @@ from swarm.names import STACK_LABEL
 from swarm.specs.modes import is_job
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Expectation, Service, Task
 
-from orchestrator.controllers.update_defaults import DATABASE_PORTS, clients_of, has_safe_updates, serving_task
+from orchestrator.controllers.update_defaults import (
+    DATABASE_PORTS,
+    clients_of,
+    has_safe_updates,
+    has_sidecar,
+    serving_task,
+)
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_serving
 from orchestrator.store.task_table import slot_key
@@ -24,7 +30,7 @@ class Expectations:
 
     def applied_to(self, new: Task) -> Task:
         """Sets `new.expected`."""
-        if self._is_awaited and (expected := self._of(new)).ByteSize():
+        if self._is_awaited and (expected := self._of(new)).ByteSize() and not self._has_sidecar:
             new.expected.CopyFrom(expected)
         return new
 
@@ -58,6 +64,10 @@ class Expectations:
         spec = self.service.spec
         avoids_downtime = STACK_LABEL in spec.labels or spec.update.order == UPDATE_ORDER_START_FIRST
         return avoids_downtime and not spec.routes and has_safe_updates(self.snapshot, spec)
+
+    @cached_property
+    def _has_sidecar(self) -> bool:
+        return has_sidecar(self.snapshot, self.service)
 
     @cached_property
     def _sibling(self) -> Task | None:

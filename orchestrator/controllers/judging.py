@@ -179,7 +179,8 @@ def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> di
     recent, during, lately, remembered = (Rate.of(*window.revisions.values()) for window in windows)
     usual = remembered.without(during)
     is_new = not trial.old_serve or during.exceeds(lately.without(during))
-    is_clear = during.errors >= MIN_ERRORS and during.exceeds(usual) and recent.exceeds(usual) and is_new
+    lasts = recent.exceeds(usual) or (trial.old_serve and recent.requests < ENOUGH)
+    is_clear = during.errors >= MIN_ERRORS and during.exceeds(usual) and lasts and is_new
     if not is_clear or chance(during, usual) >= SIGNIFICANCE:
         return {}
     return {

@@ -13,6 +13,7 @@ from swarm.listeners import NOT_READY
 from swarm.names import task_name
 from swarm.v1.types_pb2 import (
     HEALTH_STATE_STARTING,
+    HEALTH_STATE_UNHEALTHY,
     TASK_STATE_ASSIGNED,
     TASK_STATE_PENDING,
     TASK_STATE_READY,
@@ -91,7 +92,9 @@ def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task]) -> str:
         return f"node {snapshot.nodes.name_of(task.node_id)} has not taken it yet"
     if status.state == TASK_STATE_READY:
         return _waits_for(snapshot, task, slot)
-    if status.health == HEALTH_STATE_STARTING:
+    if status.health == HEALTH_STATE_UNHEALTHY:
+        return "it has failed, and is being stopped"
+    if status.health == HEALTH_STATE_STARTING and status.message != NOT_READY:
         return "its health check has not succeeded yet"
     return f"still {status.message or 'preparing'}"
 

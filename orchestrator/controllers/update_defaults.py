@@ -12,6 +12,7 @@ from copy import deepcopy
 
 from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.modes import is_job
+from swarm.specs.networks import partner_of
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.store import Snapshot, kinds
@@ -70,23 +71,33 @@ def open_ports(snapshot: Snapshot, service: types.Service) -> set[int]:
     return {port for port in task.status.open_ports if port in DATABASE_PORTS or port not in METRICS_PORTS}
 
 
+def has_sidecar(snapshot: Snapshot, service: types.Service) -> bool:
+    """A sidecar joins a new task only after the old one has exited, and the open ports may be its own."""
+    return any(partner_of(other.spec.task) == service.spec.name for other in snapshot.services)
+
+
 def why_not_twice(snapshot: Snapshot, service: types.Service) -> str:
     """Why an old and a new task should not run together. Empty if they may."""
+    return next(_conflicts(snapshot, service), "")
+
+
+def _conflicts(snapshot: Snapshot, service: types.Service) -> Iterator[str]:
     spec = service.spec
     old = snapshot.revisions.get((serving_task(snapshot, service) or types.Task()).revision_id)
     for task in (spec.task, *([old.spec.task] if old else [])):
         for mount in task.container.mounts:
             if mount.source and not mount.read_only:
-                return f"it writes to {mount.source}"
+                yield f"it writes to {mount.source}"
         if task.container.devices:
-            return "it uses a device"
+            yield "it uses a device"
         if any(each.network in PREDEFINED_NETWORKS for each in task.networks):
-            return "it has no network of its own"
+            yield "it has no network of its own"
+    if has_sidecar(snapshot, service):
+        yield "another service uses its network"
     if not all(map(is_ingress, spec.ports)):
-        return "it uses a host port"
+        yield "it uses a host port"
     if found := DATABASE_PORTS & {*open_ports(snapshot, service), *(port.target_port for port in spec.ports)}:
-        return f"port {min(found)} is that of a database"
-    return ""
+        yield f"port {min(found)} is that of a database"
 
 
 def serves_requests(snapshot: Snapshot, service: types.Service) -> bool:

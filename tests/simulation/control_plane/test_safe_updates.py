@@ -162,3 +162,10 @@ def test_an_update_fails_if_its_task_does_not_stay_ready() -> None:
     shop.settle()
     assert was_rolled_back(shop.service) and shop.keeps_old_task()
     assert shop.service.update_status.message.endswith("not ready: no database")
+
+
+def test_a_port_that_a_sidecar_may_have_opened_is_not_expected() -> None:
+    shop = Shop({"publish": ["80:80"]}, {"network": ["container:web"]})
+    assert "uses its network" in shop.release("next")
+    shop.settle()
+    assert [task.HasField("expected") for task in shop.serving(shop.web)] == [False]

@@ -113,3 +113,7 @@ def test_an_application_behind_nginx_is_judged_by_the_responses_of_nginx() -> No
     assert alarms(by_revision(0, 1), rate=10, old=1, front="nginx") >= 0.95 * RUNS
     assert alarms(by_revision(0.3, 0.3), rate=10, old=1, front="nginx") == 0
     assert alarms(lambda rng, at, task: -1 < at < 2, rate=10, old_serve=False, front="nginx") == 0
+
+
+def test_a_few_lucky_requests_do_not_excuse_an_application_behind_nginx() -> None:
+    assert alarms(lambda rng, at, task: 0 < at < 3, rate=8, old=1, front="nginx") == RUNS
