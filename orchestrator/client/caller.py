@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import signal
 import socket
 import threading
@@ -26,6 +27,7 @@ from swarm.rpc.channels import open_blocking_channel, open_blocking_local
 
 from orchestrator.client.failover import (
     RECONNECT_DELAY,
+    Blocked,
     Effects,
     Failover,
     NoListener,
@@ -266,4 +268,5 @@ def _probe(endpoint: Endpoint) -> None:
     except UnicodeError as error:
         raise InvalidArgument(f"--host {endpoint.address}: {host!r} is not the name or address of a host") from error
     except OSError as error:
-        raise NoListener(f"{endpoint.address}: {error.strerror or error}") from error
+        is_blocked = isinstance(error, TimeoutError) or error.errno == errno.EHOSTUNREACH  # dropped, or rejected
+        raise (Blocked if is_blocked else NoListener)(f"{endpoint.address}: {error.strerror or error}") from error

@@ -44,6 +44,10 @@ FAILOVER_TIMEOUT = 12.0  # seconds to find a working server
 NO_LEADER_DELAY = 3.5  # seconds until a manager reports that there is no leader
 RECONNECT_DELAY = 0.2  # seconds before a broken stream is resumed
 BACKOFF = Backoff(first=0.05, maximum=1.0)
+FIREWALL_HINT = (
+    "the host is down, or a firewall blocks this machine: run `swarmctl swarm update --allow-from ADDRESS` on a manager, "
+    "or use --host ssh://USER@HOST"
+)
 
 
 @dataclass(frozen=True)
@@ -77,6 +81,10 @@ class NotSent(Unavailable):
 
 class NoListener(NotSent):
     """No server listens at the endpoint."""
+
+
+class Blocked(NoListener):
+    """The endpoint's host neither accepts nor refuses the connection."""
 
 
 class ConnectionLost(OutcomeUnknown):
@@ -178,7 +186,8 @@ class Failover:
         if last is not None:
             return last if isinstance(last, Unavailable | ManagerLocked) else Unavailable(str(last))
         reasons = "; ".join(map(str, self._round))
-        return Unavailable(f"no {self._policy.server} is reachable ({reasons}); {self._policy.hint}")
+        hint = FIREWALL_HINT if any(isinstance(each, Blocked) for each in self._round) else self._policy.hint
+        return Unavailable(f"no {self._policy.server} is reachable ({reasons}); {hint}")
 
 
 class Outage:

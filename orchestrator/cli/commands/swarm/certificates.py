@@ -70,6 +70,17 @@ def issue(
     if role != "server":
         where = _manager_addresses(managers)
         output.note(f"Use it with: swarmctl --host {where} --tls {directory} service ls")
+        if _has_firewall(managers):
+            output.note("The swarm's firewall must admit the machine that uses it:")
+            output.note("  swarmctl swarm update --allow-from ADDRESS")
+            output.note("If its address changes, use ssh instead: swarmctl --host ssh://USER@HOST")
+
+
+def _has_firewall(managers: Managers) -> bool:
+    try:
+        return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster.spec.firewall
+    except SwarmError:  # it only decides about a hint
+        return False
 
 
 def _manager_addresses(managers: Managers) -> str:

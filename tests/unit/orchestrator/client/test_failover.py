@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import random
+from unittest.mock import Mock
 
 import pytest
 from swarm.errors import ManagerLocked, NotFound, NotManager, OutcomeUnknown, SwarmError, Unavailable
+from swarm.v1.control_pb2 import GetInfoRequest
+from swarm.v1.control_pb2_grpc import ControlStub
 
+from orchestrator.client.caller import Caller
 from orchestrator.client.failover import (
     Attempt,
     ConnectionLost,
@@ -111,3 +116,17 @@ def test_a_stream_is_given_up_only_after_one_long_outage() -> None:
     now = 31.0
     with pytest.raises(Unavailable):
         outage.retry_delay(Unavailable("x"))
+
+
+@pytest.mark.parametrize(
+    ("error", "hint"),
+    [
+        (TimeoutError("timed out"), "--allow-from"),
+        (OSError(errno.EHOSTUNREACH, "No route to host"), "--allow-from"),
+        (ConnectionRefusedError(), "is swarmd running there"),
+    ],
+)
+def test_a_blocked_port_gets_a_hint_at_the_firewall(monkeypatch: pytest.MonkeyPatch, error: OSError, hint: str) -> None:
+    monkeypatch.setattr("socket.create_connection", Mock(side_effect=error))
+    with pytest.raises(Unavailable, match=hint):
+        Caller((Endpoint("a", "127.0.0.1:2378"),), ControlStub).call(lambda stub: stub.GetInfo, GetInfoRequest())

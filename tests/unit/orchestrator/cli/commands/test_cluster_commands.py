@@ -391,6 +391,18 @@ def test_how_to_use_a_certificate_names_the_managers(script: Script, swarmctl: R
     assert f"swarmctl --host 10.0.0.1:2378,10.0.0.2:2378 --tls {tmp_path}/tls service ls" in result.err
 
 
+@pytest.mark.parametrize("firewall", [False, True])
+def test_a_certificate_comes_with_a_hint_at_the_firewall(
+    script: Script, swarmctl: Run, tmp_path: Path, firewall: bool
+) -> None:
+    script.answers["IssueCertificate"] = control.IssueCertificateResponse(certificate_pem=b"cert", ca_pem=b"ca")
+    script.answers["GetCluster"] = control.GetClusterResponse(
+        cluster=types.Cluster(spec=types.ClusterSpec(firewall=firewall))
+    )
+    result = swarmctl("cert", "issue", "ci", "-o", str(tmp_path / "tls"))
+    assert ("swarm update --allow-from ADDRESS" in result.err) is firewall
+
+
 def test_nodes_that_left_or_rejoined_come_with_a_hint(script: Script, swarmctl: Run) -> None:
     left, old, new, lost = host("w1"), host("w2"), host("w2"), host("w3")
     for number, gone in enumerate((left, old, lost), 2):
