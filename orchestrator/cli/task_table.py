@@ -110,6 +110,8 @@ def task_row(line: Line, whole: bool, now: float) -> list[str | Cell]:
         name += " (canary)"
     state = words.enum_word(types.TaskState.DESCRIPTOR, status.state)
     age = f" {words.ago(output.since(status.at, now))}" if status.HasField("at") else ""
+    only_notice = status.state == types.TASK_STATE_RUNNING and not status.error and not names.node_problem
+    colour = "yellow" if only_notice else "red"
     return [
         words.short_id(task.id, whole),
         Cell(f" \\_ {name}" if line.history else name, "dim" if line.history else "bold"),
@@ -117,7 +119,7 @@ def task_row(line: Line, whole: bool, now: float) -> list[str | Cell]:
         names.node or words.short_id(task.node_id, whole),
         words.enum_word(types.TaskState.DESCRIPTOR, _desired(task)).capitalize(),
         Cell(f"{state.capitalize()}{age}{_health(task)}", _style(line)),
-        Cell(words.shorten(problem_of(task) or names.node_problem or names.held_up, MAX_ERROR, whole), "red"),
+        Cell(words.shorten(problem_of(task) or names.node_problem or names.held_up, MAX_ERROR, whole), colour),
         ports.describe(task.host_ports) if task.host_ports and _has_ports(task) else "",
     ]
 

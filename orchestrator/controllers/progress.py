@@ -55,7 +55,7 @@ from orchestrator.controllers.restarts import exited_by_itself, failures_up_to, 
 from orchestrator.controllers.runs import has_timed_out
 from orchestrator.controllers.service_view import ServiceState, Slot
 from orchestrator.controllers.slots import policy_of
-from orchestrator.controllers.stall_reason import remark_on, stall_reason
+from orchestrator.controllers.stall_reason import is_of_earlier_run, remark_on, stall_reason
 from orchestrator.controllers.updates import failures
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_ended, is_healthy, is_live, is_paused, is_wanted, was_rolled_back
@@ -318,7 +318,11 @@ def _failure(state: ServiceState, progress: RolloutProgress) -> str:
         if task.status.state == TASK_STATE_STARTING and task.status.error and not state.is_dirty(task):
             return f"task {task_name(task.service_name, task.slot, task.node_id)} is {task.status.error}"
     restarting = [
-        task for task in progress.pending if exited_by_itself(task) and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW
+        task
+        for task in progress.pending
+        if exited_by_itself(task)
+        and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW
+        and not is_of_earlier_run(state.service, task)
     ]
     if restarting:
         failed, rest = restarting, f"{failures_up_to(restarting[0])} times in a row; the swarm keeps restarting it"

@@ -39,10 +39,18 @@ def stall_reason(snapshot: Snapshot, service: Service, now: float) -> str:
         return ""
     for _, tasks in sorted(snapshot.tasks.slots(service.id), key=lambda slot: (slot[1][0].slot, slot[1][0].node_id)):
         newest = next((task for task in reversed(tasks) if is_wanted(task)), None)
-        reason = "" if newest is None else _reason(snapshot, newest, tasks, now)
+        reason = "" if newest is None or is_of_earlier_run(service, newest) else _reason(snapshot, newest, tasks, now)
         if newest is not None and reason:
             return f"{task_name(newest.service_name, newest.slot, newest.node_id)}: {reason}"
     return ""
+
+
+def is_of_earlier_run(service: Service, task: Task) -> bool:
+    """Whether a job's task has exited, and a later run or a change of the job has superseded it."""
+    if not service.runs or not is_ended(task):
+        return False
+    last = service.runs[-1]
+    return task.run != last.number or (last.HasField("ended_at") and task.revision_id != service.revision_id)
 
 
 def reason_of(snapshot: Snapshot, task: Task, now: float) -> str:

@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.cli.dashboard import curve
-from orchestrator.cli.dashboard.health import DONE, badge_of
+from orchestrator.cli.dashboard.health import DONE, GOOD, badge_of
 from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag, titled
 from orchestrator.cli.dashboard.overview import counted, service_badge, service_problem, short_name, sign_of
 from orchestrator.cli.dashboard.paths import event_path, log_path, service_path
@@ -132,7 +132,7 @@ def task_row(each: NamedTask, details: ServiceDetails) -> Markup:
         tag("span", f"on {names.node}" if names.node else "no node yet", class_="note"),
         tag("span", str(used), class_="note") if used else None,
         tag("a", "logs", href=log_path(task.id), aria_label=f"logs of {names.task}"),
-        tag("p", problem, class_="note" if seen.kind == DONE else "problem") if problem else None,
+        tag("p", problem, class_="note" if seen.kind in (DONE, GOOD) else "problem") if problem else None,
         id=f"t-{task.id}",
         tabindex="-1",
     )

@@ -9,7 +9,7 @@ from typing import Any
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output, words
-from orchestrator.cli.formatting.rows import problem_of, task_label
+from orchestrator.cli.formatting.rows import task_label
 from orchestrator.cli.progress.comparison import comparison_lines
 from orchestrator.cli.progress.tracker import Tracker
 
@@ -130,7 +130,7 @@ def task_lines(tracker: Tracker, size: tuple[int, int]) -> list[tuple[str, str]]
         if state == types.TASK_STATE_RUNNING and not arrived and not task.run and is_old:
             word, reached = "to be updated", 0
         bar = ("=" * (length * reached // len(_STEPS)) + ">").ljust(length + 1)
-        problem = problem_of(task)
+        problem = tracker.problem_of(task)
         text = f"{task_label(task)}: {word:<13} [{bar}] {words.shorten(problem, 60)}".rstrip()
         lines.append((text, "green" if arrived else "red" if problem else "yellow"))
     if hidden:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from swarm.clock import seconds_of
 from swarm.specs.modes import is_job
 from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.rows import problem_of, task_label
@@ -26,12 +27,17 @@ class Tracker:
         self.latest = progress
         found = []
         for task in progress.tasks:
-            problem = problem_of(task)
+            problem = self.problem_of(task)
             key = (task_label(task), problem)
             if problem and key not in self._shown:
                 self._shown.add(key)
                 found.append(f"{key[0]}: {problem}")
         return found
+
+    def problem_of(self, task: types.Task) -> str:
+        """Empty for a task of another revision that has exited: its error is not the result of this change."""
+        is_old = not task.canary and task.revision_id != self.latest.summary.service.revision_id
+        return "" if is_old and task.status.state > types.TASK_STATE_RUNNING else problem_of(task)
 
     @property
     def has_finished(self) -> bool:

@@ -91,3 +91,14 @@ def test_a_slot_with_two_tasks_says_what_the_old_one_stays_for() -> None:
     state = snapshot(service(1), old, prepared)
     assert reason_of(state, prepared, NOW) == "starts after the old task has stopped: n1 uses the host port already"
     assert not reason_of(state, old, NOW)
+
+
+@pytest.mark.parametrize("has_started", [False, True])
+def test_the_error_of_an_earlier_run_says_nothing_about_the_next(has_started: bool) -> None:
+    job, old, new = service(), task(1, FAILED, id_="old", revision="r1", failures=9), task(1, PREPARING, age=1)
+    job.spec.mode.replicated_job.total_completions = 1
+    job.runs.add(number=1, revision_id="r1", ended_at={"seconds": 1})
+    old.run, new.run = 1, 2
+    if has_started:
+        job.runs.add(number=2, revision_id="r2")
+    assert measured(job, old, *[new] * has_started).message == ""

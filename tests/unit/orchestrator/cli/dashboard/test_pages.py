@@ -161,6 +161,12 @@ def test_services_can_be_searched() -> None:
     assert list(page.regions()["services"].children) == ["s-web"]
 
 
+def test_the_notice_of_a_running_task_is_no_error() -> None:
+    running = task("web.1", message="running; the host lacks a capability")
+    row = service_page(ServiceDetails(NOW, summary("web", 1, 1), [running])).regions()["tasks"].children["t-id-web.1"]
+    assert '<p class="note">the host lacks a capability' in row
+
+
 def test_each_failure_has_its_reason() -> None:
     failed = task("web.1", types.TASK_STATE_FAILED, error="exit code 7")
     failed.task.status.container.last_output = "no such table"

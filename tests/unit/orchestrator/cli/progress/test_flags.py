@@ -74,3 +74,11 @@ def test_the_time_to_wait_may_end_where_exceptions_get_lost() -> None:
 
     with pytest.raises(SwarmError, match="did not converge"):
         waiting.wait(cast(Any, Deaf()), service(), quiet=True, timeout=0.1)
+
+
+def test_the_error_of_an_earlier_revision_is_not_repeated() -> None:
+    response = progress(0, False, [task(1, types.TASK_STATE_FAILED), task(2, types.TASK_STATE_FAILED)], desired=2)
+    response.summary.service.revision_id = "new"
+    for each, revision in zip(response.tasks, ("old", "new"), strict=True):
+        each.revision_id = each.status.error = revision
+    assert Tracker().feed(response) == ["web.2: new"]
