@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -137,4 +138,4 @@ def test_a_copy_takes_over_from_a_node_that_died_or_was_cut_off(lab: TestLab, sh
         assert cut_off.id not in lab.containers(), "two nodes write"
         shop.check(first)
     lab.wait_ready()
-    eventually(lambda: f"{second} (used " in lab.swarmctl("volume", "ls"), timeout=90, period=0.5)
+    eventually(lambda: re.search(rf"{second} \([^)]*\bused ", lab.swarmctl("volume", "ls")), timeout=90, period=0.5)

@@ -354,6 +354,9 @@ def test_the_list_shows_a_lost_primary_a_leftover_and_the_true_age_of_a_copy(swa
     swarm.api.run(swarm.api.api.transactions.commit([Create(lost), Update(holder), Create(data)]))
     assert re.search(rb"w2 \(down\), w1 \(copy, [^)]*\), host1 \(used ", swarm.run("volume", "ls").output)
     assert b"1970-01-02" in swarm.run("volume", "inspect", "data").output
+    swarm.make("w1", "data")  # as after a move away from there
+    listed = swarm.run("volume", "ls").output
+    assert listed.count(b"w1") == 1 and re.search(rb"w1 \(copy, [^)]*; used [^)]*\)", listed)
 
 
 def lose_a_node_with(swarm: Swarm, volume: str) -> None:

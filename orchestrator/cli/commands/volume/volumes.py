@@ -117,15 +117,20 @@ def _nodes(volume: control.VolumeSummary) -> Cell:
     names = [node.node_name for node in volume.nodes]
     used = [node for node in volume.nodes if node.tasks]
     ordered = sorted(volume.nodes, key=lambda node: not _is_in_use(node, volume))
-    marked = [node.node_name + _use(node, volume) for node in ordered]
-    lost = [f"{name} (missing)" for name in volume.missing_nodes]
-    lost += [f"{name} (down)" for name in volume.down_nodes if name not in names]
+    lost = [(name, "missing") for name in volume.missing_nodes]
+    lost += [(name, "down") for name in volume.down_nodes if name not in names]
+    copies = [(copy.node_name, f"copy, {words.ago(output.since(copy.contents_at))}") for copy in volume.copies]
+    spare = [(copy.node_name, "unused copy" if copy.superseded else "old copy") for copy in volume.unused_copies]
     lacks_primary = volume.home.node_id not in ("", *(node.node_id for node in volume.nodes))
-    shown = marked if lost or lacks_primary or len(used) < len(names) > 1 else names
-    copies = [f"{copy.node_name} (copy, {words.ago(output.since(copy.contents_at))})" for copy in volume.copies]
+    has_both = any(name in names for name, _ in copies + spare)
+    is_marked = lost or lacks_primary or has_both or len(used) < len(names) > 1
+    shown = [(node.node_name, _use(node, volume) if is_marked else "") for node in ordered]
     first = sum(_is_in_use(node, volume) for node in ordered)  # narrow terminals cut off the end
-    parts = [*shown[:first], *copies, *lost, *shown[first:]] if first else [*lost, *copies, *shown]
-    parts += [f"{copy.node_name} ({'unused' if copy.superseded else 'old'} copy)" for copy in volume.unused_copies]
+    order = [*shown[:first], *copies, *lost, *shown[first:]] if first else [*lost, *copies, *shown]
+    remarks: dict[str, list[str]] = {}  # a node may have both a copy and older contents
+    for name, remark in order + spare:
+        remarks.setdefault(name, []).extend([remark] if remark else [])
+    parts = [f"{name} ({'; '.join(found)})" if found else name for name, found in remarks.items()]
     return Cell(", ".join(parts), value=", ".join(names))
 
 
@@ -135,8 +140,8 @@ def _is_in_use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> boo
 
 def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:
     if _is_in_use(node, volume):
-        return " (in conflict)" if volume.home.conflict else " (in use)"
-    return f" (used {words.ago(output.since(node.used_at))})" if node.HasField("used_at") else ""
+        return "in conflict" if volume.home.conflict else "in use"
+    return f"used {words.ago(output.since(node.used_at))}" if node.HasField("used_at") else ""
 
 
 def inspect(
