@@ -44,7 +44,9 @@ def takes_images(cluster: Cluster) -> bool:
     return cluster.feature_level >= OWN_IMAGES and not cluster.spec.default_registry
 
 
-def publish(client: Session, names: Iterable[str], image: str, build_inputs: str = "") -> str:
+def publish(
+    client: Session, names: Iterable[str], image: str, build_inputs: str = "", bases: Iterable[str] = ()
+) -> str:
     """Publishes an image of the client's node under those of the names that have no registry. `image` is its id or a name.
 
     Returns its digest in the swarm, or "" if it stays on the node. Expects `can_publish`.
@@ -57,17 +59,22 @@ def publish(client: Session, names: Iterable[str], image: str, build_inputs: str
     if not found.node_id:
         output.note(f"Warning: {own[0]} stays on its host, whose swarmd is too old to send it to other nodes")
         return ""
-    return publish_sources(client, own, [(found.node_id, found.image.id)], build_inputs)
+    return publish_sources(client, own, [(found.node_id, found.image.id)], build_inputs, bases)
 
 
 def publish_sources(
-    client: Session, names: Sequence[str], sources: Iterable[tuple[str, str]], build_inputs: str = ""
+    client: Session,
+    names: Sequence[str],
+    sources: Iterable[tuple[str, str]],
+    build_inputs: str = "",
+    bases: Iterable[str] = (),
 ) -> str:
     """Publishes one image that has a (node, image id) for each platform. Returns its digest."""
     request = catalog.PublishImageRequest(
         names=names,
         sources=[catalog.ImageSource(node=holder, image_id=image_id) for holder, image_id in sources],
         build_inputs=build_inputs,
+        bases=bases,
     )
     response = client.control().call(lambda stub: stub.PublishImage, request, timeout=CALL_TIMEOUT)
     for warning in response.warnings:
@@ -75,12 +82,14 @@ def publish_sources(
     return response.image.id
 
 
-def publish_new(client: Session, names: Iterable[str], image: str, *, quiet: bool = False) -> None:
+def publish_new(
+    client: Session, names: Iterable[str], image: str, *, quiet: bool = False, bases: Iterable[str] = ()
+) -> None:
     """Publishes an image that a command has just made, if the swarm takes it, and says so."""
     if not (own := [swarm_name(name) for name in names if swarm_name(name)]):
         return
     try:
-        if can_publish(client) and publish(client, own, image) and not quiet:
+        if can_publish(client) and publish(client, own, image, bases=bases) and not quiet:
             output.note(f"Published {', '.join(own)} to the swarm; services get it instead of Docker Hub's")
     except Unavailable as error:  # the image exists, and the host's own containers can use it
         output.note(f"Warning: {own[0]} stays on its host until `swarmctl image push {own[0]}`: {error}")

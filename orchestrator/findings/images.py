@@ -1,4 +1,4 @@
-"""Images of the swarm's own that services need, and that fewer than two nodes have."""
+"""Images of the swarm's own that services or their builds need, and that fewer than two nodes have."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Image, ImageVariant
 
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.findings.outages import STALLED_AFTER
 from orchestrator.images import catalog
-from orchestrator.images.holders import FETCH_TIMEOUT, can_hold
+from orchestrator.images.holders import can_hold
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
@@ -21,19 +22,31 @@ _AGAIN = "build or push the image again, and update its services"
 
 def image_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """`now` is the wall-clock time."""
-    for image in sorted((each for each in catalog.table(snapshot) if each.used), key=lambda each: each.id):
+    needed = (each for each in catalog.table(snapshot) if each.used or catalog.derived_from(snapshot, each))
+    for image in sorted(needed, key=lambda each: each.id):
         for variant in image.variants:
             yield from _of_variant(snapshot, image, variant, now)
 
 
+def _need(snapshot: Snapshot, image: Image, running: list[str]) -> str:
+    """For example `service web needs`. Empty if nothing needs the image."""
+    if running:
+        return f"services {some_of(running)} need" if len(running) > 1 else f"service {running[0]} needs"
+    if services := catalog.services_of(snapshot, image):
+        return f"a rollback of {some_of([each.spec.name for each in services])} needs"
+    derived = catalog.derived_from(snapshot, image)
+    names = sorted({service.spec.name for each in derived for service in catalog.services_of(snapshot, each)})
+    return f"the next build of {some_of(names)} needs" if names else ""
+
+
 def _of_variant(snapshot: Snapshot, image: Image, variant: ImageVariant, now: float) -> Iterator[Finding]:
     holders = catalog.live_holders(snapshot, variant)
-    if len(holders) >= min(2, len(snapshot.nodes)) or not (services := catalog.services_of(snapshot, image)):
+    if len(holders) >= min(2, len(snapshot.nodes)):
         return
-    name = f"{catalog.used_as(snapshot, image)}@{image.id[7:19]}"
-    running = [each.spec.name for each in services if catalog.runs(snapshot, each, image)]
-    need = f"service {some_of(running)}" if running else f"a rollback of {some_of([s.spec.name for s in services])}"
-    need = f"services {some_of(running)} need" if len(running) > 1 else f"{need} needs"
+    running = [each.spec.name for each in catalog.services_of(snapshot, image) if catalog.runs(snapshot, each, image)]
+    if not (need := _need(snapshot, image, running)):
+        return
+    name = f"{catalog.used_as(snapshot, image) or image.names[0].name}@{image.id[7:19]}"
     subject = f"for {show_platform(variant.platform)} " if image.index else ""
     others = [each for each in variant.holders if all(each.node_id != node.id for node in holders)]
     if not holders:
@@ -48,7 +61,7 @@ def _of_variant(snapshot: Snapshot, image: Image, variant: ImageVariant, now: fl
     problem = f"{subject}is only on node {node_name(holders[0])}, and {need} it"
     asked = [each for each in others if not each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
     names = some_of([snapshot.nodes.name_of(each.node_id) for each in asked]) if asked else ""
-    if asked and all(now < seconds_of(each.since) + FETCH_TIMEOUT for each in asked):
+    if asked and all(now < seconds_of(each.since) + STALLED_AFTER for each in asked):
         yield finding("image", name, "image-one-holder", f"{problem}; {names} is fetching it", "", severity=NOTE)
     elif asked:
         yield finding("image", name, "image-one-holder", problem, f"swarmd's log on {names} says why it has no copy")

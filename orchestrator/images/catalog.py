@@ -94,6 +94,11 @@ def is_used(snapshot: Snapshot, image: Image) -> bool:
     return bool(revisions_of(snapshot, image)) or any(map(snapshot.releases.with_image, digests_of(image)))
 
 
+def derived_from(snapshot: Snapshot, base: Image) -> list[Image]:
+    """The images of revisions whose next build needs `base`. Builds find it by its name."""
+    return [image for image in table(snapshot).built_from(base.id) if image.used] if base.names else []
+
+
 def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
     """The services that run the image or can roll back to it, by name."""
     found = map(snapshot.services.get, {revision.service_id for revision in revisions_of(snapshot, image)})

@@ -1,8 +1,8 @@
 """Chooses the nodes that keep the swarm's own images, and removes the images that nothing names. Pure.
 
-An image that is in use has `COPIES` holders; one that only has a name has one. A new holder fetches the image and
-confirms it. A holder is released only when enough others have confirmed, so a lost, drained or full node keeps its copy until
-then.
+An image that is in use has `COPIES` holders, and so have its base images; one that only has a name has one. A new
+holder fetches the image and confirms it. A holder is released only when enough others have confirmed, so a lost, drained or
+full node keeps its copy until then.
 
 A node reports an image only if its copy has arrived or is missing (`ImageReport`), so descriptions stay small. A change of a
 node touches only the images that it holds, and those that lack holders.
@@ -56,7 +56,7 @@ class ImageHolders:
             return
         images, obj = catalog.table(snapshot), change.old if change.new is None else change.new
         if isinstance(obj, Image):
-            self._touched.add(obj.id)
+            self._touched.update((obj.id,), obj.bases, change.old.bases if isinstance(change.old, Image) else ())
         elif isinstance(obj, ServiceRevision | Release):
             for digest in (*_digests(change.old), *_digests(change.new)):
                 self._touched.update(each.id for each in (images.get(digest), *images.with_variant(digest)) if each)
@@ -82,7 +82,7 @@ class ImageHolders:
                 changes += decision.changes
                 if decision.wake_at is not None:
                     self._wakes[id_] = decision.wake_at
-                if any(len(_good(snapshot, variant)) < _wanted(image) for variant in image.variants):
+                if any(len(_good(snapshot, variant)) < _wanted(snapshot, image) for variant in image.variants):
                     self._short.add(id_)
         return changes
 
@@ -169,7 +169,7 @@ def _reported(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator
 
 def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> float | None:
     """Adds and releases holders of the variant. Returns when to look again."""
-    snapshot, wanted = nodes.snapshot, _wanted(image)
+    snapshot, wanted = nodes.snapshot, _wanted(nodes.snapshot, image)
     good = _good(snapshot, variant)[:wanted]
     if len(good) == wanted:
         settled_at = max(seconds_of(snapshot.nodes[each.node_id].status.since) for each in good) + SETTLE_DELAY
@@ -198,8 +198,8 @@ def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> 
     return earliest(seconds_of(each.since) + FETCH_TIMEOUT for each in fetching())
 
 
-def _wanted(image: Image) -> int:
-    return COPIES if image.used else 1
+def _wanted(snapshot: Snapshot, image: Image) -> int:
+    return COPIES if image.used or catalog.derived_from(snapshot, image) else 1
 
 
 def _good(snapshot: Snapshot, variant: ImageVariant) -> list[ImageHolder]:

@@ -55,6 +55,13 @@ def image_of(variants: Sequence[ImageVariant]) -> Image:
     return Image(id=digest_of(index), index=index, variants=ordered)
 
 
+def own_bases(snapshot: Snapshot, image_ids: Collection[str]) -> list[str]:
+    """The digests of the swarm's images that have these variants, for `Image.bases`."""
+    if features.level_of(snapshot.cluster) < features.BUILD_INPUTS:
+        return []
+    return sorted({image.id for id_ in image_ids for image in catalog.table(snapshot).with_variant(id_)})
+
+
 def publish(
     snapshot: Snapshot, offered: Image, names: Collection[str], now: float, build: LastBuild | None = None
 ) -> list[Change]:
@@ -68,6 +75,8 @@ def publish(
             f"the swarm has {MAX_IMAGES} images, which is the limit; remove unused ones with `swarmctl image rm`"
         )
     image = _without(stored or offered, names)
+    if offered.bases:
+        image.bases[:] = offered.bases
     for name in names:
         image.names.add(name=name, published_at=timestamp(now), last_build=build)
     if len(image.names) > MAX_NAMES:
@@ -98,7 +107,7 @@ def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inpu
         last = next(each.last_build for each in current.names if each.name == names[0])
         is_rebuilt = last.node_id == build.node_id and last.image_id != build.image_id  # as after `--no-cache`
         if last.inputs == inputs and not is_rebuilt:
-            offered = copy_of(current)
+            offered = Image(id=current.id, variants=current.variants, bases=offered.bases)
             del offered.variants[0].holders[:]  # it has no new ones
     return publish(snapshot, offered, names, now, build)
 

@@ -305,12 +305,15 @@ class RevisionTable(Table[ServiceRevision]):
 
 
 class ImageTable(Table[Image]):
-    """The swarm's own images, by their names, the image ids of their variants, and their holders."""
+    """The swarm's own images, by their names, the image ids of their variants, their holders, and their bases."""
 
     __slots__ = ()
 
     def with_variant(self, image_id: str) -> tuple[Image, ...]:
         return self._find("variant", image_id)
+
+    def built_from(self, digest: str) -> tuple[Image, ...]:
+        return self._find("base", digest)
 
     def held_by(self, node_id: str) -> tuple[Image, ...]:
         return self._find("holder", node_id)
@@ -321,6 +324,7 @@ class ImageTable(Table[Image]):
     @staticmethod
     def index_keys(obj: Image) -> Iterable[IndexKey]:
         keys: list[IndexKey] = [("name", each.name) for each in obj.names]
+        keys += [("base", digest) for digest in obj.bases]
         for variant in obj.variants:
             keys += [("variant", variant.image_id), *(("holder", holder.node_id) for holder in variant.holders)]
         return keys

@@ -146,6 +146,18 @@ def test_a_stack_survives_its_builder_and_pruning_and_rolls_back(bare_lab: TestL
     wait_for_version(lab, "one")
 
 
+def test_a_second_node_keeps_the_base_image_of_a_stack(tmp_path: Path) -> None:
+    with temporary_lab(1, 1, with_registry=False) as lab:
+        isolate(lab, "m1", "w1")
+        lab.swarmctl("image", "build", "-t", "base", str(project(tmp_path, "one")))
+        (tmp_path / "Dockerfile").write_text("FROM base\nCOPY version /www/other\n")
+        (tmp_path / "compose.yaml").write_text(COMPOSE)
+        lab.swarmctl("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop")
+        eventually(
+            lambda: [len(each["variants"][0]["holders"]) for each in lab.json("image", "ls", "--swarm")] == [2, 2]
+        )
+
+
 async def add(images: BuildahImages, directory: Path, content: str, *names: str) -> str:
     archive = directory / f"{content}.tar"
     with tarfile.open(archive, "w") as tar:

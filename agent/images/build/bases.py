@@ -67,6 +67,7 @@ class BaseImages:
         self._user = user
         self._pull = pull
         self._named = named
+        self.ids: set[str] = set()  # of the images that were resolved
 
     async def resolve(self, image: BaseImage, stages: Collection[str]) -> Snapshot:
         """`stages` are the names of stages that the user may have meant instead. Raises SwarmError."""
@@ -76,6 +77,7 @@ class BaseImages:
                 record = self._stored(layers, image) or await self._pulled(layers, image, stages, report)
                 if record is None or not await self._store.reserve(self._user, record.id):
                     raise NotFound(f"image {image.reference} was removed while the build started; build again")
+        self.ids.add(f"sha256:{record.id}")
         document = layers.document(record.id)
         if not platforms.matches(image.platform, document):
             found = platforms.platform_of(document)

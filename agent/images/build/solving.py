@@ -95,6 +95,7 @@ class Solver:
             )
             layers, _ = await self.store.storage.open()
             layers.note_steps(built.image_id.removeprefix("sha256:"), (entry.id for entry in execution.taken))
+            built.bases.extend(sorted(bases.ids))
             if not fresh:
                 config = json.dumps([plan.config, plan.platform, plan.author, plan.epoch], sort_keys=True)
                 built.inputs = digest_of(result.inputs, config)

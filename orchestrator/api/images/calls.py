@@ -44,6 +44,7 @@ class ImageCalls(Calls):
             variant.image_id = source.image_id  # the caller decides what the names mean, and never a node
             variants.append(variant)
         offered = publishing.image_of(variants)
+        offered.bases.extend(publishing.own_bases(self.store.snapshot(), request.bases))
         warnings = publishing.hiding_warnings(self.store.snapshot(), names)
         warnings += publishing.unpinned_warnings(self.store.snapshot(), names)
         written = await self._write(

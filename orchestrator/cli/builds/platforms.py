@@ -110,11 +110,12 @@ def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progr
     for tag in tags:
         if parse_image_reference(tag).digest:
             raise InvalidArgument(f"{tag} has a digest; a new image is named NAME or NAME:TAG")
-    sources = list(zip((part.host.node_id for part in parts), _build_all(client, build, parts, progress), strict=True))
+    results = _build_all(client, build, parts, progress)
+    sources = [(part.host.node_id, result.image_id) for part, result in zip(parts, results, strict=True)]
     tag_on_nodes(client, tags, sources)
     if not build.options.push:
         names = [name for name in map(swarm_name, tags) if name]
-        digest = publish_sources(client, names, sources)
+        digest = publish_sources(client, names, sources, bases=[base for result in results for base in result.bases])
         if not quiet:
             output.note(f"Published to the swarm: {', '.join(names)} ({', '.join(part.platform for part in parts)})")
         return BuildResult(digest=digest)
@@ -126,18 +127,18 @@ def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progr
     return BuildResult(image_id=image_id, digest=next(iter(digests), ""))
 
 
-def _build_all(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> list[str]:
-    """Returns the ids of the images, which have no names yet."""
+def _build_all(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> list[BuildResult]:
+    """The images have no names yet."""
     from concurrent.futures import ThreadPoolExecutor, as_completed
 
-    def build_one(part: Part, images: Caller[ImagesStub]) -> str:
+    def build_one(part: Part, images: Caller[ImagesStub]) -> BuildResult:
         options = BuildOptions()
         options.CopyFrom(build.options)
         options.platform, options.push, options.tags[:] = part.platform, False, []
         where = f"{part.platform} on {part.host.node_name}"
         try:
             one = replace(build, options=options)
-            return build_image(client, one, progress=progress, images=images, label=f"[{where}]").image_id
+            return build_image(client, one, progress=progress, images=images, label=f"[{where}]")
         except SwarmError as error:
             raise type(error)(f"{where}: {error}") from error
 

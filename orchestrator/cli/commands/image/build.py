@@ -111,7 +111,7 @@ def build(
         return
     result = build_image(client, wanted, progress=progress)
     if publishes:
-        publish_new(client, wanted.options.tags, result.image_id, quiet=progress == "quiet")
+        publish_new(client, wanted.options.tags, result.image_id, quiet=progress == "quiet", bases=result.bases)
     if wanted.output is None:
         _report(result.image_id or result.reference, options.iidfile)
 

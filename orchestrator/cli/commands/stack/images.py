@@ -61,7 +61,7 @@ def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, Bu
             built |= dict.fromkeys(names, Built(build_parts(made, wanted, parts, progress).digest, in_swarm=not push))
             continue
         result = build_image(made, wanted, progress=progress)
-        share = partial(publish, made, names, result.image_id, result.inputs)
+        share = partial(publish, made, names, result.image_id, result.inputs, result.bases)
         if push:
             built |= dict.fromkeys(names, Built(result.digest))
         elif digest := publishes and share():

@@ -61,9 +61,10 @@ class Swarm:
     def join(self, *names: str) -> None:
         self.commit([Create(ready_node(name, self._number())) for name in names])
 
-    def publish(self, name: str, content: str, node_id: str) -> str:
+    def publish(self, name: str, content: str, node_id: str, *bases: str) -> str:
         self.disks[node_id].add(image_id(content))
         image = publishing.image_of([variant(content, node_id)])
+        image.bases.extend(bases)
         self.commit(publishing.publish(self.snapshot, image, [name], self.now))
         return image.id
 

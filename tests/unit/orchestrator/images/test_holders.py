@@ -62,6 +62,24 @@ def test_an_unfit_holder_is_released_only_after_its_successor_has_confirmed(mish
     assert swarm.holders(digest) == ["b", "c"]
 
 
+def test_the_base_of_a_used_image_has_two_holders() -> None:
+    swarm = Swarm("a", "b")
+    base = swarm.publish("base:1", "base", "a")
+    swarm.publish("web:1", "one", "a", base)
+    swarm.settle()
+    assert swarm.holders(base) == ["a"]
+    swarm.deploy("web", "web:1")
+    swarm.settle()
+    assert swarm.holders(base) == ["a", "b"] and findings(swarm) == []
+    swarm.set_ready("b", False)
+    problems = {each.problem for each in image_findings(swarm.snapshot, swarm.now)}
+    assert "is only on node a, and the next build of web needs it" in problems
+    swarm.set_ready("b", True)
+    swarm.remove_service("web")
+    swarm.settle(SETTLE_DELAY + 1)
+    assert swarm.holders(base) == ["a"]
+
+
 def test_a_holder_that_lost_the_image_fetches_it_again() -> None:
     swarm, digest = deployed("a", "b")
     swarm.disks["a"].clear()
@@ -104,6 +122,8 @@ def test_another_node_is_asked_if_a_fetch_does_not_end() -> None:
     swarm.deploy("web", "web:1")
     swarm.settle(FETCH_TIMEOUT + 1)
     assert swarm.holders(digest, confirmed=False) == ["b", "c"]
+    assert findings(swarm) == [("image-one-holder", "note")], "a first transfer may take minutes"
+    swarm.settle(600)
     assert findings(swarm) == [("image-one-holder", "warning")]
     swarm.stuck.remove("c")
     swarm.settle()
