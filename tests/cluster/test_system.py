@@ -21,7 +21,13 @@ def usage(lab: TestLab, node: str) -> dict[str, dict[str, Any]]:
     return {one["type"]: one for one in lab.json("system", "df", node)}
 
 
+@pytest.fixture
+def no_earlier_logs(lab: TestLab) -> None:
+    lab.swarmctl("system", "prune", "--force", "--filter", "node=w2")
+
+
 @pytest.mark.essential
+@pytest.mark.usefixtures("no_earlier_logs")
 def test_pruning_frees_the_space_of_ended_tasks_and_leaves_the_running_one(lab: TestLab) -> None:
     say = ("sh", "-c", "head -c 9000 /dev/zero | tr '\\0' x; echo; exec sleep 1000")
     lab.swarmctl("service", "create", "--name", "db", "--constraint", "node.hostname==w2", "web", *say)
@@ -46,6 +52,7 @@ def test_pruning_frees_the_space_of_ended_tasks_and_leaves_the_running_one(lab: 
     assert "x" * 9000 in lab.swarmctl("service", "logs", "db")
 
 
+@pytest.mark.usefixtures("no_earlier_logs")
 def test_standalone_containers_and_their_logs_count(lab: TestLab) -> None:
     write = "head -c 3000000 /dev/zero > /written; echo done; "
     try:

@@ -30,8 +30,9 @@ from swarm.v1.node_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
 from orchestrator.cli import main
 from orchestrator.cli.commands.stack import images as stack_images
 from orchestrator.images import catalog
+from orchestrator.images.publishing import own_bases
 from orchestrator.stacks.plan import BUILT, merged
-from orchestrator.store import Create, Remove, Update, copy_of, features, kinds
+from orchestrator.store import Create, Remove, Snapshot, Update, copy_of, features, kinds
 from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
 from tests.unit.orchestrator.images.swarm import image_id, ready_node
 
@@ -132,6 +133,13 @@ def swarm(tmp_path: Path) -> Iterator[Swarm]:
         made.set_cluster()
         yield made
         served.run(stop())
+
+
+@pytest.mark.parametrize("level", [features.IMAGES, features.BUILD_INPUTS])
+def test_only_the_swarms_own_bases_are_stored_and_only_at_their_level(level: int) -> None:
+    base = types.Image(id="index", variants=[types.ImageVariant(image_id="own")])
+    snapshot = Snapshot().with_changes([Create(types.Cluster(id="c", feature_level=level)), Create(base)])
+    assert own_bases(snapshot, ["own", "foreign"]) == ([] if level < features.BUILD_INPUTS else ["index"])
 
 
 def pinned(service: types.Service) -> tuple[str, bool, list[str]]:
