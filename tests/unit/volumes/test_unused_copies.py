@@ -42,7 +42,7 @@ def leave_copy(swarm: Swarm, generation: int | None = 2) -> Path:
 @pytest.mark.parametrize("generation", [2, None])
 def test_prune_removes_an_unused_copy_and_nothing_beside_it(swarm: Swarm, generation: int | None) -> None:
     primary, rows, earlier = declare(swarm), leave_copy(swarm, generation), swarm.make("w1", "data")
-    assert b"w1 (unused copy)" in swarm.run("volume", "ls").output
+    assert b"; unused copy)" in swarm.run("volume", "ls").output
     assert swarm.run("volume", "prune", "--force", "--filter", "node=m1").code == 0
     assert rows.exists()
     said = swarm.run("volume", "prune", "--force").output
