@@ -13,12 +13,21 @@ from collections.abc import Iterable, Iterator
 from copy import deepcopy
 
 from swarm.errors import InvalidArgument
+from swarm.names import STACK_LABEL
 from swarm.specs.proxies import publishes_proxy_port
 from swarm.specs.route_conflicts import route_conflicts
 from swarm.specs.route_guards import changed_guards, guards_of, prefix_of, table_with, with_guards_of
 from swarm.specs.routes import Routes, match_labels, needs_default_port, route_secrets, show_route
 from swarm.v1.routes_pb2 import ProxySpec, Route
-from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, ServiceRevision, ServiceSpec
+from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING
+from swarm.v1.types_pb2 import (
+    UPDATE_ORDER_UNSPECIFIED,
+    UPDATE_STATE_UPDATING,
+    Service,
+    ServiceRevision,
+    ServiceSpec,
+    UpdateOrder,
+)
 
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
 
@@ -41,6 +50,16 @@ def restored_spec(snapshot: Snapshot, service: Service, target: ServiceRevision)
     match_labels(restored.routes)
     problem = _problem(snapshot, service, restored) if restored.routes else ""
     return (kept if problem else restored), problem
+
+
+def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.ValueType:
+    """While its stack rolls back: the service's order for updates.
+
+    It may be healthy, and must not stop because another failed."""
+    for release in snapshot.releases.of_stack(service.spec.labels.get(STACK_LABEL, ""))[-1:]:
+        if release.restores and release.state in (RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING):
+            return service.spec.update.order
+    return UPDATE_ORDER_UNSPECIFIED
 
 
 def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevision) -> Iterator[Route]:

@@ -45,7 +45,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.controllers.pace import awaits_verdict, config_of, monitor_period, outlived_at, parallelism
 from orchestrator.controllers.restarts import exited_by_itself, restart_at, running_seconds
-from orchestrator.controllers.rollbacks import restored_spec
+from orchestrator.controllers.rollbacks import restored_spec, stack_rollback_order
 from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.controllers.slots import begin_update, policy_of
 from orchestrator.controllers.update_defaults import failure_action
@@ -116,7 +116,8 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
         room = max(0, parallelism(config, total) - progress.in_flight) if progress.unplaced < MAX_UNPLACED else 0
         chosen = sorted(progress.dirty, key=lambda slot: (is_healthy(slot.newest), slot.key))[:room]
         for slot in chosen:
-            changes += begin_update(view, slot, config.order or view.default_order)
+            order = config.order or view.default_order or stack_rollback_order(view.snapshot, service)
+            changes += begin_update(view, slot, order)
         return UpdateDecision(tuple(changes), earliest(progress.settling), frozenset(slot.key for slot in chosen))
     if progress.unfinished or progress.in_flight or progress.watched:
         return UpdateDecision(tuple(changes), earliest([*progress.settling, *progress.watched]))

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from copy import deepcopy
+from typing import Any
 
 from swarm.specs.files import keyed_digest
 from swarm.v1.control_pb2 import CheckStackRequest
@@ -52,13 +53,18 @@ def from_contents(name: str, contents: StackContents, load: Callable[[str], byte
             file.spec.data = load(file.file_id)
     return Stack(
         name,
-        networks=list(contents.networks),
-        volumes=list(contents.volumes),
-        secrets=[file.spec for file in contents.secrets],
-        configs=[file.spec for file in contents.configs],
-        services=list(contents.services),
+        networks=_unique(contents.networks),
+        volumes=_unique(contents.volumes),
+        secrets=_unique(file.spec for file in contents.secrets),
+        configs=_unique(file.spec for file in contents.configs),
+        services=_unique(contents.services),
         external=[(kind, each.name) for each in contents.external for kind in KINDS if kind == each.kind],
     )
+
+
+def _unique(specs: Iterable[Any]) -> list[Any]:
+    """Several keys of a Compose file may name one object. The last one counts."""
+    return list({spec.name: spec for spec in specs}.values())
 
 
 def check_request(stack: Stack, plan: Plan, key: bytes) -> CheckStackRequest:

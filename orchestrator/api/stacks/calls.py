@@ -201,9 +201,6 @@ def _check_request(snapshot: Snapshot, request: control.DeployStackRequest, stac
     for each in request.logins:
         check_service_login(snapshot, each.login)
     for kind in KINDS:
-        seen: dict[str, object] = {}
         for spec in stack.specs(kind):
-            if seen.setdefault(spec.name, spec) is not spec:
-                raise InvalidArgument(f'stack "{stack.name}" has the {kind} "{spec.name[:80]}" twice; rename one')
             if kind != "volume" and not stack.owns(spec):
                 raise InvalidArgument(f'{kind} "{spec.name[:80]}" needs the label {STACK_LABEL}={stack.name}')

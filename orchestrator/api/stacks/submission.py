@@ -94,6 +94,7 @@ def add_rollback(history: History, target: Release, source: stacks.ReleaseSource
 
 
 def check_size(snapshot: Snapshot, stack: Stack) -> None:
+    """Raises ResourceExhausted."""
     if is_too_large(stack, present_of(snapshot)):
         raise ResourceExhausted(f'stack "{stack.name}" is too large for releases and rollbacks; split it')
 

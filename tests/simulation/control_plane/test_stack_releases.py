@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 from swarm.errors import FailedPrecondition
 from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.types_pb2 import UPDATE_ORDER_START_FIRST
 
 from orchestrator.api.stacks import draft, history
 from orchestrator.stacks.states import has_served, is_finished
@@ -144,6 +145,19 @@ def test_an_earlier_rollback_does_not_fail_the_next_release(world: StackWorld) -
     world.deploy(stack)
     world.finish()
     assert len(world.task_ids("web")) == 9
+
+
+def test_a_service_that_starts_first_does_so_in_a_rollback_of_its_stack() -> None:
+    world = StackWorld(1, safe_updates=False)
+    for stack in map(shop, "AB"):
+        stack.services[2].update.order = UPDATE_ORDER_START_FIRST
+        world.deploy(stack)
+        world.finish()
+    world.roll_back_stack()
+    for _ in range(3000):
+        world.run(0.01)
+        assert world.task_ids("worker")
+    assert world.versions() == {"A"}
 
 
 def test_a_first_release_that_fails_stays_for_inspection() -> None:

@@ -74,7 +74,7 @@ def test_every_field_that_sounds_sensitive_was_considered() -> None:
     }  # fmt: skip
     public = {
         "BackupPlan.secret", "BackupStatus.secret_id", "AcmeSpec.dns_secret",  # which secret, not its data
-        "ContainerSpec.command", "ContainerSpec.args", "LocalContainer.command",  # settings
+        "ContainerSpec.command", "ContainerSpec.args", "LocalContainer.command", "HealthConfig.url",  # settings
         "InspectImageResponse.document", "LocalNetworkSpec.document", "Key.public_key",
     }  # fmt: skip
     assert found == hidden | public

@@ -19,6 +19,8 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
+from orchestrator.cli.commands.stack.following import Follower
+from orchestrator.cli.progress.flags import WaitFlags
 from orchestrator.client.caller import Caller
 from orchestrator.controllers import ControlCore
 from orchestrator.store import SetTaskStatus, Update, copy_of, features, kinds
@@ -164,6 +166,22 @@ def test_a_release_that_hangs_is_joined_or_superseded(swarm: Swarm) -> None:
     assert [line.split("|")[1] for line in swarm.history()] == ["current", "superseded"]
 
 
+def test_the_client_of_a_superseded_release_fails(swarm: Swarm) -> None:
+    sent = request()
+    sent.contents.services[0].task.container.image = "slow"
+    follower = Follower(swarm.served.session.control(), swarm.served.call("DeployStack", sent), WaitFlags(quiet=True))
+    swarm.deploy(COMPOSE)
+    with pytest.raises(Conflict, match="release 1 of stack s was superseded: release 2 began"):
+        follower.until_finished()
+
+
+def test_services_share_a_project_file_and_keys_a_network(swarm: Swarm) -> None:
+    (swarm.file.parent / "page").write_text("text")
+    shared = "image: x, volumes: ['./page:/page:ro'], networks"
+    text = f"services: {{a: {{{shared}: [one]}}, b: {{{shared}: [two]}}}}\nnetworks: {{one: {{name: n}}, two: {{name: n}}}}"
+    assert swarm.deploy(text, "-d").count("Creating network") == 1
+
+
 def test_more_services_need_no_more_calls(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     more = "".join(f"  web{number}: {{image: x, deploy: *quick}}\n" for number in range(8))
     text, calls = COMPOSE.replace("  web:", f"{more}  web:"), []
@@ -214,7 +232,7 @@ def test_a_wrong_request_writes_nothing(swarm: Swarm) -> None:
     wrong = [request() for _ in range(5)]
     wrong[0].name = "other"
     wrong[1].commit = "main\n"
-    wrong[2].contents.services.extend(request().contents.services)
+    wrong[2].resolve_image["s_web"] = "sometimes"
     wrong[3].contents.secrets[0].file_id = "gone"
     wrong[4].contents.volumes.add(name="no/name")
     for each in wrong:
