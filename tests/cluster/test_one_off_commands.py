@@ -7,6 +7,8 @@ import pty
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.lab import SWARMCTL, TestLab
 from tests.support.waiting import eventually
 
@@ -32,6 +34,7 @@ def sleeper(lab: TestLab, *flags: str) -> None:
     lab.swarmctl("service", "create", "--name", "app", "--stop-grace-period", "0s", *flags, "web", "sleep", "1000")
 
 
+@pytest.mark.essential
 def test_a_command_has_the_settings_and_data_of_a_stopped_service(lab: TestLab) -> None:
     sleeper(lab, "--env", "WHO={{.Service.Name}}", "--mount", "source=one-off,target=/data")
     lab.swarmctl("exec", "app", "sh", "-c", "echo kept > /data/file")
@@ -56,7 +59,7 @@ def test_a_command_has_the_settings_and_data_of_a_stopped_service(lab: TestLab) 
     ]
     with subprocess.Popen(command, stdin=theirs, stdout=theirs) as client, os.fdopen(ours, "r+b", 0) as terminal:
         os.close(theirs)
-        assert terminal.readline().strip() == b"42?"
+        assert b"42?" in (line.strip() for line in terminal)  # a slow start prints notes first
         terminal.write(b"5\r")
         assert client.wait(60) == 5
     eventually(lambda: set(lab.services()) == {"app"} and not lab.containers())
