@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from swarm.host import durable
 from swarm.identity.peers import TlsFiles
 
 from orchestrator.lab import hosts
@@ -110,11 +111,13 @@ def rotation(write: Write) -> Check:
 
 def build(write: Write) -> Check:
     write.build("w1")
+    # The worst case: the lists of the cache and of the context reach the disk, and their files do not.
+    durable.sync(*write.state.glob("build-cache/*/entry.json"), *write.state.glob("build-contexts/*/list"))
 
     def check() -> None:
         write.check_image()
         write.on_host("image", "rm", "--force", write.name)
-        write.build("w1")  # the cache and the copy of the context were not synced
+        write.build("w1")
         write.check_image()
 
     return check
@@ -199,7 +202,7 @@ def container(write: Write) -> Check:
         assert docker("start", "--attach", write.name) == write.rows
         write.check_volume()
         (write.state / "journal").touch()
-        subprocess.run(["sync", write.state / "journal"], check=True)  # stores all names, but no other content
+        durable.sync(write.state / "journal")  # stores all names, but no other content
         cut_power(write.lab, "w1")
         assert docker("start", "--attach", write.name) == write.rows
 
