@@ -85,7 +85,11 @@ def _values(text: str, name: str) -> dict[str, Value]:
         found = list(secret_entries(text))
     except InvalidArgument as error:
         raise InvalidArgument(f"{name}: {error}; {advice}") from None
-    for number, key, _ in found:
+    for number, key, value in found:
         if key not in _KEYS:
             raise InvalidArgument(f"{name}: line {number} has an unknown key; {advice}")
+        if not (value.text.isprintable() or value.written.isprintable()):
+            raise InvalidArgument(
+                f"{name}: line {number} has an invisible character, such as a no-break space; type it again"
+            )
     return {key: value for _, key, value in found}

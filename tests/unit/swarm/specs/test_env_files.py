@@ -70,7 +70,7 @@ def test_a_raw_value_is_the_rest_of_its_line() -> None:
     assert raw_lines('\ufeff A="a\u2028b" # c \r\n # note\nB') == ['A="a\u2028b" # c ', "B"]
 
 
-@pytest.mark.parametrize("line", ["sesame", "sesame=1", "RESTIC_PASSWORD=sesame\0"])
+@pytest.mark.parametrize("line", ["sesame", "sesame=1", "RESTIC_PASSWORD=sesame\0", "RESTIC_PASSWORD=a\xa0sesame"])
 def test_an_error_in_a_secret_names_only_the_line(line: str) -> None:
     key = "-----BEGIN PRIVATE KEY-----\nsesame\n-----END PRIVATE KEY-----"
     with pytest.raises(InvalidArgument, match='secret "vault": line 4 ') as refused:
