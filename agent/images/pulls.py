@@ -153,6 +153,9 @@ def address_of(registry: str) -> tuple[str, int]:
 async def unreachable(registry: str) -> str:
     """Returns why a registry accepts no connection, or "" if it does."""
     host, port = address_of(registry)
+    malformed = f"{host} port {port} is not the address of a host"
+    if port >= 1 << 16:
+        return malformed
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT):
             _, writer = await asyncio.open_connection(host, port, happy_eyeballs_delay=NEXT_ADDRESS_DELAY)
@@ -160,8 +163,8 @@ async def unreachable(registry: str) -> str:
         return f"{host} did not answer on port {port} within {CONNECT_TIMEOUT:g} s"
     except OSError as error:
         return f"{host} port {port}: {error.strerror or error}"
-    except (UnicodeError, OverflowError):  # a part of the host name is too long, or the port number is too high
-        return f"{host} port {port} is not the address of a host"
+    except UnicodeError:  # a part of the host name is too long
+        return malformed
     writer.transport.abort()
     return ""
 
