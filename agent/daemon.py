@@ -120,7 +120,7 @@ class Daemon:
         events = EventFeed(clock)
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
         by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
-        self._engine = Engine(Backends(runtime, images, volumes, by_owner, directories, events, clock, rng))
+        self._engine = Engine(Backends(runtime, images, volumes, by_owner, directories, events, clock, rng, supervisor))
         self._may_serve = asyncio.Event()
         parts = NodeParts(
             options=options,

@@ -93,7 +93,7 @@ async def _run(options: Options) -> bool:
     supervisor = Supervisor("swarmd", SystemClock(), random.Random())
     daemon = Daemon(
         options,
-        OciRuntime(options.state, options.run, options.cgroup_parent, apparmor_profile=profile),
+        OciRuntime(options.state, options.run, options.cgroup_parent, apparmor_profile=profile, supervisor=supervisor),
         images,
         LinuxDataPlane(options.state, options.run, ipv6_ports=options.ipv6_ports, supervisor=supervisor),
         clock=SystemClock(),

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarm.clock import Clock
+from swarm.supervision import Supervisor
 
 from agent.containers.events import EventFeed
 from agent.host.layout import Directories, Owner
@@ -33,5 +34,6 @@ class Backends:
     events: EventFeed
     clock: Clock
     rng: random.Random
+    loops: Supervisor
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
     mount_timeout: float = 10.0  # seconds to check whether the source of a mount exists

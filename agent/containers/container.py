@@ -325,17 +325,14 @@ class Container:
     def _ship_log(self) -> None:
         """Starts to send the output to the log server, if the log driver has one. This may outlast the run."""
         if self.view.spec.task.log.name in DESTINATIONS and not self._is_shipping:
-            self._shipping = asyncio.create_task(self._ship())
+            self._shipping = asyncio.create_task(self._backends.loops.supervise(f"log driver of {self}", self._ship))
 
     async def _ship(self) -> None:
         driver, complete = self.view.spec.task.log, None
-        try:
-            while complete is not self.output_complete:  # the next run may have begun meanwhile
-                complete, origin = self.output_complete, origin_of(self.view, self._placeholders())
-                connect = partial(DESTINATIONS[driver.name], driver.options, origin)
-                await ship(self.log_path, connect, complete, self._backends.rng)
-        except Exception:
-            log.exception("%s: its log driver failed unexpectedly", self)
+        while complete is not self.output_complete:  # the next run may have begun meanwhile
+            complete, origin = self.output_complete, origin_of(self.view, self._placeholders())
+            connect = partial(DESTINATIONS[driver.name], driver.options, origin)
+            await ship(self.log_path, connect, complete, self._backends.rng)
 
 
 async def _all_of(*operations: Awaitable[None]) -> None:

@@ -126,7 +126,6 @@ class Member:
                 starts=asyncio.Semaphore(max(1, cores // CORES_PER_START)),
                 node=self.description,
                 last_line=last_line,
-                loops=parts.supervisor,
                 counters=parts.counters,
             ),
             parts.new_rng(),

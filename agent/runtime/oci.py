@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import json
 import logging
+import random
 import shutil
 import signal
 from collections.abc import AsyncIterator
@@ -16,6 +17,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from swarm.clock import SystemClock
 from swarm.errors import (
     AlreadyExists,
     DeadlineExceeded,
@@ -25,6 +27,7 @@ from swarm.errors import (
     SwarmError,
 )
 from swarm.host.process import run
+from swarm.supervision import Supervisor
 from swarm.v1.containers_pb2 import HostAccess
 
 from agent.host import mounting, processes
@@ -78,8 +81,10 @@ class OciRuntime(Observation):
         runtime: str | None = None,
         *,
         apparmor_profile: str = "",
+        supervisor: Supervisor | None = None,
     ) -> None:
         super().__init__(state_dir, run_dir, cgroup_parent)
+        self._supervisor = supervisor or Supervisor("swarmd", SystemClock(), random.Random())
         self._wanted_runtime = runtime
         self._apparmor_profile = apparmor_profile
         self._found: tuple[Path, Path, HostFacts] | None = None
@@ -251,7 +256,8 @@ class OciRuntime(Observation):
             return
         self._rotating.add(container_id)
         try:
-            running = asyncio.create_task(rotation.run(files.control, self._log_watch))
+            rotate = partial(rotation.run, files.control, self._log_watch)
+            running = asyncio.create_task(self._supervisor.supervise(f"log rotation of {container_id[:12]}", rotate))
             try:
                 yield
             finally:

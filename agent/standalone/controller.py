@@ -7,10 +7,12 @@ Its record has everything that a later agent process must know, and is also the 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import signal
 from contextlib import suppress
 from copy import deepcopy
+from functools import partial
 from typing import Any
 
 from google.protobuf.message import Message
@@ -26,6 +28,7 @@ from swarm.errors import (
     SwarmError,
 )
 from swarm.rpc.cancellation import cancelled, carried_through
+from swarm.supervision import Loop
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
@@ -60,6 +63,7 @@ class StandaloneController:
         self.container = engine.add(record.id, Owner.STANDALONE, self)
         self.clients = AttachClients(self.container)
         self.supervising: asyncio.Task[None] | None = None
+        self._attempt: asyncio.Task[Any] | None = None  # inside `supervising`, which it must not cancel
         self._engine, self._records = engine, records
         self._lock = asyncio.Lock()  # held while the container is started, cleaned up or removed
         self._health: asyncio.Task[None] | None = None
@@ -127,7 +131,7 @@ class StandaloneController:
                 if isinstance(error, NotFound):  # clients would think that the container is missing
                     raise InvalidArgument(str(error)) from error
                 raise
-            self.supervising = asyncio.create_task(self._supervise())
+            self._in_background(self._supervise)
 
     async def _run(self) -> None:
         """Begins a run. After a failure the record says why."""
@@ -164,21 +168,42 @@ class StandaloneController:
         self.container.adopt(record, found)
         has_started = found is not None and found.phase is not ContainerPhase.CREATED
         is_recorded = self.container.state is State.EXITED and record.state in (CREATED, EXITED)
+        work: Loop
         if record.state == REMOVING:
-            work = self.remove(force=True, volumes=record.spec.auto_remove)
+            work = partial(self.remove, force=True, volumes=record.spec.auto_remove)
         elif record.state in UP and not record.pid and seconds_of(record.finished_at) >= seconds_of(record.started_at):
-            work = self._supervise(self._recorded_exit(before_boot=booted))  # it was killed during the clean-up
+            work = partial(
+                self._supervise, self._recorded_exit(before_boot=booted)
+            )  # it was killed during the clean-up
         elif found is not None and has_started and not is_recorded:
             if not self.container.is_running:  # the agent was killed between the start and its record
                 self.save(state=RUNNING, pid=found.pid, started_at=timestamp(self.backends.clock.wall()))
             self._watch_health()
-            work = self._supervise()
+            work = self._supervise
         elif record.state in (*UP, RESTARTING):
             lost = ContainerState(self.id, ContainerPhase.EXITED, before_boot=booted)
-            work = self._supervise(lost if record.state in UP else self._recorded_exit(before_boot=booted))
+            work = partial(self._supervise, lost if record.state in UP else self._recorded_exit(before_boot=booted))
         else:
-            work = self._finish_clean_up(starts=booted and restarts.starts_after_boot(record))
-        self.supervising = asyncio.create_task(work)
+            work = partial(self._finish_clean_up, starts=booted and restarts.starts_after_boot(record))
+        self._in_background(work)
+
+    def _in_background(self, work: Loop) -> None:
+        attempts = itertools.chain([work], itertools.repeat(self._resume))
+
+        async def attempt() -> None:
+            self._attempt = asyncio.current_task()
+            await next(attempts)()
+
+        self.supervising = asyncio.create_task(self.backends.loops.supervise(str(self.container), attempt))
+
+    async def _resume(self) -> None:
+        """Continues from the record after an unexpected error."""
+        if self.record.state == REMOVING:
+            await self.remove(force=True, volumes=self.record.spec.auto_remove)
+        elif self.record.state in (*UP, RESTARTING):
+            await self._supervise(None if self.record.pid else self._recorded_exit())
+        else:
+            await self._finish_clean_up(starts=False)
 
     def _recorded_exit(self, *, before_boot: bool = False) -> ContainerState:
         record = self.record
@@ -247,7 +272,8 @@ class StandaloneController:
         if check is not None:
             if self.record.health.state != types.HEALTH_STATE_HEALTHY:
                 self.save(health=containers.LocalHealth(state=types.HEALTH_STATE_STARTING))
-            self._health = asyncio.create_task(self._record_health(check))
+            name, loop = f"health check of {self.container}", partial(self._record_health, check)
+            self._health = asyncio.create_task(self.backends.loops.supervise(name, loop))
 
     async def _record_health(self, check: settings.HealthCheck) -> None:
         """An unhealthy standalone container keeps running. Users and proxies see its state."""
@@ -296,7 +322,7 @@ class StandaloneController:
     def _cancel_restart(self) -> None:
         """Cancels the delay before the next restart."""
         supervising, self.supervising = self.supervising, None
-        if supervising is not None and supervising is not asyncio.current_task():
+        if supervising is not None and self._attempt is not asyncio.current_task():
             supervising.cancel()
 
     async def restart(self, timeout: float | None = None, signal_number: int | None = None) -> None:
@@ -354,8 +380,8 @@ class StandaloneController:
 
     async def _remove(self, *, volumes: bool) -> None:
         """The caller holds the lock. If this agent process is killed, the next one continues."""
-        jobs = (self.supervising, self._health)
-        await cancelled(*(job for job in jobs if job is not None and job is not asyncio.current_task()))
+        jobs = (None if self._attempt is asyncio.current_task() else self.supervising, self._health)
+        await cancelled(*(job for job in jobs if job is not None))
         self.save(state=REMOVING)
         await self.container.clean_up()
         await self.container.release()

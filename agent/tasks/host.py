@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Protocol
 
 from swarm.monitoring.exposition import Histogram
-from swarm.supervision import Supervisor
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
@@ -61,7 +60,6 @@ class TaskHost:
     starts: asyncio.Semaphore  # limits concurrent starts, but not image pulls
     node: Callable[[], types.NodeDescription]  # the node's description, as the managers know it
     last_line: Callable[[Path], Awaitable[str]]  # reads the last line of a container's log
-    loops: Supervisor  # restarts a worker that fails
     counters: TaskCounters = field(default_factory=TaskCounters)
 
     @property

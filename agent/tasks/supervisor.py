@@ -78,7 +78,9 @@ class TaskSupervisor:
             self._epoch = mirror.epoch
             self._resend(mirror)
         if first is not None:
-            self._sweep = asyncio.create_task(self._host.loops.supervise("leftovers of tasks", self._sweep_until_clean))
+            self._sweep = asyncio.create_task(
+                self._backends.loops.supervise("leftovers of tasks", self._sweep_until_clean)
+            )
 
     def _add(self, task_id: str, record: TaskRecord | None, mirror: Mirror) -> None:
         self._new_worker(task_id, record, mirror, self._found.pop(task_id, None))
@@ -109,7 +111,7 @@ class TaskSupervisor:
             await self.workers[task_id].run()
 
         try:
-            await self._host.loops.supervise(f"task {task_id}", work)
+            await self._backends.loops.supervise(f"task {task_id}", work)
         finally:
             if self.workers[task_id].container.is_removed:
                 del self.workers[task_id], self._running[task_id]

@@ -482,6 +482,7 @@ class FakeHost:
                 events=EventFeed(self.clock),
                 clock=self.clock,
                 rng=random.Random(7),
+                loops=Supervisor("swarmd", self.clock, random.Random(7)),
                 sleep=self.sleep,
                 mount_timeout=self.mount_timeout,
             )
@@ -503,7 +504,6 @@ class FakeHost:
                     hostname="host", address="192.0.2.7", os="linux", architecture="amd64"
                 ),
                 last_line=self.last_line,
-                loops=Supervisor("swarmd", self.clock, random.Random(7)),
                 counters=self.counters,
             ),
             random.Random(7),

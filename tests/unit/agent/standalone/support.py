@@ -9,6 +9,7 @@ from pathlib import Path
 
 from swarm.errors import NotFound
 from swarm.names import ALL_CAPABILITIES
+from swarm.supervision import Supervisor
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
@@ -161,6 +162,7 @@ class Host:
             events=EventFeed(self.clock),
             clock=self.clock,
             rng=self.rng,
+            loops=Supervisor("swarmd", self.clock, random.Random(7)),
             sleep=self.sleep,
         )
 

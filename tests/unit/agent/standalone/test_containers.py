@@ -484,3 +484,21 @@ async def test_a_container_gets_the_mounts_of_another_one(host: Host) -> None:
     await agent.create(request("reader", host=containers.HostAccess(volumes_from=["owner:ro"])))
     mounts = agent.find("reader").record.mounts
     assert [(mount.name, mount.target, mount.read_only) for mount in mounts] == [("data", "/data", True)]
+
+
+@pytest.mark.parametrize(("part", "step"), [("runtime", "wait"), ("images", "unmount")])
+async def test_the_restart_policy_outlasts_an_unexpected_error(host: Host, monkeypatch, part: str, step: str) -> None:
+    async def fail_once(*_: object) -> None:
+        monkeypatch.undo()
+        raise RuntimeError("unexpected")
+
+    agent = await host.agent()
+    await agent.create(request("web", restart={"name": "always"}))
+    controller = agent.find("web")
+    monkeypatch.setattr(getattr(host, part), step, fail_once)
+    await controller.start()
+    host.runtime.end(controller.id, 1)
+    async with asyncio.timeout(20):
+        await controller.container.until(lambda: controller.container.runs == 1 and controller.container.is_running)
+    (problem,) = controller.backends.loops.problems()
+    assert "RuntimeError: unexpected" in problem.problem
