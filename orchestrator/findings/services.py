@@ -136,7 +136,7 @@ def _severity(service: types.Service, found: Counts) -> str:
 def _stopped(service: types.Service) -> Finding:
     name = service.spec.name
     if service.HasField("restore_stop"):  # a start now would disturb the restore
-        return finding("service", name, "stopped", "is stopped for the restore of a volume", "", severity=NOTE)
+        return finding("service", name, "stopped", "is stopped for the restore of a volume", "wait until that ends")
     return finding("service", name, "stopped", "is stopped", f"swarmctl service start {name}", severity=NOTE)
 
 

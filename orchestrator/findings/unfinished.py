@@ -22,7 +22,10 @@ def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
         name, stop = service.spec.name, service.restore_stop
         if stop.volume and not stop.HasField("until"):
             problem = f"is stopped until its lost volume {stop.volume} is restored"
-            advice = "if `swarmctl volume restore --restart` was interrupted, repeat it"
+            advice = (
+                "if `swarmctl volume restore --restart` was interrupted, repeat it; "
+                f"if the volume's own node is back and still its primary: swarmctl service start {name}"
+            )
             yield finding("service", name, "restore-unfinished", problem, advice, severity=CRITICAL)
         elif UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
             problem = "has no tasks until a deploy has replaced its network"

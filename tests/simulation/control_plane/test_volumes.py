@@ -23,6 +23,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.api import generic
 from orchestrator.api.services.changes import stop_or_start
+from orchestrator.findings.services import service_findings
 from orchestrator.findings.unfinished import unfinished_findings
 from orchestrator.identity.membership import require_cluster
 from orchestrator.scheduler.volumes.primaries import data_on
@@ -217,6 +218,7 @@ def test_a_service_starts_again_if_the_client_of_a_restore_is_gone() -> None:
         stop_for_restore(15)
         world.run(10)
         assert not world.serving(db)
+        assert [each.kind for each in service_findings(world.snapshot, world.now) if not each.note] == ["stopped"]
     world.new_leader()
     world.run(30)
     assert primaries(world, db) == {1: primary}

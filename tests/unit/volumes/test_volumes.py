@@ -425,3 +425,19 @@ def test_a_volume_with_a_single_writer_refuses_a_second_one_and_others_warn(swar
         "allows a single"
         in create("cache", "pages", "--replicas", "2", options=",volume-label=swarm.single-writer=true").errors
     )
+
+
+def test_a_refused_restore_of_a_lost_volume_leaves_its_service_started(swarm: Swarm) -> None:
+    swarm.make("w1", "other")
+    archive = swarm.run("volume", "backup", "other").output
+    lose_a_node_with(swarm, "data")
+    data = types.Volume(id="v", spec=types.VolumeSpec(name="data"), home=types.VolumeHome(node_id="w2"))
+    spare = copy_of(swarm.api.api.snapshot.nodes["w1"])
+    spare.description.feature_level = 6
+    swarm.api.run(swarm.api.api.transactions.commit([Create(data), Update(spare)]))
+    spec = mounting("db", "data")
+    spec.task.placement.constraints.append("node.id==w2")
+    swarm.api.call("CreateService", control.CreateServiceRequest(spec=spec))
+    refused = swarm.run("volume", "restore", "--force", "--restart", "--node", "w1", "data", stdin=archive)
+    assert refused.code == 10 and "Stopping service db" in refused.errors
+    assert not swarm.api.api.snapshot.services.by_name("db").stopped

@@ -247,9 +247,9 @@ def _make_primary(managers: Managers, summary: control.VolumeSummary, node_id: s
         raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; restore it when it has arrived')
     if volume.home.node_id == node_id and not _is_lost(managers, volume):
         return volume
-    users.await_contents()
     empty = all(copy.node_id != node_id for copy in summary.copies)
-    return promoted(managers, control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty))
+    with users.during_promotion():
+        return promoted(managers, control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty))
 
 
 def _is_lost(managers: Managers, volume: types.Volume) -> bool:

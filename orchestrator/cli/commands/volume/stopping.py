@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 
-from swarm.errors import SwarmError
+from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.v1.control_pb2 import SetServiceStoppedRequest
 from swarm.v1.types_pb2 import Service
 
@@ -34,7 +34,7 @@ class VolumeUsers:
     managers: Managers
     volume: str
     names: Sequence[str]
-    _is_restored: bool = False
+    _has_contents: bool = False  # the restore is complete, or it has left the volume as it was
 
     @contextmanager
     def stopped(self) -> Iterator[None]:
@@ -53,12 +53,19 @@ class VolumeUsers:
             for service in stopping:
                 wait.wait(self.managers, service, quiet=True, timeout=STOP_TIMEOUT)
             yield
-            self._is_restored = True
+            self._has_contents = True
 
-    def await_contents(self) -> None:
-        """From now on only a complete restore starts them, because they would find an empty or outdated volume."""
+    @contextmanager
+    def during_promotion(self) -> Iterator[None]:
+        """Afterwards only a complete restore starts them, because they would find an empty or outdated volume."""
+        was_promoted = any(_awaits_contents(get_service(self.managers, name)) for name in self.names)
         for name in self.names:
             self._stop(name, 0)
+        try:
+            yield
+        except (FailedPrecondition, InUse, InvalidArgument, NotFound):  # the managers refused it
+            self._has_contents = not was_promoted
+            raise
 
     def _renew(self, done: threading.Event) -> None:
         while not done.wait(RENEWAL_PERIOD):
@@ -73,9 +80,12 @@ class VolumeUsers:
         return self.managers.call(lambda stub: stub.SetServiceStopped, request).service
 
     def _start(self, name: str) -> None:
-        stop = get_service(self.managers, name).restore_stop
-        if stop.volume and not stop.HasField("until") and not self._is_restored:
+        if not self._has_contents and _awaits_contents(get_service(self.managers, name)):
             output.note(f"Service {name} stays stopped; repeat the restore, or: swarmctl service start {name}")
             return
         output.note(f"Starting service {name}")
         self.managers.call(lambda stub: stub.SetServiceStopped, SetServiceStoppedRequest(reference=name))
+
+
+def _awaits_contents(service: Service) -> bool:
+    return bool(service.restore_stop.volume) and not service.restore_stop.HasField("until")
