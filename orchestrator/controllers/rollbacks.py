@@ -51,13 +51,20 @@ def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevisi
     revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number)
     last = {prefix_of(route): route for revision in revisions for route in revision.spec.routes}
     table = table_with(service.spec, snapshot.services.routed())
+    earlier_ports = {
+        updated[prefix].port: route.port
+        for prefix, route in before.items()
+        if prefix in updated and not (route.redirect or updated[prefix].redirect)
+    }
     for prefix in {**now, **before}:
         present, route = now.get(prefix), before.get(prefix)
         serving = table.serving(prefix) or Route()
         if _changed_since(updated.get(prefix), present):
             route = present
         elif route is None or route.redirect:  # neither can have guards
-            route = present if present is not None and guards_of(present) else route
+            if present is not None and guards_of(present):
+                route = deepcopy(present)
+                route.port = earlier_ports.get(route.port, route.port)
         else:
             if present is None or present.redirect:
                 route = with_guards_of(route, last.get(prefix, route))

@@ -28,7 +28,7 @@ from orchestrator.api.progress import comparison, shown_progress, summarize
 from orchestrator.api.services import changes as services
 from orchestrator.api.services import port_conflicts
 from orchestrator.api.services.canaries import as_promoted, canary_warnings, with_canary_tasks
-from orchestrator.api.services.guard_warnings import guard_warnings
+from orchestrator.api.services.guard_warnings import guard_warnings, removal_warnings
 from orchestrator.api.services.image_ports import set_image_ports
 from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image
 from orchestrator.api.services.port_conflicts import check_ports_free
@@ -327,11 +327,17 @@ class ServiceCalls(Calls):
         return check_service_login(self.store.snapshot(), request.login) if request.HasField("login") else []
 
     async def RemoveService(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
+        warnings: list[str] = []
+
         def decide(snapshot: Snapshot) -> list[Change]:
-            return services.remove_service(find_service(snapshot, request.reference))
+            service = find_service(snapshot, request.reference)
+            warnings[:] = removal_warnings(snapshot, service.spec)
+            return services.remove_service(service)
 
         written = await self._write(types_pb2.Service, request.request_id, decide)
-        return control_pb2.RemoveResponse(id=written.id if written is not None else request.reference)
+        return control_pb2.RemoveResponse(
+            id=written.id if written is not None else request.reference, warnings=warnings
+        )
 
     async def WatchService(
         self, request: control_pb2.WatchServiceRequest, context: Context

@@ -38,6 +38,10 @@ def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollb
     ]
 
 
+def removal_warnings(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
+    return list(_removed(snapshot, spec, ServiceSpec(name=spec.name))) if spec.routes else []
+
+
 def trusted_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Iterator[str]:
     for subnet in trusted:
         if own := _own_addresses(snapshot, subnet):

@@ -303,7 +303,7 @@ SERVICE = Record({
     "uts": Text().refused(ISOLATED),
     "cgroup": Text().refused(ISOLATED, "private"),
     "cgroup_parent": Text().refused(ISOLATED),
-    "userns_mode": Text().refused(ISOLATED),
+    "userns_mode": Text().refused("the swarm has no user namespaces; leave it out"),
     "isolation": Text().refused("is for Windows", "default"),
     "credential_spec": Shape().refused("is for Windows"),
     "device_cgroup_rules": Texts().refused("write devices"),

@@ -17,7 +17,7 @@ from typing import Any, Self
 from swarm.builds.urls import is_url
 from swarm.errors import InvalidArgument
 
-from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems
+from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems, plain
 
 MAX_SPLIT = 1 << 16  # ports that the ranges of one file name together
 EXTENSIONS = {  # the swarm's own keys, and where they belong
@@ -26,6 +26,7 @@ EXTENSIONS = {  # the swarm's own keys, and where they belong
     "x-copies": "in a volume of the top-level volumes",
     "x-backups": "in a volume of the top-level volumes",
 }
+_GUARD = re.compile(r"\b(basic[-_]auth|allow)(=|':)")  # in the short or long syntax of a route
 MAX_SHOWN = 12  # keys that an error lists
 _TRUTHS = {
     **dict.fromkeys(("true", "yes", "on", "y", "1"), True),
@@ -380,6 +381,8 @@ class Record(Shape):
             with context.problems.at(child):
                 shape = self.shape_of(key)
                 if key not in self.fields and (advice := self._meant_extension(key)):
+                    if _GUARD.search(str(plain(child))):
+                        raise InvalidArgument(f"its guards would be ignored: {advice}")
                     context.problems.warn(child, f"ignored: {advice}")
                 if child.tag == RESET or (child.value is None and shape.keeps_null):
                     found[key] = child

@@ -26,6 +26,7 @@ from orchestrator.cli.invocation import (
 )
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import get_service, network_names, wait_until_gone
+from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.task_table import MAX_ERROR, TaskListOptions, print_tasks
 
 COLUMNS = ("ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS")
@@ -109,6 +110,7 @@ def rm(
             left.extend(of_service(managers, get_service(managers, reference).spec.name))
         response = managers.call(lambda stub: stub.RemoveService, control.RemoveRequest(reference=reference))
         output.line(reference)
+        show_warnings(response.warnings)
         if volumes:
             wait_until_gone(managers, response.id)
 

@@ -105,3 +105,16 @@ def test_subnets_that_contain_containers_get_a_warning(swarm: Swarm) -> None:
     assert "can claim any" in said(swarm, "swarm update --proxy-trusted 198.51.100.0/24")
     assert "Warning" not in said(swarm, "swarm update --proxy-trusted 203.0.113.0/24")
     assert "can claim any" in said(swarm, "service create -d --name other --domain b.test,allow=192.0.2.1 web")
+
+
+def test_removing_a_service_warns_if_that_opens_its_path(swarm: Swarm) -> None:
+    swarm.run("service create -d --domain a.test web")
+    swarm.run(f"service create -d --name admin --domain {ADMIN} web")
+    assert "a.test/admin is no longer guarded by allow" in said(swarm, "service rm admin")
+
+
+def test_a_guarded_route_that_outlasts_its_update_follows_the_port_back(swarm: Swarm) -> None:
+    swarm.run("service create -d --domain a.test,port=1 web")
+    swarm.run(f"service update -d --image next --domain a.test,port=2 --domain {ADMIN},port=2 web")
+    swarm.run("service rollback -d web")
+    assert [route.port for route in swarm.service("web").spec.routes] == [1, 1]

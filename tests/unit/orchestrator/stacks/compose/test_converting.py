@@ -589,3 +589,8 @@ def test_a_misspelt_or_misplaced_extension_gets_a_warning(keys: str, others: str
     problems = Problems()
     service(keys, others, problems)
     assert [advice in warning for warning in problems.warnings] == [True] * bool(advice)
+
+
+def test_a_misspelt_key_with_a_guard_is_refused_because_its_path_could_open() -> None:
+    with pytest.raises(InvalidArgument, match="guards would be ignored: do you mean x-domains"):
+        service("x-domain: ['a.test/admin,basic-auth=staff']")
