@@ -169,7 +169,9 @@ def test_traefik_serves_sites_by_name_with_certificates(lab: TestLab, examples: 
         try:
             lab.swarmctl(*deploy, timeout=180)
             root = ("wget", "-qO-", "--no-check-certificate", "https://127.0.0.1:15000/roots/0")
-            trust = ssl.create_default_context(cadata=lab.swarmctl("exec", "traefik_pebble.1", *root))
+            # Pebble has no health check, and generates its keys before it listens.
+            pem = eventually(lambda: lab.swarmctl("exec", "traefik_pebble.1", *root))
+            trust = ssl.create_default_context(cadata=pem)
             for site in ("shop", "blog"):
                 page, serial = eventually(lambda name=f"{site}.example.com": ask_site(lab, name, trust), timeout=90)
                 assert page.startswith(f"The {site}, replica ")
