@@ -122,7 +122,9 @@ class Daemon:
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
         by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
         archive = LogArchive(directories.log_archive, options.log_retention, clock)
-        self._engine = Engine(Backends(runtime, images, volumes, by_owner, directories, archive, events, clock, rng))
+        self._engine = Engine(
+            Backends(runtime, images, volumes, by_owner, directories, archive, events, clock, rng, supervisor)
+        )
         self._may_serve = asyncio.Event()
         parts = NodeParts(
             options=options,

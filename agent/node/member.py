@@ -128,7 +128,6 @@ class Member:
                 node=self.description,
                 last_line=last_line,
                 listeners=lambda pid: asyncio.to_thread(read_listeners, pid),
-                loops=parts.supervisor,
                 counters=parts.counters,
             ),
             parts.new_rng(),

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Protocol
 
 from swarm.monitoring.exposition import Histogram
-from swarm.supervision import Supervisor
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
@@ -62,7 +61,6 @@ class TaskHost:
     node: Callable[[], types.NodeDescription]  # the node's description, as the managers know it
     last_line: Callable[[Path], Awaitable[str]]  # reads the last line of a container's log
     listeners: Callable[[int], Awaitable[list[types.Listener] | None]]  # see `read_listeners`
-    loops: Supervisor  # restarts a worker that fails
     counters: TaskCounters = field(default_factory=TaskCounters)
 
     @property

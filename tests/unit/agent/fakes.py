@@ -489,6 +489,7 @@ class FakeHost:
                 events=EventFeed(self.clock),
                 clock=self.clock,
                 rng=random.Random(7),
+                loops=Supervisor("swarmd", self.clock, random.Random(7)),
                 sleep=self.sleep,
                 mount_timeout=self.mount_timeout,
             )
@@ -511,7 +512,6 @@ class FakeHost:
                 ),
                 last_line=self.last_line,
                 listeners=self.read_listeners,
-                loops=Supervisor("swarmd", self.clock, random.Random(7)),
                 counters=self.counters,
             ),
             random.Random(7),

@@ -632,3 +632,8 @@ def test_checks_by_url(readiness: str) -> None:
     ).task.container
     assert (box.health.url, box.readiness.url) == ("tcp://localhost:80", "http://a/up")
     assert box.HasField("start_timeout")
+
+
+def test_a_misspelt_key_with_a_guard_is_refused_because_its_path_could_open() -> None:
+    with pytest.raises(InvalidArgument, match="guards would be ignored: do you mean x-domains"):
+        service("x-domain: ['a.test/admin,basic-auth=staff']")
