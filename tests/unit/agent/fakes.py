@@ -470,7 +470,7 @@ class FakeHost:
     async def last_line(self, path: Path) -> str:
         return "cannot bind"
 
-    def engine(self) -> Engine:
+    def engine(self, loops: Supervisor | None = None) -> Engine:
         """That of a new agent process on this host."""
         return Engine(
             Backends(
@@ -482,7 +482,7 @@ class FakeHost:
                 events=EventFeed(self.clock),
                 clock=self.clock,
                 rng=random.Random(7),
-                loops=Supervisor("swarmd", self.clock, random.Random(7)),
+                loops=loops or Supervisor("swarmd", self.clock, random.Random(7)),
                 sleep=self.sleep,
                 mount_timeout=self.mount_timeout,
             )

@@ -79,7 +79,7 @@ class Node:
         parts.setdefault("supervisor", Supervisor("swarmd", self.host.clock, random.Random(1)))
         self.parts = NodeParts(
             self.options,
-            self.host.engine(),
+            self.host.engine(parts["supervisor"]),
             self.host.images,
             self.host.data_plane,
             self.host.volumes,

@@ -368,7 +368,7 @@ def test_a_stopped_service_is_a_note() -> None:
     assert (found.note, found.problem, found.advice) == (True, "is stopped", "swarmctl service start db")
     stopped.restore_stop.until.CopyFrom(timestamp(NOW + 30))
     (found,) = service_findings(swarm(stopped), NOW)
-    assert "restore" in found.problem and not found.advice
+    assert "restore" in found.problem and not found.note and "service start" not in found.advice
 
 
 @pytest.mark.parametrize(
