@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import time
 from collections.abc import Sequence
@@ -15,7 +16,6 @@ from agent.images import confined
 from agent.images.build import platforms
 from agent.images.build.configuration import timestamp
 from agent.images.build.dockerfile.changes import apply_changes
-from agent.images.build.layers import file_digest
 from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.importing import add_image
 
@@ -27,7 +27,7 @@ async def import_root(storage: Storage, archive: Path, reference: str, changes: 
     with storage.scratch() as scratch:
         try:
             layer = await within_room(scratch, confined.root_as_layer(archive, scratch))
-            digest = await asyncio.to_thread(file_digest, layer)
+            digest = await asyncio.to_thread(_file_digest, layer)
         except OSError as error:
             raise disk_error(error, scratch) from error
         created = timestamp(time.time())
@@ -42,3 +42,8 @@ async def import_root(storage: Storage, archive: Path, reference: str, changes: 
             return await add_image(storage, json.dumps(document).encode(), {digest: layer}, names)
         except InternalError as error:
             raise InvalidArgument(f"the root filesystem cannot be unpacked: {error}") from error
+
+
+def _file_digest(path: Path) -> str:
+    with path.open("rb") as stream:
+        return f"sha256:{hashlib.file_digest(stream, 'sha256').hexdigest()}"

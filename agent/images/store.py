@@ -227,7 +227,7 @@ class BuildahImages:
                     return
                 if record.id in self.storage.holds.used:
                     return
-                await self._buildah.run(layers.driver, ["rmi", "--force", record.id], f"image {record.id[:12]}")
+                await self.storage.remove_image(record)
             except SwarmError as error:
                 log.warning("cannot delete the layers of a removed image: %s", error)
 
@@ -423,7 +423,7 @@ class BuildahImages:
                 last = False
             # Remove the image if these are its last names, else only the names.
             if last:
-                await self._buildah.run(layers.driver, ["rmi", "--force", record.id], f"image {reference}")
+                await self.storage.remove_image(record, f"image {reference}")
             else:
                 await self._remove_names(layers, record, names)
             return f"sha256:{record.id}"
@@ -510,7 +510,7 @@ class BuildahImages:
                 if layers.by_id(record.id) is None:
                     continue  # it was removed together with an image that was built on it
                 try:
-                    await self._buildah.run(layers.driver, ["rmi", "--force", record.id], f"image {record.id[:12]}")
+                    before -= await self.storage.remove_image(record)
                 except SwarmError as error:
                     log.warning("cannot remove an unused image: %s", error)
             gone = tuple(stored[f"sha256:{record.id}"] for record in chosen if layers.by_id(record.id) is None)

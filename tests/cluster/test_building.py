@@ -656,3 +656,70 @@ async def test_the_digest_of_the_inputs_does_not_depend_on_the_cache(node: Node)
     assert not await inputs("1", no_cache=True)
     assert await inputs("1") == first, "although the cache now has other results"
     assert len({first, await inputs("22"), await inputs("1", f"{stages}ENV A=1\n")}) == 3
+
+
+def copies(node: Node, name: str) -> list[str]:
+    """The parts of the state directory that hold a file with this name."""
+    state = node.directory / "state"
+    return sorted(Path(place).relative_to(state).parts[0] for place, _, files in os.walk(state) if name in files)
+
+
+async def test_the_cache_and_the_image_share_a_layer_and_each_outlives_the_other(node: Node) -> None:
+    text = "WORKDIR /bin\nWORKDIR /bin\nRUN --network=none head -c 900000 /dev/urandom >/large\n"  # two equal layers
+    first = await node.build(text)
+    files = await node.files()
+    assert copies(node, "large") == ["images"]
+    assert (await node.images.disk_usage())[1].size_bytes == 0
+
+    node.restart()
+    await node.images.remove(TAG, force=False)
+    assert copies(node, "large") == ["build-cache"]
+    assert (await node.images.disk_usage())[1].size_bytes > 900_000
+    again = await node.build(text)
+    assert (again.executed, again.image_id, copies(node, "large")) == ([], first.image_id, ["images"])
+
+    await node.images.prune_build_cache(lambda _: True)
+    assert await node.files() == files
+    await node.images.remove(TAG, force=False)
+    assert copies(node, "large") == []
+
+
+async def test_a_build_continues_if_the_image_with_its_cached_steps_is_removed(node: Node) -> None:
+    await node.build("RUN echo kept >/f\n")
+    waiting = "RUN --mount=type=cache,target=/c echo waiting; until [ -e /c/go ]; do sleep .1; done; cp /f /g\n"
+    node.write(f"RUN echo kept >/f\n{waiting}RUN cp /g /h\n")
+
+    async def remove() -> None:
+        await node.images.remove(TAG, force=False)
+        (mount,) = [record for record in await node.images.build_cache() if record.type == "exec.cachemount"]
+        (node.directory / "state/build-cache" / mount.id / "files/go").touch()
+
+    await until_output(node, "waiting", remove, tags=[TAG])
+    assert (await node.files())["h"][2] == b"kept\n"
+
+
+async def test_a_step_runs_again_if_a_power_cut_damaged_its_layer(node: Node) -> None:
+    (node.context / "f").write_text("whole")
+    await node.build("FROM scratch\nCOPY f /\n", "")
+    (node.directory / "state/images/swarm-synced").unlink()
+    next(node.directory.glob("state/images/overlay/*/diff/f")).write_text("")
+    node.restart()
+    await node.build("FROM scratch\nCOPY f /\n", "")
+    assert (await node.files())["f"][2] == b"whole"
+
+
+async def test_buildah_reads_a_built_image_and_unpacks_the_same_files(node: Node, base: Path) -> None:
+    (odd := node.context / "odd").mkdir()
+    for size, name in enumerate(["empty", 'é "\\\n', "n" * 200, os.fsdecode(b"\xff"), "able"]):
+        (odd / name).write_bytes(random.Random(size).randbytes(size * 400_001))
+    capability = bytes.fromhex("01000002" + "80" + "00" * 15)
+    os.setxattr(odd / "able", "security.capability", capability)
+    first = "mkdir -p /d/old; touch /gone; ln /odd/able /hard; ln -s a//b /soft; mkfifo /pipe; chown 3000000 /pipe"
+    await node.build(f"COPY odd /odd\nRUN {first}\nRUN rm -r /d /gone; mkdir -p /d/new\n")
+    await node.images.storage.buildah.run("overlay", ["push", TAG, f"docker-archive:{base}/image.tar:{TAG}"], TAG)
+    (base / "other").mkdir()
+    other = Node(base / "other")
+    await other.images.load(base / "image.tar")
+    assert await other.files() == await node.files()
+    unpacked = other.directory.glob("state/images/overlay/*/diff/odd/able")
+    assert {os.getxattr(path, "security.capability") for path in unpacked} == {capability}

@@ -133,7 +133,7 @@ class Builder:
     ) -> None:
         from agent.images.build.snapshots import Workspace
 
-        layers, _ = await self._store.storage.open()
+        layers = await self._store.storage.intact_layers()  # cached steps may be layers
         workspace = Workspace(self._work / secrets.token_hex(5), self._mounter if layers.driver == "overlay" else None)
         resources = AsyncExitStack()
         resources.callback(self._tidy_soon)

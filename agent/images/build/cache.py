@@ -1,6 +1,7 @@
 """The build cache: the results of steps, and the directories of cache mounts.
 
-    ID/files        what the step changed (an overlay's upper directory; with vfs the whole tree), or the mount's files
+    ID/files        what the step changed (an overlay's upper directory; with vfs the whole tree), or the mount's files.
+                    While the image store has this directory as a layer, it is a link (`storage.loans`)
     ID/entry.json   its key. It is written last and removed first. Its modification time is the last use
     ID/synced       the size of the files. It is written after they have reached the disk
     ID/layer        the digest of the step's layer, once an image has needed it
@@ -57,6 +58,10 @@ class Entry:
     def files(self) -> Path:
         return self.directory / "files"
 
+    @property
+    def is_lent(self) -> bool:
+        return bool(self.layer) and self.files.is_symlink()
+
 
 class BuildCache:
     """The entries below `directory`. Call `open` first. `max_bytes`: by default a share of the disk."""
@@ -91,7 +96,8 @@ class BuildCache:
     def take(self, key: str, *, unused: bool = False) -> Entry | None:
         """Returns the newest entry with this key. It is not removed before `release`."""
         for entry in reversed(self._entries.values()):
-            if entry.key == key and not (unused and entry.users):
+            # The files are gone if the store has dropped them as damaged.
+            if entry.key == key and not (unused and entry.users) and entry.files.is_dir():
                 if entry.type == CACHE_MOUNT:  # the step will change it
                     durable.remove(entry.directory / "synced")
                     entry.synced = False
@@ -118,6 +124,10 @@ class BuildCache:
 
     def _write(self, entry: Entry) -> None:
         fields = {name: getattr(entry, name) for name in ("type", "key", "description", "created_at")}
+        if (
+            entry.layer
+        ):  # releases below feature level 6 would delete lent files and still use the entry; now they drop it
+            fields["layer_key"] = fields.pop("key")
         draft = entry.directory / "entry.new"
         draft.write_text(json.dumps({**fields, "boot_id": self._boot_id()}))
         draft.rename(entry.directory / "entry.json")
@@ -132,9 +142,10 @@ class BuildCache:
             with contextlib.suppress(OSError):
                 os.utime(entry.directory / "entry.json", (entry.used_at, entry.used_at))
 
-    def set_layer(self, entry: Entry, digest: str) -> None:
-        """Raises OSError."""
-        entry.layer = digest
+    def set_layer(self, entry: Entry, digest: str, size_bytes: int | None = None) -> None:
+        """Call it before the files are lent. Raises OSError."""
+        entry.layer, entry.size_bytes = digest, size_bytes or entry.size_bytes
+        self._write(entry)
         (entry.directory / "layer").write_text(digest)
 
     async def discard(self, key: str) -> None:
@@ -148,14 +159,14 @@ class BuildCache:
         unmeasured = [entry for entry in self._entries.values() if entry.size_bytes is None]
         for start in range(0, len(unmeasured), _MEASURED_AT_ONCE):
             some = unmeasured[start : start + _MEASURED_AT_ONCE]
-            for entry, size in zip(some, await tree_sizes([entry.files for entry in some]), strict=True):
+            for entry, size in zip(some, await tree_sizes([entry.files.resolve() for entry in some]), strict=True):
                 entry.size_bytes = size
         return [
             CacheRecord(
                 entry.id,
                 entry.type,
                 entry.description,
-                entry.size_bytes or 0,
+                0 if entry.is_lent else entry.size_bytes or 0,  # else it would count twice
                 entry.created_at,
                 entry.used_at,
                 in_use=entry.users > 0,
@@ -210,9 +221,8 @@ def _read(directory: Path, boot_id: str) -> Entry | None:
         path = directory / "entry.json"
         fields = json.loads(path.read_bytes())
         same_boot = fields["boot_id"] == boot_id
-        entry = Entry(
-            directory, fields["type"], fields["key"], fields["description"], fields["created_at"], path.stat().st_mtime
-        )
+        key = fields.get("layer_key") or fields["key"]
+        entry = Entry(directory, fields["type"], key, fields["description"], fields["created_at"], path.stat().st_mtime)
     except (OSError, ValueError, KeyError, TypeError):
         return None
     with contextlib.suppress(OSError, ValueError):

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import aclosing
-from pathlib import Path
 
 from swarm.v1.builds_pb2 import BuildOutput, BuildResult
 
-from agent.host.disk import within_room
 from agent.images.build.cache import BuildCache
 from agent.images.build.configuration import Layer, image_config
 from agent.images.build.graph import Plan
-from agent.images.build.layers import pack_layer
+from agent.images.build.layers import Packer
 from agent.images.build.progress import Progress
 from agent.images.build.snapshots import Snapshot, Workspace
 from agent.images.reference import Reference
@@ -28,6 +26,7 @@ async def export_image(
     *,
     storage: Storage,
     cache: BuildCache,
+    packer: Packer,
     workspace: Workspace,
     progress: Progress,
 ) -> BuildResult:
@@ -35,18 +34,17 @@ async def export_image(
     layers = await storage.intact_layers()
     with progress.step("exporting to image") as report:
         async with storage.prune_lock.shared():
-            stored = layers.sizes_by_digest()
-            archives: dict[str, Path] = {}
-            for parent, entry in result.steps():
-                if entry.layer not in stored and entry.layer not in archives:
-                    scratch = workspace.new_directory()
-                    packing = pack_layer(entry.files, parent.directories, scratch, whole=not workspace.is_layered)
-                    digest, archive = await within_room(scratch, packing)
-                    archives[digest] = archive
-                    cache.set_layer(entry, digest)
-            added = [Layer(entry.layer, entry.created_at) for _, entry in result.steps()]
+            steps, below = result.steps(), (result.base.get("rootfs") or {}).get("diff_ids") or []
+            stored = len(layers.stored_chain([*below, *(entry.layer for _, entry in steps)]))
+            new = []
+            for parent, entry in steps[max(0, stored - len(below)) :]:
+                scratch, whole = workspace.new_directory(), not workspace.is_layered
+                digest, layer = await packer.pack(entry.files, parent.directories, scratch, whole=whole)
+                cache.set_layer(entry, digest, None if whole else layer.size)
+                new.append(layer)
+            added = [Layer(entry.layer, entry.created_at) for _, entry in steps]
             before = [record for name in names if (record := layers.by_name(name.pullable))]
-            image_id = await add_image(storage, image_config(plan, result.base, added), archives, names)
+            image_id = await add_image(storage, image_config(plan, result.base, added), {}, names, on_top=new)
             layers.record_use(image_id.removeprefix("sha256:"))
             for record in before:
                 if f"sha256:{record.id}" != image_id:

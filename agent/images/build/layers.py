@@ -1,67 +1,152 @@
-"""Packs the result of a step as a layer.
+"""Makes a layer of the result of a step.
 
-GNU tar writes the archives, because it starts at once and is many times faster than Python's `tarfile`. The same files always
-give the same bytes.
+The store takes the step's directory as it is. So the layer's archive is never written: it is only hashed, and described in a
+tar-split file. The same files always give the same archive.
 """
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import os
 import stat
-from collections.abc import Iterable, Iterator, Sequence
+import tarfile
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from swarm.host.process import run
-
-from agent.images.build.files.threads import in_thread
+from agent.images.build.files.threads import Checkpoint, in_thread
+from agent.images.build.files.writing import CAPABILITIES
 from agent.images.changes import ChangeKind
+from agent.images.differences import compare
+from agent.images.storage import tar_split
+from agent.images.storage.placing import UnpackedLayer
 
-PACK_TIMEOUT = 3600.0  # seconds
+REMEMBERED_PIECES = 200_000  # about 100 bytes each
+_PIECE = 1 << 20
 _WHITEOUT = ".wh."  # before the name of a deleted file in a layer
 _OPAQUE = ".wh..wh..opq"  # in a directory that replaces the one below it
-_TAR = (
-    *("tar", "--create", "--numeric-owner", "--no-recursion", "--format=posix", "--warning=none"),
-    "--pax-option=exthdr.name=%d/PaxHeaders/%f,exthdr.mtime=0,delete=atime,delete=ctime,delete=mtime",
-    *("--xattrs", "--xattrs-include=security.capability"),  # the only attribute that images keep, as in Docker
-    *("--null", "--verbatim-files-from", "--no-unquote"),
-)
+_OF_HOST = ("trusted.overlay.", "security.selinux")  # extended attributes that the kernel sets by itself
+_TYPES = {
+    stat.S_IFREG: tarfile.REGTYPE,
+    stat.S_IFDIR: tarfile.DIRTYPE,
+    stat.S_IFLNK: tarfile.SYMTYPE,
+    stat.S_IFIFO: tarfile.FIFOTYPE,
+    stat.S_IFCHR: tarfile.CHRTYPE,
+    stat.S_IFBLK: tarfile.BLKTYPE,
+}
 
 
-async def pack_layer(files: Path, below: Sequence[Path], scratch: Path, *, whole: bool) -> tuple[str, Path]:
-    """Returns the digest and the archive, which is in the empty directory `scratch`. Raises SwarmError and OSError.
+class Packer:
+    """Remembers the CRCs of contents for all builds, because they take ten times as long as Python's own keyed hash."""
 
-    `files` is the upper directory of an overlay on `below`. With `whole` it is a whole tree, and `below` is the tree before.
-    """
-    names = _of_trees(files, below) if whole and below else _of_overlay(files, below)
-    await in_thread(lambda _: _write_lists(names, scratch))
-    archive = scratch.absolute() / "layer.tar"
-    words: list[str | Path] = [*_TAR, "--file", archive]
-    for name, directory in (("files", files), ("whiteouts", scratch / "whiteouts")):
-        words += ["--directory", directory.absolute(), "--files-from", scratch.absolute() / f"{name}.list"]
-    await run(words, timeout=PACK_TIMEOUT, env={"LC_ALL": "C.UTF-8", "TAR_OPTIONS": ""})
-    return await asyncio.to_thread(file_digest, archive), archive
+    def __init__(self) -> None:
+        self._crcs: dict[int, int] = {}
+
+    async def pack(
+        self, files: Path, below: Sequence[Path], scratch: Path, *, whole: bool
+    ) -> tuple[str, UnpackedLayer]:
+        """Returns the digest and the layer. Writes into the empty directory `scratch`. Raises OSError.
+
+        `files` is the upper directory of an overlay on `below`. With `whole` it is a whole tree, and `below` the one before.
+        """
+
+        def work(checkpoint: Checkpoint) -> tuple[str, UnpackedLayer]:
+            names = sorted(_of_trees(files, below) if whole and below else _of_overlay(files, below))
+            described = scratch / "tar-split.gz"
+            with tar_split.writing(described) as split:
+                archive = _Archive(str(files), split, self._crc, checkpoint)
+                for name in (name for name, is_whiteout in names if not is_whiteout):
+                    archive.add(name)
+                for name in (name for name, is_whiteout in names if is_whiteout):
+                    archive.add_whiteout(name)
+                digest = archive.finish()
+            return digest, UnpackedLayer(files, described, archive.size, archive.is_exact and not whole, is_lent=True)
+
+        return await in_thread(work)
+
+    def _crc(self, piece: bytes, before: int) -> int:
+        key = hash(piece) ^ before
+        if (crc := self._crcs.get(key)) is None:
+            if len(self._crcs) >= REMEMBERED_PIECES:
+                self._crcs.clear()
+            crc = self._crcs[key] = tar_split.crc64(piece, before)
+        return crc
 
 
-def file_digest(path: Path) -> str:
-    with path.open("rb") as stream:
-        return f"sha256:{hashlib.file_digest(stream, 'sha256').hexdigest()}"
+class _Archive:
+    def __init__(
+        self, root: str, split: tar_split.TarSplit, crc: Callable[[bytes, int], int], checkpoint: Checkpoint
+    ) -> None:
+        self._root, self._split, self._crc, self._checkpoint = root, split, crc, checkpoint
+        self._digest = hashlib.sha256()
+        self._first_names: dict[int, str] = {}  # of files with hard links, by inode
+        self.size = 0
+        self.is_exact = True  # False if the files have something that a layer cannot hold
 
+    def add(self, name: str) -> None:
+        self._checkpoint()
+        path = f"{self._root}/{name}"
+        status = os.lstat(path)
+        if stat.S_ISSOCK(status.st_mode) or f"/{_WHITEOUT}" in f"/{name}":
+            self.is_exact = False
+        if not stat.S_ISSOCK(status.st_mode):
+            self._add_member(self._header(name, path, status))
 
-def _write_lists(names: Iterable[tuple[str, bool]], scratch: Path) -> None:
-    """Writes the names for tar, and an empty file for each whiteout."""
-    found = sorted(names)
-    (scratch / "whiteouts").mkdir()
-    for name, is_whiteout in found:
-        if is_whiteout:
-            path = scratch / "whiteouts" / name
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.touch(0)
-            os.utime(path, (0, 0))
-    for list_name, wanted in (("files", False), ("whiteouts", True)):
-        text = "".join(f"{name}\0" for name, is_whiteout in found if is_whiteout == wanted)
-        (scratch / f"{list_name}.list").write_bytes(os.fsencode(text))
+    def add_whiteout(self, name: str) -> None:
+        header = tarfile.TarInfo(name)
+        header.mode = 0
+        self._add_member(header)
+
+    def finish(self) -> str:
+        """Returns the digest."""
+        self._add_blocks(bytes(2 * tarfile.BLOCKSIZE))
+        return f"sha256:{self._digest.hexdigest()}"
+
+    def _header(self, name: str, path: str, status: os.stat_result) -> tarfile.TarInfo:
+        header = tarfile.TarInfo(name)
+        header.type, header.mode = _TYPES[stat.S_IFMT(status.st_mode)], stat.S_IMODE(status.st_mode)
+        header.uid, header.gid, header.mtime = status.st_uid, status.st_gid, status[stat.ST_MTIME]
+        if header.isdir():
+            header.name += "/"
+        elif status.st_nlink > 1 and (first := self._first_names.setdefault(status.st_ino, name)) != name:
+            header.type, header.linkname = tarfile.LNKTYPE, first
+        elif header.isreg():
+            header.size = status.st_size
+        elif header.issym():
+            header.linkname = os.readlink(path)  # noqa: PTH115 – Path would normalize it
+        else:
+            header.devmajor, header.devminor = os.major(status.st_rdev), os.minor(status.st_rdev)
+        for attribute in os.listxattr(path, follow_symlinks=False):
+            if attribute == CAPABILITIES:
+                value = os.getxattr(path, attribute, follow_symlinks=False)
+                header.pax_headers = {f"SCHILY.xattr.{attribute}": value.decode(errors="surrogateescape")}
+            elif not attribute.startswith(_OF_HOST):
+                self.is_exact = False
+        return header
+
+    def _add_member(self, header: tarfile.TarInfo) -> None:
+        self._add_blocks(header.tobuf(tarfile.PAX_FORMAT, "utf-8"))
+        crc = self._add_content(f"{self._root}/{header.name}", header.size) if header.size else 0
+        self._split.member(os.fsencode(header.name), header.size, crc)
+
+    def _add_blocks(self, blocks: bytes) -> None:
+        padded = bytes(-self.size % tarfile.BLOCKSIZE) + blocks
+        self._digest.update(padded)
+        self._split.raw(padded)
+        self.size += len(padded)
+
+    def _add_content(self, path: str, left: int) -> int:
+        """Returns its CRC."""
+        crc, file = 0, os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NOATIME)
+        try:
+            while left and (piece := os.read(file, min(left, _PIECE))):
+                self._checkpoint()
+                self._digest.update(piece)
+                crc = self._crc(piece, crc)
+                self.size += len(piece)
+                left -= len(piece)
+        finally:
+            os.close(file)
+        return crc
 
 
 def _of_overlay(upper: Path, below: Sequence[Path]) -> Iterator[tuple[str, bool]]:
@@ -92,8 +177,6 @@ def _is_opaque(directory: str) -> bool:
 
 
 def _of_trees(files: Path, below: Sequence[Path]) -> Iterator[tuple[str, bool]]:
-    from agent.images.differences import compare  # with tarfile 1 MB, and few hosts use vfs
-
     for path, kind in compare(str(files), str(below[0]), whole=True, exact=True):
         parent, slash, name = path.removeprefix("/").rpartition("/")
         deleted = kind is ChangeKind.DELETED

@@ -13,13 +13,15 @@ from weakref import WeakValueDictionary
 from swarm.errors import InvalidArgument, SwarmError
 from swarm.host import durable
 from swarm.identity.peers import TlsFiles
+from swarm.rpc.cancellation import carried_through
 
 from agent.host import disk
 from agent.images.reference import Reference, parse
 from agent.images.registry.credentials import Logins
+from agent.images.storage import dropping, loans
 from agent.images.storage.buildah import Buildah
 from agent.images.storage.integrity import Integrity
-from agent.images.storage.layers import Layers
+from agent.images.storage.layers import Layers, Record, chain
 from agent.images.storage.marks import GivenNames, Holds
 from agent.images.storage.pruning import PruneLock
 from agent.images.storage.rootfs import RootFilesystems, choose_driver
@@ -112,6 +114,18 @@ class Storage:
     async def sync(self) -> None:
         """Call this before a new image is acknowledged."""
         await (await self.integrity()).sync()
+
+    async def remove_image(self, record: Record, subject: str = "") -> int:
+        """Deletes an image and the layers that only it needs. Returns the bytes of those that the build cache keeps."""
+        layers, _ = await self.open()
+        if not any(loans.lender(layers.own_files(layer)) for layer in chain(record.layer, layers.sizes())):
+            await self.buildah.run(layers.driver, ["rmi", "--force", record.id], subject or f"image {record.id[:12]}")
+            return 0
+        async with disk.scratch(self.buildah.temporary) as aside:
+            try:
+                return await carried_through(asyncio.to_thread(dropping.remove, layers, record.id, aside))
+            except OSError as error:
+                raise disk_error(error, self.directory) from error
 
     async def stream(
         self,

@@ -1,23 +1,17 @@
-"""Takes damaged layers and images out of the store.
+"""Takes images and layers out of the store, without deleting their files.
 
-buildah cannot do this. It does not remove a layer that belongs to no image, and it would delete files below running containers.
-So this module changes the store's two lists itself, under the locks that buildah uses.
+buildah cannot do this. It does not remove a layer that belongs to no image, and it would delete files that running containers
+or the build cache still use. The functions block, and raise OSError and InternalError.
 """
 
 from __future__ import annotations
 
-import fcntl
-import json
-import os
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 
-from swarm.host import durable
-
+from agent.images.storage import lists, loans
 from agent.images.storage.layers import Layers, Record, chain
-
-_WRITER_BYTES = 64  # of a lock file. If they change, a running buildah reads the list again
 
 
 def affected(
@@ -32,38 +26,35 @@ def affected(
 
 
 def drop(layers: Layers, damaged: Collection[str], aside: Path) -> set[str]:
-    """Returns the ids of the dropped images. Their files move into `aside`, which does not disturb mounted overlays.
-
-    Blocks. Raises OSError and InternalError."""
-    with _locked(layers.layer_list), _locked(layers.image_list):
+    """Returns the ids of the dropped images. Their files move into `aside`, which does not disturb mounted overlays."""
+    with lists.locked(layers):
         images, dropped = affected(damaged, layers.records(), layers.sizes())
-        _remove_entries(layers.image_list, images)
-        for path in (
-            *map(layers.directory_of, images),
-            *map(layers.layer_directory, dropped),
-            *map(layers.tar_split, dropped),
-        ):
-            with suppress(FileNotFoundError):
-                path.rename(aside / path.name)
-        for link in layers.root.glob("overlay/l/*"):
-            if link.readlink().parent.name in dropped:
-                link.unlink()
-        _remove_entries(layers.layer_list, dropped)
+        lists.remove(layers.image_list, images)
+        _move_aside(layers, images, dropped, aside)
+        lists.remove(layers.layer_list, dropped)
     return images
 
 
-def _remove_entries(path: Path, ids: Collection[str]) -> None:
-    if ids:
-        entries = [entry for entry in json.loads(path.read_bytes()) if entry["id"] not in ids]
-        durable.write_atomically(path, json.dumps(entries).encode())
+def remove(layers: Layers, image_id: str, aside: Path) -> int:
+    """Like `drop` for an intact image, but lent layers return to the build cache. Returns their bytes."""
+    with lists.locked(layers):
+        sizes = layers.sizes()
+        images, dropped = affected([image_id], layers.records(), sizes)
+        lists.remove(layers.image_list, images)
+        lists.remove(layers.layer_list, dropped)
+        returned = [layer for layer in dropped if loans.give_back(layers.own_files(layer))]
+        _move_aside(layers, images, dropped, aside)
+    return sum(sizes[layer][1] for layer in returned)
 
 
-@contextmanager
-def _locked(listing: Path) -> Iterator[None]:
-    descriptor = os.open(listing.with_suffix(".lock"), os.O_RDWR | os.O_CREAT, 0o644)
-    try:
-        fcntl.lockf(descriptor, fcntl.LOCK_EX)
-        os.write(descriptor, os.urandom(_WRITER_BYTES))
-        yield
-    finally:
-        os.close(descriptor)
+def _move_aside(layers: Layers, images: Collection[str], dropped: Collection[str], aside: Path) -> None:
+    for path in (
+        *map(layers.directory_of, images),
+        *map(layers.layer_directory, dropped),
+        *map(layers.tar_split, dropped),
+    ):
+        with suppress(FileNotFoundError):
+            path.rename(aside / path.name)
+    for link in layers.root.glob("overlay/l/*"):
+        if link.readlink().parent.name in dropped:
+            link.unlink()

@@ -1,10 +1,11 @@
-"""Adds an image to the store from its configuration and the uncompressed archives of the layers that the store lacks.
+"""Adds an image to the store from its configuration and the layers that the store lacks.
 
 The configuration is stored byte for byte, so the image's id is its digest. buildah checks each archive against its digest.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import secrets
 from collections.abc import Mapping, Sequence
@@ -13,65 +14,92 @@ from pathlib import Path
 
 from swarm.errors import NotFound
 from swarm.images.documents import MANIFEST, blob_path, descriptor, digest_of, manifest_of
+from swarm.rpc.cancellation import carried_through
 
+from agent.host.disk import check_room
 from agent.images.reference import Reference
 from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage, disk_error
-from agent.images.storage.layers import NAMELESS
+from agent.images.storage.layer_archives import parts
+from agent.images.storage.layers import NAMELESS, Layers
+from agent.images.storage.placing import UnpackedLayer, add_names, place_image
 
 
 async def add_image(
     storage: Storage,
     config: bytes,
-    archives: Mapping[str, Path],
+    archives: Mapping[str, Path | UnpackedLayer],
     names: Sequence[Reference] = (),
     documents: Sequence[bytes] = (),
+    *,
+    on_top: Sequence[UnpackedLayer] = (),
 ) -> str:
-    """Returns the image's id, `sha256:…`. `archives` has tar files by their digests (diff ids).
+    """Returns the image's id, `sha256:…`. `archives` has tar files or unpacked layers by their digests (diff ids).
+
+    `on_top` gives the image's last layers in their order instead, so two of them may have the same digest.
 
     A name may have a digest. `documents` are the index and the manifest that lead from it to the configuration.
 
     Hold the prune lock from choosing the archives until this returns. Raises NotFound if a layer is neither stored nor given.
     """
-    async with storage.image_lock(sha256(config).hexdigest()):
-        return await _add(storage, config, archives, names, documents)
+    image_id = sha256(config).hexdigest()
+    async with storage.image_lock(image_id):
+        layers = await storage.intact_layers()
+        try:
+            if is_new := layers.by_id(image_id) is None:
+                await _store(storage, config, archives, on_top, f"image {names[0] if names else image_id[:12]}")
+            await storage.sync()
+            await _name(layers, image_id, names, documents, is_new=is_new)
+        except OSError as error:
+            raise disk_error(error, storage.directory) from error
+    return f"sha256:{image_id}"
 
 
-async def _add(
+async def _store(
     storage: Storage,
     config: bytes,
-    archives: Mapping[str, Path],
-    names: Sequence[Reference],
-    documents: Sequence[bytes],
-) -> str:
+    given: Mapping[str, Path | UnpackedLayer],
+    on_top: Sequence[UnpackedLayer],
+    subject: str,
+) -> None:
     layers = await storage.intact_layers()
-    image_id = sha256(config).hexdigest()
-    subject = f"image {names[0] if names else image_id[:12]}"
-    is_new = layers.by_id(image_id) is None
-    if is_new:
-        with storage.scratch() as scratch:
-            layout = Path(NAMELESS, secrets.token_hex(16))  # buildah names the image after this path
-            try:
-                _write_layout(scratch / layout, config, archives, layers.sizes_by_digest())
-            except OSError as error:
-                raise disk_error(error, scratch) from error
-            words = ["pull", "--quiet", *storage.buildah.policy_options(), f"oci:{layout}"]
-            async for _ in storage.stream(words, subject, PULL_TIMEOUT, directory=scratch):
-                pass
-    await storage.sync()
+    digests: list[str] = json.loads(config)["rootfs"].get("diff_ids") or []
+    unpacked = {digests.index(one): layer for one in digests if isinstance(layer := given.get(one), UnpackedLayer)}
+    unpacked.update(enumerate(on_top, len(digests) - len(on_top)))
+    if unpacked and await carried_through(asyncio.to_thread(place_image, layers, config, unpacked)):
+        return
+    stored = layers.sizes_by_digest()
+    archives = {digest: layer for digest, layer in given.items() if isinstance(layer, Path)}
+    with storage.scratch() as scratch:
+        for position, each in unpacked.items():
+            if digests[position] not in stored:
+                archives[digests[position]] = archive = scratch / f"{position}.tar"
+                await carried_through(asyncio.to_thread(_write_archive, each, archive))
+        layout = Path(NAMELESS, secrets.token_hex(16))  # buildah names the image after this path
+        _write_layout(scratch / layout, config, archives, stored)
+        words = ["pull", "--quiet", *storage.buildah.policy_options(), f"oci:{layout}"]
+        async for _ in storage.stream(words, subject, PULL_TIMEOUT, directory=scratch):
+            pass
+
+
+async def _name(
+    layers: Layers, image_id: str, names: Sequence[Reference], documents: Sequence[bytes], *, is_new: bool
+) -> None:
     record = layers.by_id(image_id)
     new = [name for name in names if record is None or name.pullable not in record.names]
     tags, pins = [name.pullable for name in new if not name.digest], [name.pullable for name in new if name.digest]
     if pins and not is_new:  # buildah does not know pins, and deletes an image with the last name that it knows
         tags.append(f"localhost/{NAMELESS}/pinned:{image_id}")
     if tags:
-        await storage.buildah.run(layers.driver, ["tag", image_id, *tags], subject)
+        await carried_through(asyncio.to_thread(add_names, layers, image_id, tags))
     if pins and (record := layers.by_id(image_id)) is not None:
-        try:
-            layers.set_pins(image_id, list(dict.fromkeys((*record.pins, *pins))), documents)
-        except OSError as error:
-            raise disk_error(error, storage.directory) from error
-    return f"sha256:{image_id}"
+        layers.set_pins(image_id, list(dict.fromkeys((*record.pins, *pins))), documents)
+
+
+def _write_archive(layer: UnpackedLayer, archive: Path) -> None:
+    check_room(archive.parent, layer.size)
+    with archive.open("wb") as file:
+        file.writelines(parts(layer.tar_split, layer.files))
 
 
 def _write_layout(directory: Path, config: bytes, archives: Mapping[str, Path], stored: Mapping[str, int]) -> None:

@@ -30,9 +30,9 @@ from swarm.rpc.cancellation import carried_through
 from agent.host.mount_calls import open_in_root
 from agent.images.storage import pins
 from agent.images.storage.layers import Layers, Record
+from agent.images.storage.tar_split import FILE_ENTRY
 
 PIECE_BYTES = 1 << 20
-_FILE_ENTRY = 1  # tar-split's type of a line
 
 
 class Member(NamedTuple):
@@ -97,7 +97,7 @@ def entries(tar_split: Path) -> Iterator[bytes | Member]:
     """Yields the raw bytes of an archive, and its members in place of their contents."""
     with gzip.open(tar_split) as lines:
         for entry in map(json.loads, lines):
-            if entry["type"] != _FILE_ENTRY:
+            if entry["type"] != FILE_ENTRY:
                 yield base64.b64decode(entry["payload"] or "")
             else:
                 name = base64.b64decode(entry["name_raw"]) if "name_raw" in entry else entry.get("name", "").encode()

@@ -91,9 +91,10 @@ class Layers:
         try:
             status = path.stat()
             stamp = (status.st_ino, status.st_mtime_ns, status.st_size)
-            if self._images is None or self._images[0] != stamp:
+            known = self._images  # other threads replace it
+            if known is None or known[0] != stamp:
                 entries: list[dict[str, Any]] = json.loads(path.read_bytes() or b"[]")
-                self._images = (
+                self._images = known = (
                     stamp,
                     [_record(entry, pins.names(self.directory_of(entry["id"]))) for entry in entries],
                 )
@@ -101,7 +102,7 @@ class Layers:
             return []
         except (OSError, ValueError, KeyError) as error:
             raise _unreadable(path, error) from error
-        return self._images[1]
+        return known[1]
 
     def directory_of(self, image_id: str) -> Path:
         return self._images_directory / image_id
@@ -257,6 +258,16 @@ class Layers:
     def with_diff_id(self, diff_id: str) -> str:
         """Returns the id of a complete layer that was made from this archive, or ""."""
         return next((layer.id for layer in self.complete() if layer.diff_id == diff_id), "")
+
+    def stored_chain(self, diff_ids: Iterable[str]) -> list[str]:
+        """Returns the ids of an image's layers from the bottom up, as far as they are stored on top of each other."""
+        known = {(layer.parent, layer.diff_id): layer.id for layer in self.complete()}
+        found, top = [], ""
+        for diff_id in diff_ids:
+            if not (top := known.get((top, diff_id), "")):
+                break
+            found.append(top)
+        return found
 
     def complete(self) -> list[Layer]:
         """Returns the layers that buildah has finished."""

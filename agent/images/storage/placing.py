@@ -1,0 +1,185 @@
+"""Adds an image whose new layers are unpacked already, by moving their directories into the store.
+
+buildah takes only archives, which it copies and then unpacks. This module writes what buildah would have written (`layers`).
+Like buildah, it syncs only lists and documents; `integrity` does the rest.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import secrets
+import shutil
+import stat
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+from swarm.errors import NotFound
+from swarm.host import durable
+from swarm.images.documents import digest_of, manifest_of
+
+from agent.images.storage import lists, loans
+from agent.images.storage.layers import NAMELESS, Layers
+
+
+@dataclass(frozen=True)
+class UnpackedLayer:
+    """Whoever makes one has checked that `files` and `tar_split` add up to the layer's digest."""
+
+    files: Path  # in the format of an overlay's layer
+    tar_split: Path
+    size: int  # of the archive
+    is_exact: bool = True  # False: `files` has the right contents, but unpacking the archive would give another tree
+    is_lent: bool = False  # see `loans`
+
+
+def place_image(layers: Layers, config: bytes, unpacked: Mapping[int, UnpackedLayer]) -> bool:
+    """Places layers from the bottom up. Returns False at the first one that buildah must unpack, else adds the image.
+
+    `unpacked` has layers by their positions in the image. Blocks. Raises OSError and InternalError."""
+    if layers.driver != "overlay":
+        return False
+    diff_ids = json.loads(config)["rootfs"].get("diff_ids") or []
+    with lists.locked(layers):
+        if layers.by_id(sha256(config).hexdigest()) is not None:  # a pull has just stored it
+            return True
+        chain = _place_layers(layers, diff_ids, unpacked)
+        if len(chain) < len(diff_ids):
+            return False
+        manifest = json.dumps(manifest_of(config, diff_ids, layers.sizes_by_digest())).encode()
+        _add_record(layers, config, manifest, chain[-1] if chain else "")
+    return True
+
+
+def add_names(layers: Layers, image_id: str, names: Sequence[str]) -> None:
+    """Like `buildah tag`, for fully qualified names. Blocks. Raises OSError and NotFound."""
+    with lists.locked(layers):
+        if layers.by_id(image_id) is None:
+            raise NotFound(f"the image {image_id[:12]} was removed before it got its name; try again")
+        entries = lists.read(layers.image_list)
+        for entry in entries:
+            others = [name for name in entry.get("names") or () if name not in names]
+            entry["names"] = [*dict.fromkeys(names), *others] if entry["id"] == image_id else others
+        lists.write(layers.image_list, entries)
+
+
+def _place_layers(layers: Layers, diff_ids: Sequence[str], unpacked: Mapping[int, UnpackedLayer]) -> list[str]:
+    """Returns the ids of the image's layers that are now stored."""
+    chain, listed, added = layers.stored_chain(diff_ids), layers.parents(), []
+    with ExitStack() as undo:
+        for diff_id in diff_ids[len(chain) :]:
+            parent = chain[-1] if chain else ""
+            id_, layer = _layer_id(parent, diff_id), unpacked.get(len(chain))
+            # If it is listed, a killed buildah left it incomplete, and the next one removes it.
+            if layer is None or id_ in listed or not layer.is_exact or not _can_move(layer.files, layers.root):
+                break
+            undo.callback(_take_out, layers, id_)
+            _move_in(layers, layer, id_, parent)
+            chain.append(id_)
+            added.append(_layer_entry(id_, parent, diff_id, layer.size))
+        if added:
+            lists.write(layers.layer_list, [*lists.read(layers.layer_list), *added])
+        undo.pop_all()
+    return chain
+
+
+def _layer_id(parent: str, diff_id: str) -> str:
+    """The id that buildah would choose, so that its pulls reuse the layer."""
+    own = diff_id.removeprefix("sha256:")
+    return sha256(f"{parent}+{own}".encode()).hexdigest() if parent else own
+
+
+def _can_move(directory: Path, root: Path) -> bool:
+    return not directory.is_symlink() and _mount_id(directory) == _mount_id(root)
+
+
+def _mount_id(directory: Path) -> str:
+    """A rename cannot leave its mount, even for another one of the same file system."""
+    descriptor = os.open(directory, os.O_PATH)
+    try:
+        return Path(f"/proc/self/fdinfo/{descriptor}").read_text().partition("mnt_id:")[2].split()[0]
+    finally:
+        os.close(descriptor)
+
+
+def _move_in(layers: Layers, layer: UnpackedLayer, id_: str, parent: str) -> None:
+    directory, files = layers.layer_directory(id_), layers.own_files(id_)
+    _take_out(layers, id_)  # what a killed daemon left
+    for path in (directory.parent, directory.parent / "l"):
+        durable.make_directory(path, 0o700)
+    for name in ("", "work", "merged") if parent else ("", "work", "merged", "empty"):
+        (directory / name).mkdir(0o700)
+    link = base64.b32encode(secrets.token_bytes(16)).decode().rstrip("=")
+    (directory / "link").write_text(link)
+    (directory.parent / "l" / link).symlink_to(Path("..", id_, files.name))
+    owner, mode = (0, 0), 0o755
+    if parent:
+        (directory / "lower").write_text(":".join(layers.lower_directories(parent)))
+        below = layers.own_files(parent).stat()
+        owner, mode = (below.st_uid, below.st_gid), stat.S_IMODE(below.st_mode)
+    os.chown(layer.files, *owner)
+    layer.files.chmod(mode)
+    shutil.copyfile(layer.tar_split, layers.tar_split(id_))
+    if layer.is_lent:
+        loans.lend(layer.files, files)
+    else:
+        layer.files.rename(files)
+
+
+def _take_out(layers: Layers, id_: str) -> None:
+    """Removes the files of a layer, unless it is listed."""
+    directory = layers.layer_directory(id_)
+    if directory.exists() and id_ not in layers.parents():
+        loans.give_back(layers.own_files(id_))
+        with suppress(OSError, ValueError):
+            (directory.parent / "l" / (directory / "link").read_text()).unlink()
+        layers.tar_split(id_).unlink(missing_ok=True)
+        shutil.rmtree(directory)
+
+
+def _layer_entry(id_: str, parent: str, diff_id: str, size: int) -> dict[str, Any]:
+    return {
+        "id": id_,
+        "parent": parent,
+        "created": datetime.now(UTC).isoformat(),
+        "compressed-diff-digest": diff_id,
+        "compressed-size": size,
+        "diff-digest": diff_id,
+        "diff-size": size,
+    }
+
+
+def _add_record(layers: Layers, config: bytes, manifest: bytes, top_layer: str) -> None:
+    image_id = sha256(config).hexdigest()
+    documents = {digest_of(config): config, f"manifest-{digest_of(manifest)}": manifest, "manifest": manifest}
+    directory = layers.directory_of(image_id)
+    directory.mkdir(0o700, exist_ok=True)
+    for key, data in documents.items():
+        layers.big_data(image_id, key).write_bytes(data)
+    durable.sync(*directory.iterdir(), directory)
+    entry = {
+        "id": image_id,
+        "digest": digest_of(manifest),
+        "names": [f"localhost/{NAMELESS}/placed:{image_id}"],
+        "layer": top_layer,
+        "metadata": "{}",
+        "big-data-names": list(documents),
+        "big-data-sizes": {key: len(data) for key, data in documents.items()},
+        "big-data-digests": {key: digest_of(data) for key, data in documents.items()},
+        "created": _created(config).isoformat(),
+    }
+    lists.write(layers.image_list, [*lists.read(layers.image_list), entry])
+
+
+def _created(config: bytes) -> datetime:
+    """A time that buildah cannot parse would make the whole list unreadable."""
+    try:
+        return datetime.fromisoformat(json.loads(config)["created"]).astimezone(UTC)
+    except (KeyError, TypeError, ValueError, OverflowError):
+        return datetime.now(UTC)
