@@ -136,12 +136,13 @@ class ImageStore(Protocol):
         on_stall: Callable[[str], None] = lambda _: None,
         *,
         own: bool = False,
+        on_progress: Callable[[str], None] = lambda _: None,
     ) -> Image:
         """Returns the image and pulls it if it is missing. Concurrent calls share one pull.
 
         With `digest`, the image must have exactly that manifest. `logins` precede those of the swarm. `on_stall` is
         called with a message if the pull is stuck, for example "the registry has not answered yet", and with "" when it
-        continues.
+        continues. `on_progress` gets the bytes of a transfer from another node, in words.
 
         An image with a digest may come from another node. An `own` image of the swarm is never asked of a registry. Neither is
         a name without a digest, if the leader says that it is the swarm's.

@@ -40,6 +40,7 @@ from agent.images.container_files import ContainerFiles
 from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, Result, StoredImage
 from agent.images.messages import NoVariant, explain_login
 from agent.images.peers.peers import Origin, Peers
+from agent.images.peers.progress import OnProgress, progress_lines
 from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import Reference
 from agent.images.registry.credentials import OwnLogins, auth_of, check_auth, no_logins
@@ -120,6 +121,7 @@ class BuildahImages:
         on_stall: OnStall = lambda _: None,
         *,
         own: bool = False,
+        on_progress: OnProgress = lambda _: None,
     ) -> Image:
         """See `ImageStore`. Does not ask the registry if the image is stored here."""
         wanted = self.storage.reference(reference)
@@ -127,26 +129,25 @@ class BuildahImages:
         layers = await self.storage.intact_layers()
         record = lookup.by_reference(layers, wanted)
         if record is None:
-            if own:
-                await self._fetches.join(wanted, "", on_stall)
-            elif digest or not await self._fetch_by_name(reference):
-                await self._pulls.join(wanted, auth_of(await logins(), wanted.registry), on_stall)
+            with self.peers.watching(wanted, on_progress):
+                if own:
+                    await self._fetches.join(wanted, "", on_stall)
+                elif not digest and (named := await self.peers.own_image(reference)):
+                    await self._fetch_by_name(reference, named.digest, on_progress)
+                else:
+                    await self._pulls.join(wanted, auth_of(await logins(), wanted.registry), on_stall)
             record = lookup.by_reference(layers, wanted)
         if record is None:
             raise NotFound(f"image {wanted} was pulled, but is not in the store; another command may have removed it")
         return layers.image(record, str(wanted), wanted.digest)
 
-    async def _fetch_by_name(self, reference: str) -> bool:
-        """If the reference means one of the swarm's own images, gets that and gives it the tag. Returns whether it does."""
+    async def _fetch_by_name(self, reference: str, digest: str, on_progress: OnProgress) -> None:
+        """Gets one of the swarm's own images, and gives it the tag."""
         wanted = self.storage.reference(reference)
-        own = await self.peers.own_image(reference)
-        if own is None:
-            return False
         async with self.holding():
-            image = await self.ensure(reference, own.digest, own=True)
+            image = await self.ensure(reference, digest, own=True, on_progress=on_progress)
             if not wanted.digest:
                 await add_image(self.storage, configuration((await self.storage.open())[0], image.id), {}, [wanted])
-        return True
 
     async def _get_outside(self, wanted: Reference, auth: str, on_stall: OnStall) -> None:
         """Peers help only with a digest, because only managers decide what a tag means."""
@@ -285,7 +286,10 @@ class BuildahImages:
         layers = await self.storage.intact_layers()
         integrity, earlier = await self.storage.integrity(), set(layers.complete())  # a pull reuses these unread
         for may_repeat in (True, False):
-            if await self._fetch_by_name(reference):
+            if own := await self.peers.own_image(reference):
+                async with aclosing(progress_lines(partial(self._fetch_by_name, reference, own.digest))) as lines:
+                    async for line in lines:
+                        yield line
                 yield f"Got {wanted.familiar} from the swarm"
             else:
                 async for step in self._pull_steps(wanted, auth):

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
-from functools import partial
 from typing import Any
 
 import grpc
@@ -16,6 +15,7 @@ from swarm.rpc.limits import Slots
 from swarm.rpc.servers import RpcServer, current_peer, first_request
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse, FindImageRequest, FindImageResponse
 
+from agent.images.peers import sending
 from agent.images.peers.documents import Chain, follow
 from agent.images.peers.peers import Peers
 from agent.images.storage import layer_archives
@@ -25,7 +25,10 @@ from agent.images.storage.layers import Layers
 MAX_UPLOADS = 6
 MAX_UPLOADS_TO_ONE = 3
 WRITE_TIMEOUT = 60.0  # seconds for the receiver to take one piece
+ANSWER_TIMEOUT = 600.0  # for its answer to a batch; it first reads its own files of the batch before
 UPLOAD_TIMEOUT = 3600.0
+
+_Send = Callable[[FetchImageResponse], Awaitable[None]]
 
 
 class ImagePeersService:
@@ -56,24 +59,22 @@ class ImagePeersService:
     async def fetch(
         self, requests: AsyncIterator[FetchImageRequest], context: Any, check_caller: Callable[[], None]
     ) -> None:
-        from swarm.rpc.frames import compressed  # loads zstd
-
         async def send(response: FetchImageResponse) -> None:
             check_caller()
             async with asyncio.timeout(WRITE_TIMEOUT):
                 await context.write(response)
 
-        async def send_layer(diff_id: str) -> None:
+        async def send_layer(diff_id: str, *, by_files: bool) -> None:
             try:
-                async with aclosing(layer_archives.stream_layer(layers, diff_id, encode)) as pieces:
-                    async for piece in pieces:
-                        await send(FetchImageResponse(piece=piece))
+                if by_files:
+                    await _send_files(layers, diff_id, send, requests)
+                else:
+                    await _send_pieces(layer_archives.stream_layer(layers, diff_id, _frame), send)
             except InternalError:
                 integrity = await storage.integrity()
                 await carried_through(integrity.check_layer(diff_id))  # the receiver may give up meanwhile
                 raise
 
-        encode = partial(compressed, level=1)  # the fastest, because nodes have fast links
         receiver, storage, wanted = current_peer().name, self._peers.storage, await first_request(requests)
         await self._peers.tracker.authorize(receiver, wanted.digest)
         layers, _ = await storage.open()
@@ -82,13 +83,36 @@ class ImagePeersService:
                 async with asyncio.timeout(UPLOAD_TIMEOUT), storage.prune_lock.shared():
                     chain, stored = _chain(layers, wanted.digest, wanted.machine), layers.sizes_by_digest()
                     sizes = {layer: stored[layer] for layer in chain.layers if layer in stored}
-                    await send(FetchImageResponse(documents=chain.documents, layer_sizes=sizes))
-                    for layer in (await first_request(requests)).layers:
+                    await send(FetchImageResponse(documents=chain.documents, layer_sizes=sizes, offers_files=True))
+                    chosen = await first_request(requests)
+                    for layer in chosen.layers:
                         if sizes.pop(layer, None) is None:
                             raise InvalidArgument("a requested layer is not one of this image, or was sent already")
-                        await send_layer(layer)
+                        await send_layer(layer, by_files=layer in chosen.by_files)
         except TimeoutError:
             raise DeadlineExceeded("the receiver reads too slowly") from None
+
+
+async def _send_files(layers: Layers, diff_id: str, send: _Send, requests: AsyncIterator[FetchImageRequest]) -> None:
+    batches = layer_archives.on_threads(sending.batches(layers, diff_id), lambda batch: (_frame(batch[0]), batch[1]))
+    async with aclosing(batches):
+        async for frame, members in batches:
+            await send(FetchImageResponse(batch=frame))
+            lacking = set((await first_request(requests, ANSWER_TIMEOUT)).lacking)
+            if files := [member for position, member in enumerate(members) if position in lacking]:
+                await _send_pieces(layer_archives.on_threads(sending.contents(layers, diff_id, files), _frame), send)
+
+
+async def _send_pieces(frames: AsyncGenerator[bytes, None], send: _Send) -> None:
+    async with aclosing(frames):
+        async for frame in frames:
+            await send(FetchImageResponse(piece=frame))
+
+
+def _frame(data: bytes) -> bytes:
+    from swarm.rpc.frames import compressed  # loads zstd
+
+    return compressed(data, level=1)  # the fastest, because nodes have fast links
 
 
 def _chain(layers: Layers, digest: str, machine: str) -> Chain:

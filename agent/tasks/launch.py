@@ -72,6 +72,7 @@ class TaskLaunch(Launch):
                     credentials,
                     lambda delay: self._progress(message, delay),
                     own=container.image_in_swarm,
+                    on_progress=lambda text: self._progress(f"{message}: {text}", ""),
                 )
             except SwarmError:
                 self._host.counters.images["failed"] += 1

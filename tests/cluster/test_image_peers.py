@@ -10,6 +10,7 @@ import json
 import os
 import platform
 import random
+import re
 import shutil
 import subprocess
 import tarfile
@@ -33,6 +34,7 @@ from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, TASK_STATE_R
 
 from agent.images.peers.acquisition import TooSlow
 from agent.images.peers.receiving import Download, Limits
+from agent.images.peers.sending import contents
 from agent.images.storage import layer_archives
 from agent.images.storage.importing import add_image
 from agent.images.store import BuildahImages
@@ -124,7 +126,7 @@ class Swarm:
         """Calls a holder without asking the tracker."""
         directory = self.base / uuid.uuid4().hex
         directory.mkdir()
-        download = Download(digest, directory, dict, **options)
+        download = Download(digest, directory, await images.storage.intact_layers(), **options)
         address = agent_address(self.world.snapshot.nodes.get(holder))
         async with open_channel(address, images.peers.tls.read(), holder) as channel:
             await download.run(channel, patient=False)
@@ -147,12 +149,12 @@ async def swarm(base: Path) -> AsyncIterator[Swarm]:
 def sending(monkeypatch: pytest.MonkeyPatch) -> dict[str, Callable]:
     """By the name of a node, a function that changes what it sends. It gets a diff id and the pieces of that layer."""
     filters: dict[str, Callable] = {}
-    real = layer_archives.read_layer
 
-    def read_layer(layers, diff_id):
-        yield from filters.get(layers.root.parts[-3], lambda _, pieces: pieces)(diff_id, real(layers, diff_id))
+    def filtered(real, layers, diff_id, *rest):
+        yield from filters.get(layers.root.parts[-3], lambda _, pieces: pieces)(diff_id, real(layers, diff_id, *rest))
 
-    monkeypatch.setattr(layer_archives, "read_layer", read_layer)
+    monkeypatch.setattr(layer_archives, "read_layer", partial(filtered, layer_archives.read_layer))
+    monkeypatch.setattr("agent.images.peers.sending.contents", partial(filtered, contents))
     return filters
 
 
@@ -273,14 +275,14 @@ async def test_a_holder_limits_the_uploads_to_one_node(swarm: Swarm) -> None:
             await call.read()
         with pytest.raises(TooSlow, match="are being served already"):
             await swarm.download(b, "a", digest)
-        assert len((await swarm.download(c, "a", digest)).archives) == 2
+        assert len((await swarm.download(c, "a", digest)).layers) == 2
 
 
 async def test_a_full_disk_is_noticed_before_the_transfer(swarm: Swarm) -> None:
     digest, _ = await swarm.published("a")
     state = swarm.base / "b/state"
     state.mkdir(parents=True)
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=5m", "tmpfs", str(state)], check=True)  # noqa: ASYNC221
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=3m", "tmpfs", str(state)], check=True)  # noqa: ASYNC221
     b = await swarm.needing("b", digest)
     with pytest.raises(ResourceExhausted, match="not enough space"):
         await b.ensure("web:1", digest, own=True)
@@ -389,11 +391,13 @@ async def test_a_worker_gets_an_image_only_for_a_task_or_an_administrator(swarm:
 
     assert (await manager.ensure("web:1")).id == digest
     async with permitted(lambda: swarm.channels.to(swarm.manager, "leader"), swarm.world.snapshot.nodes.get("w")):
-        assert await lines(worker.pull("web:1")) == ["Got web:1 from the swarm", digest]
+        *_, progress, result, image_id = await lines(worker.pull("web:1"))
+    assert re.fullmatch(r"(3\.\d+MiB) of \1, 3[.\d]*MiB transferred", progress)
+    assert (result, image_id) == ("Got web:1 from the swarm", digest)
     assert "docker.io/library/web:1" in (await worker.inspect(digest)).image.names
 
     removed = await swarm.needing("removed", digest)
-    assert len((await swarm.download(removed, "a", digest)).archives) == 2
+    assert len((await swarm.download(removed, "a", digest)).layers) == 2
     swarm.world.apply(Remove(kinds.NODE, "removed"))
     with pytest.raises(Unavailable, match="only nodes of this swarm"):
         await swarm.download(removed, "a", digest)

@@ -101,7 +101,7 @@ def test_tasks_start_without_their_registry_although_a_receiver_and_a_holder_die
     os.mkfifo(last)
     temporary = lab.host("w2").state_directory / "images-temporary"
     lab.swarmctl("node", "update", "--label-add", "web=1", "w2")
-    (first,) = eventually(lambda: list(temporary.glob("*/*")))
+    first, *_ = eventually(lambda: list(temporary.glob("*/*")))
     lab.kill_daemon("w2")
     lab.start_daemon("w2")
     eventually(lambda: not first.exists())

@@ -3,6 +3,9 @@
 `peers.Peers` is what the store uses. `acquisition` follows the leader's advice until the image is here, `tracker` calls the
 leader, `receiving` fetches from one peer, and `documents` checks what a digest names. `agent.services.image_peers` sends.
 
+A layer travels file by file: `sending` reads it, `earlier` finds the files that the receiver has, `assembly` verifies them
+all, and `tree` creates them.
+
 May import `storage` and `registry`, but not `build`.
 
 Peers do not send images of the default registry: its operator put it near the nodes, and decides there who may pull.

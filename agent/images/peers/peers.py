@@ -6,8 +6,9 @@ import asyncio
 import contextlib
 import os
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from swarm.errors import ManagerDemoted, PermissionDenied, SwarmError, Unavailable
@@ -21,6 +22,7 @@ from agent.host.disk import scratch
 from agent.images.messages import NoVariant
 from agent.images.peers.acquisition import Acquisition, RegistryOnly
 from agent.images.peers.documents import follow
+from agent.images.peers.progress import OnProgress, Progress
 from agent.images.peers.tracker import TrackerClient
 from agent.images.pulls import OnStall
 from agent.images.reference import Reference
@@ -51,6 +53,7 @@ class Peers:
         self.sources = Counter[str]()
         self._tracker: TrackerClient | None = None
         self._reports: set[asyncio.Task[None]] = set()
+        self._watchers: list[tuple[Reference, OnProgress]] = []
 
     @contextlib.asynccontextmanager
     async def in_swarm(self, manager: Callable[[], str]) -> AsyncIterator[None]:
@@ -93,6 +96,20 @@ class Peers:
             now = asyncio.get_running_loop().time
             source = await Acquisition(sources, wanted.digest, subject, on_stall, now, own=origin is None).run()
         self.sources[source] += 1
+
+    @contextlib.contextmanager
+    def watching(self, wanted: Reference, on_progress: OnProgress) -> Iterator[None]:
+        """Passes on the progress of the image's transfer, whoever has started it."""
+        self._watchers.append((wanted, on_progress))
+        try:
+            yield
+        finally:
+            self._watchers.remove((wanted, on_progress))
+
+    def emit_progress(self, wanted: Reference, text: str) -> None:
+        for watched, on_progress in self._watchers:
+            if watched.pullable == wanted.pullable:
+                on_progress(text)
 
     def report(self, request: LocateImageRequest) -> None:
         """Tells the leader in the background, so that no task waits for it."""
@@ -152,7 +169,7 @@ class _Sources:
         assert self._download is not None
         *documents, config = self._documents
         # A killed buildah would leave layers behind that belong to no image.
-        await carried_through(add_image(self._storage, config, self._download.archives, [self._wanted], documents))
+        await carried_through(add_image(self._storage, config, self._download.layers, [self._wanted], documents))
 
     async def _begin_download(self) -> Download:
         from agent.images.peers.receiving import Download  # loads zstd
@@ -163,4 +180,8 @@ class _Sources:
         directory = await self._stack.enter_async_context(scratch(self._storage.buildah.temporary))
         own = self._own or OwnImage()
         known = (own.index,) if own.index else ()
-        return Download(self._wanted.digest, directory, layers.sizes_by_digest, known=known, size_bytes=own.size_bytes)
+        progress = Progress(partial(self._peers.emit_progress, self._wanted), asyncio.get_running_loop().time)
+        digest, repository = self._wanted.digest, self._wanted.name
+        return Download(
+            digest, directory, layers, repository, known=known, size_bytes=own.size_bytes, progress=progress
+        )

@@ -1,17 +1,23 @@
 """Fetches an image from a peer: its documents, then the layers that this node lacks. Nothing that the peer says is trusted.
 
-The archives wait in a temporary directory until all are complete and match their digests. Only then does the store change.
+A layer comes file by file (`assembly`). It comes as a whole archive if that fails, if the peer is of an earlier release, or if
+the store has no overlays.
+
+The layers wait in a temporary directory until all are complete and match their digests. Only then does the store change.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Collection, Mapping
+from contextlib import closing
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import grpc
 from swarm.errors import Busy, ResourceExhausted, Unavailable, from_rpc
@@ -20,9 +26,18 @@ from swarm.rpc.frames import decompressed
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse
 from swarm.v1.image_peers_pb2_grpc import ImagePeersStub
 
-from agent.host.disk import check_room, disk_error
+from agent.host.disk import check_room, disk_error, remove_tree
 from agent.images.peers.acquisition import TooSlow
+from agent.images.peers.assembly import Assembly, Mismatch
 from agent.images.peers.documents import Chain, follow
+from agent.images.peers.earlier import EarlierFiles, replaced_layers
+from agent.images.peers.progress import Progress
+from agent.images.storage.layers import Layers
+from agent.images.storage.placing import UnpackedLayer
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 # No document states the size of an uncompressed layer. A peer that announces much more than is usual is probably lying.
 USUAL_EXPANSION = 20  # of the size in the registry
@@ -43,22 +58,33 @@ PATIENT = Limits(silence=60.0, rate=16 << 10)
 class Download:
     """The download of one image into `directory`. Complete layers stay there if a peer fails, and the next peer skips them.
 
-    `stored` returns the diff ids of the layers in the store."""
+    `store` is this node's. Its last image of the `repository` supplies the files that have not changed."""
 
     digest: str
     directory: Path
-    stored: Callable[[], Mapping[str, int]]
+    store: Layers
+    repository: str = ""
     usual: Limits = USUAL
     machine: str = field(default_factory=lambda: os.uname().machine)
     known: tuple[bytes, ...] = ()  # documents from the leader
     size_bytes: int = 0  # of all layers, if the leader knows it
-    archives: dict[str, Path] = field(default_factory=dict)
+    progress: Progress = field(default_factory=lambda: Progress(lambda _: None, time.monotonic))
+    layers: dict[str, Path | UnpackedLayer] = field(default_factory=dict)
 
     async def run(self, channel: grpc.aio.Channel, *, patient: bool) -> Chain:
-        """Returns the image's documents when `archives` is complete. Raises TooSlow and other SwarmErrors."""
+        """Returns the image's documents when `layers` is complete. Raises TooSlow and other SwarmErrors."""
+        whole: set[str] = set()
+        while True:
+            try:
+                return await self._call(channel, patient, whole)
+            except Mismatch as error:
+                log.info("asking for the whole layer %s: %s", error.diff_id[7:19], error)
+                whole.add(error.diff_id)
+
+    async def _call(self, channel: grpc.aio.Channel, patient: bool, whole: Collection[str]) -> Chain:
         call: Any = ImagePeersStub(channel).Fetch()
         try:
-            return await self._converse(call, patient)
+            return await self._converse(call, patient, whole)
         except TimeoutError:
             raise TooSlow("it is too slow") from None
         except asyncio.InvalidStateError:  # a write to a call that has ended
@@ -71,7 +97,7 @@ class Download:
         finally:
             call.cancel()
 
-    async def _converse(self, call: Any, patient: bool) -> Chain:
+    async def _converse(self, call: Any, patient: bool, whole: Collection[str]) -> Chain:
         limits = PATIENT if patient else self.usual
         async with asyncio.timeout(limits.silence):
             wanted = follow(self.digest, self.known, self.machine).missing
@@ -80,41 +106,98 @@ class Download:
             chain = follow(self.digest, [*self.known, *offer.documents], self.machine)
             if chain.missing:
                 raise Unavailable("its documents do not match the digest")
-            present = {*self.stored(), *self.archives}
+            present = {*self.store.sizes_by_digest(), *self.layers}
             sizes = {layer: offer.layer_sizes.get(layer, -1) for layer in chain.layers if layer not in present}
-            self._check_sizes(sizes, chain, patient)
-            await _write(call, FetchImageRequest(layers=sizes))
-        now = asyncio.get_running_loop().time
-        deadline = now() + limits.silence
+            can_unpack = offer.offers_files and self.store.driver == "overlay"
+            by_files = [layer for layer in sizes if can_unpack and layer not in whole]
+            self._check_sizes(sizes, by_files, chain, patient)
+            await _write(call, FetchImageRequest(layers=sizes, by_files=by_files))
+        self.progress.done, self.progress.total = 0, sum(sizes.values())
+        stream = _Stream(call, limits, self.progress)
+        replaced = replaced_layers(self.store, self.repository, chain.layers) if by_files else []
+        earlier = await stream.work(EarlierFiles, self.store, replaced)
         for layer, size in sizes.items():
-            archive = _Archive(self.directory / layer.removeprefix("sha256:"), size)
+            directory = self.directory / layer.removeprefix("sha256:")
             try:
-                while archive.missing:
-                    async with asyncio.timeout_at(min(deadline, now() + limits.silence)):
-                        response = await _read(call)
-                    began = now()  # the time of this node's disk does not count
-                    written = await carried_through(asyncio.to_thread(archive.add, response.piece))
-                    deadline += written / limits.rate + now() - began
-                if f"sha256:{archive.checksum.hexdigest()}" != layer:
-                    raise Unavailable(f"its layer {layer[7:19]} does not match the digest")
-                self.archives[layer] = archive.path
+                directory.mkdir()
+            except OSError as error:
+                raise disk_error(error, self.directory) from error
+            try:
+                if layer in by_files:
+                    self.layers[layer] = await _receive_files(stream, Assembly(layer, size, directory, earlier), size)
+                else:
+                    self.layers[layer] = await _receive_archive(stream, _Archive(directory / "layer.tar", size), layer)
             finally:
-                if layer not in self.archives:
-                    await carried_through(asyncio.to_thread(archive.path.unlink, missing_ok=True))
+                if layer not in self.layers:
+                    await carried_through(remove_tree(directory))
         return chain
 
-    def _check_sizes(self, sizes: Mapping[str, int], chain: Chain, patient: bool) -> None:
+    def _check_sizes(self, sizes: Mapping[str, int], by_files: Collection[str], chain: Chain, patient: bool) -> None:
         total = sum(sizes.values())
         if any(size <= 0 for size in sizes.values()):
             raise Unavailable("it lacks a layer")
         if not patient and total > (self.size_bytes or USUAL_EXPANSION * chain.registry_bytes) + SIZE_ALLOWANCE:
             raise TooSlow(f"it announces {total >> 20} MiB, which is implausible")
         try:
-            check_room(self.directory, 2 * total)  # the archives and their unpacked files
+            archives = sum(size for layer, size in sizes.items() if layer not in by_files)
+            check_room(self.directory, total + archives)
         except ResourceExhausted as error:
             if self.size_bytes and total > self.size_bytes:
                 raise Unavailable(f"it announces {total >> 20} MiB, which is more than the image has") from error
             raise
+
+
+class _Stream:
+    """The part of a call that carries layers. Raises TimeoutError if the peer is slower than the limits."""
+
+    def __init__(self, call: Any, limits: Limits, progress: Progress) -> None:
+        self._call, self._limits, self._progress = call, limits, progress
+        self._now = asyncio.get_running_loop().time
+        self._deadline = self._now() + limits.silence
+
+    async def read(self) -> FetchImageResponse:
+        async with asyncio.timeout_at(min(self._deadline, self._now() + self._limits.silence)):
+            response = await _read(self._call)
+        self._progress.transferred += len(response.piece) + len(response.batch)
+        return response
+
+    async def write(self, request: FetchImageRequest) -> None:
+        async with asyncio.timeout(self._limits.silence):
+            await _write(self._call, request)
+
+    async def work(self, function: Callable[..., T], *arguments: object) -> T:
+        """Runs a function that blocks. The time of this node's disk does not count against the peer."""
+        began = self._now()
+        result = await carried_through(asyncio.to_thread(function, *arguments))
+        self._deadline += self._now() - began
+        return result
+
+    def advance(self, size: int) -> None:
+        """Counts bytes of a layer that are now here."""
+        self._deadline += size / self._limits.rate
+        self._progress.advance(size)
+
+
+async def _receive_files(stream: _Stream, assembly: Assembly, size: int) -> UnpackedLayer:
+    with closing(assembly):
+        needs_piece = False
+        while (before := assembly.position) < size:
+            response = await stream.read()
+            if needs_piece:
+                needs_piece = await stream.work(assembly.advance, response.piece)
+            else:
+                await stream.write(FetchImageRequest(lacking=await stream.work(assembly.choose, response.batch)))
+                needs_piece = await stream.work(assembly.advance)
+            stream.advance(assembly.position - before)
+        return await stream.work(assembly.finish)
+
+
+async def _receive_archive(stream: _Stream, archive: _Archive, diff_id: str) -> Path:
+    while archive.missing:
+        stream.advance(await stream.work(archive.add, (await stream.read()).piece))
+    if f"sha256:{archive.checksum.hexdigest()}" != diff_id:
+        raise Unavailable(f"its layer {diff_id[7:19]} does not match the digest")
+    return archive.path
 
 
 class _Archive:

@@ -17,11 +17,11 @@ import json
 import os
 import stat
 import zlib
-from collections.abc import AsyncGenerator, Callable, Generator, Iterator
-from contextlib import closing, suppress
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from swarm.errors import InternalError, NotFound
 from swarm.images.documents import digest_of
@@ -32,12 +32,17 @@ from agent.images.storage import pins
 from agent.images.storage.layers import Layers, Record
 from agent.images.storage.tar_split import FILE_ENTRY
 
+T = TypeVar("T")
+E = TypeVar("E")
+
 PIECE_BYTES = 1 << 20
+READ_ERRORS = (OSError, EOFError, ValueError, KeyError, zlib.error)
 
 
 class Member(NamedTuple):
     name: bytes
     size: int
+    crc: int = 0
 
 
 def configuration(layers: Layers, image_id: str) -> bytes:
@@ -64,51 +69,90 @@ def read_layer(layers: Layers, diff_id: str) -> Generator[bytes, None, None]:
 
     Raises NotFound. Raises InternalError instead of the last piece if the layer's files are damaged.
     """
+    checksum, last = sha256(), b""
+    with reading(layers, diff_id) as layer:
+        for piece in in_pieces(parts(layers.tar_split(layer), layers.own_files(layer))):
+            if last:
+                yield last
+            checksum.update(last := piece)
+        if f"sha256:{checksum.hexdigest()}" != diff_id:
+            raise ValueError("its files have changed")
+    yield last
+
+
+@contextmanager
+def reading(layers: Layers, diff_id: str) -> Iterator[str]:
+    """Yields the layer's id, or raises NotFound. Turns READ_ERRORS into InternalError."""
     layer = layers.with_diff_id(diff_id)
     if not layer:
         raise NotFound(f"the layer {diff_id[7:19]} is not on this node")
-    damaged = f"the layer {diff_id[7:19]} is damaged on this node; remove its image and get it again"
-    checksum, waiting = sha256(), bytearray()
     try:
-        for part in parts(layers.tar_split(layer), layers.own_files(layer)):
-            checksum.update(part)
-            waiting += part
-            while len(waiting) > PIECE_BYTES:
-                yield bytes(waiting[:PIECE_BYTES])
-                del waiting[:PIECE_BYTES]
-    except (OSError, EOFError, ValueError, KeyError, zlib.error) as error:
+        yield layer
+    except READ_ERRORS as error:
+        damaged = f"the layer {diff_id[7:19]} is damaged on this node; remove its image and get it again"
         raise InternalError(f"{damaged}: {error}") from error
-    if f"sha256:{checksum.hexdigest()}" != diff_id:
-        raise InternalError(f"{damaged}: its files have changed")
-    yield bytes(waiting)
 
 
-async def stream_layer(
-    layers: Layers, diff_id: str, encode: Callable[[bytes], bytes] = bytes
-) -> AsyncGenerator[bytes, None]:
-    """Like `read_layer`, on threads. `encode` changes each piece there, for example to compress it."""
-    with closing(read_layer(layers, diff_id)) as pieces:
-        encoded = map(encode, pieces)
-        while (piece := await carried_through(asyncio.to_thread(next, encoded, None))) is not None:
-            yield piece
+def in_pieces(data: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the same bytes in pieces of PIECE_BYTES, and then the rest."""
+    waiting = bytearray()
+    for part in data:
+        waiting += part
+        while len(waiting) > PIECE_BYTES:
+            yield bytes(memoryview(waiting)[:PIECE_BYTES])
+            del waiting[:PIECE_BYTES]
+    if waiting:
+        yield bytes(waiting)
+
+
+def stream_layer(layers: Layers, diff_id: str, encode: Callable[[bytes], bytes] = bytes) -> AsyncGenerator[bytes, None]:
+    """Like `read_layer`, `on_threads`."""
+    return on_threads(read_layer(layers, diff_id), encode)
+
+
+async def on_threads(items: Generator[T, None, None], encode: Callable[[T], E]) -> AsyncGenerator[E, None]:
+    """Runs a generator that blocks. `encode` changes each item on the same thread, for example to compress it."""
+    with closing(items):
+        encoded = map(encode, items)
+        while (item := await carried_through(asyncio.to_thread(lambda: next(encoded, None)))) is not None:
+            yield item
 
 
 def entries(tar_split: Path) -> Iterator[bytes | Member]:
     """Yields the raw bytes of an archive, and its members in place of their contents."""
-    with gzip.open(tar_split) as lines:
+    with gzip.open(tar_split, "rt", encoding="utf-8") as lines:
         for entry in map(json.loads, lines):
             if entry["type"] != FILE_ENTRY:
                 yield base64.b64decode(entry["payload"] or "")
             else:
                 name = base64.b64decode(entry["name_raw"]) if "name_raw" in entry else entry.get("name", "").encode()
-                yield Member(name, entry.get("size", 0))
+                yield Member(name, entry.get("size", 0), int.from_bytes(base64.b64decode(entry.get("payload") or "")))
+
+
+def headers(tar_split: Path) -> Iterator[tuple[bytes, Member]]:
+    """Yields each member with the raw bytes before it. The end of the archive comes with empty members."""
+    raw = b""
+    for entry in entries(tar_split):
+        if isinstance(entry, Member):
+            yield raw, entry
+            raw = b""
+        elif len(raw := raw + entry) > PIECE_BYTES:
+            yield raw, Member(b"", 0)
+            raw = b""
+    if raw:
+        yield raw, Member(b"", 0)
 
 
 def parts(tar_split: Path, files: Path) -> Iterator[bytes]:
     """Yields the archive without checking it."""
+    return filled(entries(tar_split), files)
+
+
+def filled(listed: Iterable[bytes | Member], files: Path) -> Iterator[bytes]:
+    """Replaces members by their contents."""
     root = os.open(files, os.O_PATH | os.O_DIRECTORY)
     try:
-        for entry in entries(tar_split):
+        for entry in listed:
             if isinstance(entry, bytes):
                 yield entry
             elif entry.size:

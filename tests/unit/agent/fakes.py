@@ -186,6 +186,7 @@ class FakeImages:
         self.named: dict[str, float] = {}
         self.stored: set[str] = set()  # ids, for `keep`
         self.kept: tuple[set[str], set[str]] = set(), set()  # used, published
+        self.progress = ""
         self.calls: list[str] = []
 
     async def ensure(
@@ -196,10 +197,13 @@ class FakeImages:
         on_stall: Callable[[str], None] = lambda _: None,
         *,
         own: bool = False,
+        on_progress: Callable[[str], None] = lambda _: None,
     ) -> Image:
         self.calls.append(f"ensure {reference} {digest}".strip())
         for trouble in self.troubles:
             on_stall(trouble)
+        if self.progress:
+            on_progress(self.progress)
         if self.pulling is not None:
             await self.pulling.wait()
         if self.error is not None:

@@ -71,6 +71,14 @@ async def test_the_trouble_of_a_pull_shows_while_it_is_waited_for_and_not_afterw
     assert (await host.sink.until("t1", RUNNING)).error == ""
 
 
+async def test_a_task_shows_the_progress_of_its_image(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    host.images.progress, host.images.pulling = "1MiB of 2MiB", asyncio.Event()
+    tasks.apply(world(make_task()))
+    await settle()
+    assert host.sink.last("t1").message.endswith(": 1MiB of 2MiB") and not host.sink.last("t1").error
+
+
 async def test_a_task_runs(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     tasks.apply(world(make_task()))

@@ -1,0 +1,174 @@
+"""Unpacks a layer while it arrives file by file, and takes the files that this node has from its store.
+
+The peer sends the entries of the layer's archive in batches, and after each batch the contents that `choose` asks for. All
+bytes of the archive pass through SHA-256 in their order, those of stored files too. The digest does not cover where the peer
+cuts the archive into entries, so each entry must also be exactly one member.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import tarfile
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack, contextmanager
+from hashlib import sha256
+from pathlib import Path
+from typing import IO
+
+from google.protobuf.message import DecodeError
+from swarm.errors import InvalidArgument, is_disk_full
+from swarm.rpc.frames import PIECE_BYTES, decompressed
+from swarm.v1.image_peers_pb2 import LayerEntries, LayerEntry
+
+from agent.host.disk import check_room, disk_error
+from agent.images.peers.earlier import EarlierFiles, StoredFile
+from agent.images.peers.tree import Tree, name_of, parse
+from agent.images.storage import tar_split
+from agent.images.storage.placing import UnpackedLayer
+
+# Containers see that a shared file has several hard links, and cron, logrotate, gzip and xz refuse it then.
+# So their usual files are copied, and so are all files of a small layer.
+MIN_SHARING_BYTES = 16 << 20
+_NEVER_SHARED = re.compile(rb"(^|/)(etc|var/(spool|log))/|crontab|\.(gz|tgz|xz|bz2)$")
+
+_Steps = Generator[None, None, None]  # pauses if it needs the next piece
+
+
+class Mismatch(Exception):
+    """The layer cannot be put together from files. Its whole archive may still work."""
+
+    def __init__(self, diff_id: str, reason: str) -> None:
+        super().__init__(reason)
+        self.diff_id = diff_id
+
+
+class Assembly:
+    """One layer, in the empty `directory`. Call `close` at the end.
+
+    The methods block, and raise Mismatch and ResourceExhausted."""
+
+    def __init__(self, diff_id: str, size: int, directory: Path, earlier: EarlierFiles) -> None:
+        self.position = 0  # in the archive
+        self._diff_id, self._directory, self._earlier = diff_id, directory, earlier
+        self._layer = UnpackedLayer(directory / "files", directory / "tar-split.gz", size)
+        self._checksum, self._has_ended = sha256(), False
+        self._piece = memoryview(b"")
+        self._steps = self._unpack(LayerEntries())
+        self._stack = ExitStack()
+        with self._errors():
+            self._tree = Tree(self._layer.files)
+            self._split = self._stack.enter_context(tar_split.writing(self._layer.tar_split))
+
+    def choose(self, frame: bytes) -> list[int]:
+        """Takes the next batch. Returns the positions of the entries whose contents the peer must send."""
+        with self._errors():
+            batch = LayerEntries.FromString(decompressed(frame))
+            if (
+                not 0
+                < sum(len(entry.header) + entry.size for entry in batch.entries)
+                <= self._layer.size - self.position
+            ):
+                raise ValueError("the entries do not add up to the layer's size")
+        self._steps = self._unpack(batch)
+        return [at for at, entry in enumerate(batch.entries) if entry.size and not self._earlier.with_content(entry)]
+
+    def advance(self, frame: bytes | None = None) -> bool:
+        """Unpacks the batch as far as possible: first without a frame, then with each piece. Returns whether it needs more."""
+        with self._errors():
+            check_room(self._directory)
+            self._piece = memoryview(b"" if frame is None else decompressed(frame))
+            if frame is not None and not self._piece:
+                raise ValueError("a piece is empty")
+            for _ in self._steps:
+                return True
+            if self._piece:
+                raise ValueError("there is more content than the entries need")
+            return False
+
+    def finish(self) -> UnpackedLayer:
+        with self._errors():
+            if f"sha256:{self._checksum.hexdigest()}" != self._diff_id:
+                raise ValueError("the files do not match the digest")
+            self._tree.finish()
+            self._stack.close()
+        return self._layer
+
+    def close(self) -> None:
+        with self._errors(), self._stack:
+            self._earlier.close()
+            self._steps.close()
+
+    def _unpack(self, batch: LayerEntries) -> _Steps:
+        for entry in batch.entries:
+            padding = 0 if self._has_ended else -self.position % tarfile.BLOCKSIZE
+            header = entry.header[padding:]
+            self._hash(entry.header)
+            self._split.raw(entry.header)
+            if not entry.size and not any(header):
+                self._has_ended = True
+            elif self._has_ended or self.position % tarfile.BLOCKSIZE:
+                raise ValueError("an entry is out of place")
+            else:
+                name = yield from self._member(entry, header)
+                self._split.member(name, entry.size, entry.crc)
+
+    def _member(self, entry: LayerEntry, header: bytes) -> Generator[None, None, bytes]:
+        """Returns its name."""
+        stored = self._earlier.with_content(entry)
+        if stored and (same := self._earlier.identical(entry)) and self._may_share(same):
+            place = self._earlier.locate(same)
+            self._tree.share(same.name, *place)
+            self._read(*place, same.size)
+            return same.name
+        member = parse(header, entry.size)
+        if not entry.size:
+            self._tree.add(member)
+        else:
+            with self._tree.file(member) as file:
+                if stored:
+                    self._read(*self._earlier.locate(stored), stored.size, copy=file)
+                else:
+                    yield from self._receive(entry, file)
+        return name_of(member)
+
+    def _may_share(self, file: StoredFile) -> bool:
+        return self._layer.size >= MIN_SHARING_BYTES and not _NEVER_SHARED.search(file.name)
+
+    def _read(self, directory: int, name: bytes, size: int, copy: IO[bytes] | None = None) -> None:
+        descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NOATIME, dir_fd=directory)
+        try:
+            while size:
+                if not (data := os.read(descriptor, min(size, PIECE_BYTES))):
+                    raise ValueError(f"the stored file {name!r} is too short")
+                size -= len(data)
+                self._hash(data)
+                if copy is not None:
+                    copy.write(data)
+        finally:
+            os.close(descriptor)
+
+    def _receive(self, entry: LayerEntry, file: IO[bytes]) -> _Steps:
+        missing, crc = entry.size, 0
+        while missing:
+            if not self._piece:
+                yield
+            data, self._piece = bytes(self._piece[:missing]), self._piece[missing:]
+            missing, crc = missing - len(data), tar_split.crc64(data, crc)
+            self._hash(data)
+            file.write(data)
+        if crc != entry.crc:  # buildah would refuse to push the layer
+            raise ValueError("a file does not match its checksum")
+
+    def _hash(self, data: bytes) -> None:
+        self._checksum.update(data)
+        self.position += len(data)
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, ValueError, ArithmeticError, DecodeError, InvalidArgument) as error:
+            if is_disk_full(error):
+                raise disk_error(error, self._directory) from error
+            raise Mismatch(self._diff_id, str(error)[:300]) from error

@@ -1,0 +1,101 @@
+"""Finds the files of a new image in the version of it that this node already stores.
+
+A match is only a guess, from sizes and the checksums in tar-split. The digest of the new layer decides.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import tarfile
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from hashlib import blake2b
+from typing import NamedTuple
+
+from swarm.v1.image_peers_pb2 import LayerEntry
+
+from agent.host.mount_calls import open_in_root
+from agent.images.storage import layer_archives
+from agent.images.storage.layers import Layers, chain
+
+MAX_FILES = 250_000  # each takes about 400 bytes of memory during the transfer
+
+
+class StoredFile(NamedTuple):
+    layer: str
+    name: bytes
+    size: int
+
+
+def replaced_layers(layers: Layers, repository: str, diff_ids: Collection[str]) -> list[str]:
+    """The layers of the repository's last used image that the new image, with these `diff_ids`, does not have.
+
+    Other repositories do not count, because a peer learns which of its files this node has."""
+    prefixes = (f"{repository}:", f"{repository}@")
+    versions = [record for record in layers.records() if any(name.startswith(prefixes) for name in record.names)]
+    if not versions:
+        return []
+    replaced = {layer.id for layer in layers.complete() if layer.diff_id not in diff_ids}
+    return [layer for layer in chain(max(versions, key=layers.last_used).layer, layers.sizes()) if layer in replaced]
+
+
+class EarlierFiles:
+    """The non-empty files of some stored layers. The constructor and `locate` block. Call `close` at the end."""
+
+    def __init__(self, layers: Layers, ids: Sequence[str]) -> None:
+        self._layers = layers
+        self._by_entry: dict[bytes, StoredFile] = {}
+        self._by_content: dict[int, StoredFile] = {}
+        self._opened: dict[tuple[str, bytes], int] = {}  # the last directory; files mostly follow their neighbours
+        for layer in ids:
+            with suppress(*layer_archives.READ_ERRORS):
+                self._index(layer)
+
+    def identical(self, entry: LayerEntry) -> StoredFile | None:
+        """A file with the same name, attributes and content."""
+        return _of_size(self._by_entry.get(_key(entry.header, entry.crc)), entry.size)
+
+    def with_content(self, entry: LayerEntry) -> StoredFile | None:
+        return _of_size(self._by_content.get(entry.crc), entry.size)
+
+    def locate(self, file: StoredFile) -> tuple[int, bytes]:
+        """Returns a directory inside the file's layer, open until the next call, and the name of a regular file in it.
+
+        Raises OSError and ValueError."""
+        parent, _, name = file.name.rpartition(b"/")
+        if (file.layer, parent) not in self._opened:
+            self.close()
+            root = os.open(self._layers.own_files(file.layer), os.O_PATH | os.O_DIRECTORY)
+            try:
+                self._opened[file.layer, parent] = open_in_root(root, parent or b".", os.O_PATH | os.O_DIRECTORY)
+            finally:
+                os.close(root)
+        directory = self._opened[file.layer, parent]
+        status = os.lstat(name, dir_fd=directory)
+        if not stat.S_ISREG(status.st_mode) or status.st_size != file.size:
+            raise ValueError(f"the stored file {file.name!r} has changed")
+        return directory, name
+
+    def close(self) -> None:
+        while self._opened:
+            os.close(self._opened.popitem()[1])
+
+    def _index(self, layer: str) -> None:
+        found = {}  # by name, because a later entry of an archive replaces an earlier one
+        for header, member in layer_archives.headers(self._layers.tar_split(layer)):
+            found[member.name] = _key(header, member.crc), member
+            if len(found) + len(self._by_entry) > MAX_FILES:
+                return
+        for key, member in found.values():
+            if member.size:
+                self._by_entry[key] = self._by_content[member.crc] = StoredFile(layer, member.name, member.size)
+
+
+def _key(header: bytes, crc: int) -> bytes:
+    """Leaves out the padding of the file before the header."""
+    return blake2b(header[len(header) % tarfile.BLOCKSIZE :] + crc.to_bytes(8), digest_size=16).digest()
+
+
+def _of_size(file: StoredFile | None, size: int) -> StoredFile | None:
+    return file if file is not None and file.size == size else None

@@ -1,0 +1,46 @@
+"""Tells those who wait for an image how far its transfer is."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from typing import Any
+
+from swarm.rpc.cancellation import cancelled
+from swarm.specs.wording import memory
+
+# The managers store each update of each waiting task, so updates get rarer during a long transfer.
+MIN_INTERVAL = 2.0  # seconds
+INTERVAL_SHARE = 0.1  # of the time so far
+
+OnProgress = Callable[[str], None]
+
+
+class Progress:
+    """`done` and `total` are bytes of the missing layers. `transferred` counts those that crossed the network."""
+
+    def __init__(self, emit: OnProgress, now: Callable[[], float]) -> None:
+        self.done = self.total = self.transferred = 0
+        self._emit, self._now = emit, now
+        self._began = self._emitted = now()
+
+    def advance(self, size: int) -> None:
+        self.done += size
+        now = self._now()
+        if self.done == self.total or now - self._emitted >= max(MIN_INTERVAL, INTERVAL_SHARE * (now - self._began)):
+            self._emitted = now
+            done, total, transferred = map(memory, (self.done, self.total, self.transferred))
+            self._emit(f"{done} of {total}, {transferred} transferred")
+
+
+async def progress_lines(work: Callable[[OnProgress], Coroutine[Any, Any, None]]) -> AsyncGenerator[str, None]:
+    """Runs `work`, and yields its progress."""
+    lines = asyncio.Queue[str]()
+    task = asyncio.create_task(work(lines.put_nowait))
+    task.add_done_callback(lambda _: lines.put_nowait(""))
+    try:
+        while line := await lines.get():
+            yield line
+        task.result()
+    finally:
+        await cancelled(task)
