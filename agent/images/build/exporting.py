@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import aclosing
 
+from swarm.host import durable
+from swarm.rpc.cancellation import first_failure
 from swarm.v1.builds_pb2 import BuildOutput, BuildResult
 
 from agent.images.build.cache import BuildCache
 from agent.images.build.configuration import Layer, image_config
 from agent.images.build.graph import Plan
-from agent.images.build.layers import Packer
+from agent.images.build.layers import pack_layer
 from agent.images.build.progress import Progress
 from agent.images.build.snapshots import Snapshot, Workspace
 from agent.images.reference import Reference
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import add_image
 from agent.images.storage.rootfs import archive_of
+
+_EARLY_SYNC_DELAY = 0.3  # seconds
 
 
 async def export_image(
@@ -26,7 +31,6 @@ async def export_image(
     *,
     storage: Storage,
     cache: BuildCache,
-    packer: Packer,
     workspace: Workspace,
     progress: Progress,
 ) -> BuildResult:
@@ -39,7 +43,12 @@ async def export_image(
             new = []
             for parent, entry in steps[max(0, stored - len(below)) :]:
                 scratch, whole = workspace.new_directory(), not workspace.is_layered
-                digest, layer = await packer.pack(entry.files, parent.directories, scratch, whole=whole)
+                async with first_failure() as group:
+                    packing = group.create_task(pack_layer(entry.files, parent.directories, scratch, whole=whole))
+                    await asyncio.wait({packing}, timeout=_EARLY_SYNC_DELAY)
+                    if not packing.done():  # the disk can write a large layer meanwhile
+                        await durable.sync_trees(entry.files)
+                digest, layer = packing.result()
                 cache.set_layer(entry, digest, None if whole else layer.size)
                 new.append(layer)
             added = [Layer(entry.layer, entry.created_at) for _, entry in steps]

@@ -10,17 +10,18 @@ import hashlib
 import os
 import stat
 import tarfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from agent.images.build.files.threads import Checkpoint, in_thread
 from agent.images.build.files.writing import CAPABILITIES
+from agent.images.build.tar_headers import encoded
 from agent.images.changes import ChangeKind
 from agent.images.differences import compare
 from agent.images.storage import tar_split
 from agent.images.storage.placing import UnpackedLayer
 
-REMEMBERED_PIECES = 200_000  # about 100 bytes each
 _PIECE = 1 << 20
 _WHITEOUT = ".wh."  # before the name of a deleted file in a layer
 _OPAQUE = ".wh..wh..opq"  # in a directory that replaces the one below it
@@ -35,49 +36,50 @@ _TYPES = {
 }
 
 
-class Packer:
-    """Remembers the CRCs of contents for all builds, because they take ten times as long as Python's own keyed hash."""
+async def pack_layer(files: Path, below: Sequence[Path], scratch: Path, *, whole: bool) -> tuple[str, UnpackedLayer]:
+    """Returns the digest and the layer. Writes into the empty directory `scratch`. Raises OSError.
 
-    def __init__(self) -> None:
-        self._crcs: dict[int, int] = {}
+    `files` is the upper directory of an overlay on `below`. With `whole` it is a whole tree, and `below` is the tree before.
+    """
 
-    async def pack(
-        self, files: Path, below: Sequence[Path], scratch: Path, *, whole: bool
-    ) -> tuple[str, UnpackedLayer]:
-        """Returns the digest and the layer. Writes into the empty directory `scratch`. Raises OSError.
+    def work(checkpoint: Checkpoint) -> tuple[str, UnpackedLayer]:
+        names = sorted(_of_trees(files, below) if whole and below else _of_overlay(files, below))
+        described = scratch / "tar-split.gz"
+        with tar_split.writing(described) as split, ThreadPoolExecutor(1, "build-digest") as thread:
+            archive = _Archive(str(files), split, _Digest(thread), checkpoint)
+            for name in (name for name, is_whiteout in names if not is_whiteout):
+                archive.add(name)
+            for name in (name for name, is_whiteout in names if is_whiteout):
+                archive.add_whiteout(name)
+            digest = archive.finish()
+        return digest, UnpackedLayer(files, described, archive.size, archive.is_exact and not whole, is_lent=True)
 
-        `files` is the upper directory of an overlay on `below`. With `whole` it is a whole tree, and `below` the one before.
-        """
+    return await in_thread(work)
 
-        def work(checkpoint: Checkpoint) -> tuple[str, UnpackedLayer]:
-            names = sorted(_of_trees(files, below) if whole and below else _of_overlay(files, below))
-            described = scratch / "tar-split.gz"
-            with tar_split.writing(described) as split:
-                archive = _Archive(str(files), split, self._crc, checkpoint)
-                for name in (name for name, is_whiteout in names if not is_whiteout):
-                    archive.add(name)
-                for name in (name for name, is_whiteout in names if is_whiteout):
-                    archive.add_whiteout(name)
-                digest = archive.finish()
-            return digest, UnpackedLayer(files, described, archive.size, archive.is_exact and not whole, is_lent=True)
 
-        return await in_thread(work)
+class _Digest:
+    """SHA-256 on another thread, because it can take as long as all the rest."""
 
-    def _crc(self, piece: bytes, before: int) -> int:
-        key = hash(piece) ^ before
-        if (crc := self._crcs.get(key)) is None:
-            if len(self._crcs) >= REMEMBERED_PIECES:
-                self._crcs.clear()
-            crc = self._crcs[key] = tar_split.crc64(piece, before)
-        return crc
+    def __init__(self, thread: ThreadPoolExecutor) -> None:
+        self._thread = thread
+        self._sum, self._waiting = hashlib.sha256(), bytearray()
+        self._running = thread.submit(self._sum.update, b"")
+
+    def update(self, data: bytes) -> None:
+        self._waiting += data
+        if len(self._waiting) >= _PIECE:
+            self._running.result()
+            self._running, self._waiting = self._thread.submit(self._sum.update, self._waiting), bytearray()
+
+    def finish(self) -> str:
+        self._running.result()
+        self._sum.update(self._waiting)
+        return f"sha256:{self._sum.hexdigest()}"
 
 
 class _Archive:
-    def __init__(
-        self, root: str, split: tar_split.TarSplit, crc: Callable[[bytes, int], int], checkpoint: Checkpoint
-    ) -> None:
-        self._root, self._split, self._crc, self._checkpoint = root, split, crc, checkpoint
-        self._digest = hashlib.sha256()
+    def __init__(self, root: str, split: tar_split.TarSplit, digest: _Digest, checkpoint: Checkpoint) -> None:
+        self._root, self._split, self._digest, self._checkpoint = root, split, digest, checkpoint
         self._first_names: dict[int, str] = {}  # of files with hard links, by inode
         self.size = 0
         self.is_exact = True  # False if the files have something that a layer cannot hold
@@ -99,7 +101,7 @@ class _Archive:
     def finish(self) -> str:
         """Returns the digest."""
         self._add_blocks(bytes(2 * tarfile.BLOCKSIZE))
-        return f"sha256:{self._digest.hexdigest()}"
+        return self._digest.finish()
 
     def _header(self, name: str, path: str, status: os.stat_result) -> tarfile.TarInfo:
         header = tarfile.TarInfo(name)
@@ -124,7 +126,7 @@ class _Archive:
         return header
 
     def _add_member(self, header: tarfile.TarInfo) -> None:
-        self._add_blocks(header.tobuf(tarfile.PAX_FORMAT, "utf-8"))
+        self._add_blocks(encoded(header))
         crc = self._add_content(f"{self._root}/{header.name}", header.size) if header.size else 0
         self._split.member(os.fsencode(header.name), header.size, crc)
 
@@ -141,7 +143,7 @@ class _Archive:
             while left and (piece := os.read(file, min(left, _PIECE))):
                 self._checkpoint()
                 self._digest.update(piece)
-                crc = self._crc(piece, crc)
+                crc = tar_split.crc64(piece, crc)
                 self.size += len(piece)
                 left -= len(piece)
         finally:

@@ -23,7 +23,6 @@ from agent.images.build.execution import Execution, SourceDigests
 from agent.images.build.exporting import export_files, export_image
 from agent.images.build.files import dockerfiles, ignoring
 from agent.images.build.keys import digest_of, steps_of
-from agent.images.build.layers import Packer
 from agent.images.build.progress import Progress
 from agent.images.build.run.containers import StepContainers
 from agent.images.build.run.mounts import RunMounts
@@ -46,7 +45,6 @@ class Solver:
     containers: StepContainers
     networks: BuildNetworks
     digests: SourceDigests = field(default_factory=SourceDigests)
-    packer: Packer = field(default_factory=Packer)
     variants: dict[tuple[str, str], str] = field(default_factory=dict)
 
     async def solve(
@@ -92,7 +90,6 @@ class Solver:
                 names,
                 storage=self.store.storage,
                 cache=self.cache,
-                packer=self.packer,
                 workspace=workspace,
                 progress=progress,
             )

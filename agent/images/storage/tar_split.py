@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import IO
 
 FILE_ENTRY, RAW_ENTRY = 1, 2  # the types of lines
-_ONES = (1 << 64) - 1
 
 
 class TarSplit:
@@ -48,17 +47,7 @@ def writing(path: Path) -> Iterator[TarSplit]:
 
 
 def crc64(data: bytes, crc: int = 0) -> int:
-    """Continues a CRC-64/GO-ISO, which buildah checks when it pushes a file. Python's library lacks it.
+    """Continues the checksum that buildah checks when it pushes a file."""
+    import fastcrc  # not all nodes need it
 
-    The data is one polynomial, whose highest power is the lowest bit. Modulo the generator, y^64 = (y + 1)(y^3 + 1) for
-    y = x, x^2, x^4 and so on. Each round uses this to fold the front of the data onto the rest.
-    """
-    value, bits = int.from_bytes(data, "little") ^ crc ^ _ONES, 8 * len(data) + 64
-    while bits > 64:
-        step = 1 << ((bits - 1).bit_length() - 7)  # y = x^step
-        cut = min(bits - 64 * step, 60 * step)
-        front = value & ((1 << cut) - 1)
-        front ^= front << step
-        front ^= front << 3 * step
-        value, bits = (value >> cut) ^ (front << (60 * step - cut)), bits - cut
-    return value ^ _ONES
+    return fastcrc.crc64.go_iso(data, crc)
