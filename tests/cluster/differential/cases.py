@@ -44,7 +44,7 @@ CASES = {
         WORKDIR /owned/deep
         RUN pwd > here
         WORKDIR /var/old
-        WORKDIR /lib/through-link
+        WORKDIR /lib//through-link/
         """),
     "users": Case("""
         USER app

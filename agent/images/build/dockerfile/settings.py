@@ -135,9 +135,11 @@ def _volume(state: State, instruction: Instruction) -> str:
 
 
 def _workdir(state: State, instruction: Instruction) -> str:
-    state.config["WorkingDir"] = absolute(state.directory, state.expand.word(instruction.arguments[0]))
-    state.budget.spend(len(state.directory))
-    return f"WORKDIR {state.directory}"
+    written = state.expand.word(instruction.arguments[0])
+    path = written if written.startswith("/") else absolute(state.directory, written)  # as in Docker
+    state.config["WorkingDir"] = path
+    state.budget.spend(len(path))
+    return f"WORKDIR {path}"
 
 
 SETTINGS: Mapping[str, Callable[[State, Instruction], str]] = {

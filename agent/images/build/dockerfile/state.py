@@ -49,7 +49,10 @@ class State:
 
     @property
     def directory(self) -> str:
-        return absolute("/", self.config.get("WorkingDir") or "/")
+        written = self.config.get("WorkingDir") or "/"
+        cleaned = absolute("/", written)
+        self.budget.spend(max(0, len(written) - len(cleaned)), 0)  # callers pay for the rest
+        return cleaned
 
     def extend(self, key: str, entries: Mapping[str, Any]) -> None:
         """Adds to a mapping of the configuration, such as its labels."""

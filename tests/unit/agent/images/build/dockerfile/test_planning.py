@@ -180,3 +180,8 @@ def test_triggers_run_once_and_may_need_stages_and_images() -> None:
 )
 def test_mistakes_are_refused(text: str, options: dict[str, Any], message: str) -> None:
     assert refusal(text, **options).startswith(message)
+
+
+@pytest.mark.parametrize(("written", "stored"), [("/opt//shop/", "/opt//shop/"), ("opt//shop/", "/opt/shop")])
+def test_an_absolute_working_directory_stays_as_it_is_written(written: str, stored: str) -> None:
+    assert planned(f"FROM scratch\nWORKDIR {written}").config["WorkingDir"] == stored
