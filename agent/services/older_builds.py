@@ -14,6 +14,7 @@ from swarm.v1.node_pb2 import BuildRequest, ImageProgress
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import scratch
+from agent.images.build.client import OnTransfer
 from agent.images.build.files.dockerfiles import take_dockerfile
 from agent.images.build.files.ignoring import apply_ignore_file
 from agent.images.build.graph import MAIN_CONTEXT
@@ -65,7 +66,9 @@ class _Upload:
     root: Path
     given: BuildRequest.Options
 
-    def context(self, name: str, patterns: Sequence[str]) -> AbstractAsyncContextManager[Path]:
+    def context(
+        self, name: str, patterns: Sequence[str], on_transfer: OnTransfer | None = None
+    ) -> AbstractAsyncContextManager[Path]:
         return nullcontext(self.root)
 
     async def secret(self, secret_id: str) -> bytes | None:

@@ -11,6 +11,7 @@ from typing import Any
 from swarm.v1.builds_pb2 import BuildOptions, BuildOutput, StepProgress
 from swarm.v1.types_pb2 import LoginSpec
 
+from agent.images.build.client import OnTransfer
 from agent.images.store import BuildahImages
 
 
@@ -25,7 +26,9 @@ class LocalClient:
     asked: list[object] = field(default_factory=list)
 
     @asynccontextmanager
-    async def context(self, name: str, patterns: Sequence[str]) -> AsyncIterator[Path]:
+    async def context(
+        self, name: str, patterns: Sequence[str], on_transfer: OnTransfer | None = None
+    ) -> AsyncIterator[Path]:
         self.asked.append((name, list(patterns)))
         yield self.directories[name]
 

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Protocol
 
 from swarm.v1.types_pb2 import LoginSpec
 
+OnTransfer = Callable[[int, int], Awaitable[None]]  # takes the bytes that have arrived, and all that are expected
+
 
 class BuildClient(Protocol):
     """All methods raise SwarmError, and may be called concurrently."""
 
-    def context(self, name: str, patterns: Sequence[str]) -> AbstractAsyncContextManager[Path]:
+    def context(
+        self, name: str, patterns: Sequence[str], on_transfer: OnTransfer | None = None
+    ) -> AbstractAsyncContextManager[Path]:
         """Yields a directory on this node with the context's files that the patterns name, and the targets of their links.
 
         It may contain further files of the context, but none that `.dockerignore` excludes. All files belong to root. The

@@ -13,6 +13,7 @@ from swarm.rpc.cancellation import stopped
 from swarm.v1.builds_pb2 import BuildOutput, StepProgress
 
 MAX_WAITING = 32  # pieces of output that the client has not read
+TRANSFER_INTERVAL = 2.0  # seconds between two lines about a transfer
 READ_TIMEOUT = 600.0  # seconds; other builds may wait for a step whose client has stopped reading
 
 
@@ -73,12 +74,20 @@ class StepReport:
         self._progress = progress
         self.number = number
         self.cached = False
+        self._shown_at = asyncio.get_running_loop().time()
 
     async def write(self, output: bytes, *, stderr: bool = False) -> None:
         await self._progress.send(BuildOutput(step=StepProgress(number=self.number, output=output, stderr=stderr)))
 
     async def status(self, line: str) -> None:
         await self.write(f"{printable(line)}\n".encode())
+
+    async def transferring(self, received: int, expected: int) -> None:
+        """Shows how many bytes of a context have arrived, if that takes a while."""
+        now = asyncio.get_running_loop().time()
+        if now - self._shown_at >= TRANSFER_INTERVAL and received < expected:
+            self._shown_at, share = now, 100 * received // expected
+            await self.status(f"transferring context: {received / 1e6:.1f}MB of {expected / 1e6:.1f}MB ({share}%)")
 
 
 def printable(text: str) -> str:

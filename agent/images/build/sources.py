@@ -81,9 +81,10 @@ class Sources:
 
     async def _context(self, name: str, patterns: Sequence[str]) -> Path:
         place = self._contexts.get(name, "")
-        with self._progress.step(f"[internal] load build context {name}".rstrip()):
+        with self._progress.step(f"[internal] load build context {name}".rstrip()) as report:
             if place.startswith(OF_CLIENT):
-                return await self._resources.enter_async_context(self._client.context(name, patterns))
+                context = self._client.context(name, patterns, report.transferring)
+                return await self._resources.enter_async_context(context)
             if not place:
                 raise InvalidArgument("the build has no context, but the Dockerfile needs files from it")
             directory = self._workspace.new_directory()

@@ -147,7 +147,10 @@ def context_directory(root: Path, dockerfile: str) -> Directory:
 
 
 def _key(directory: Directory | None, dockerfile: str) -> str:
-    """Each Dockerfile of a directory gets its own copy on the node, because it uses other files."""
+    """Each Dockerfile of a directory gets its own copy on the node, because it uses other files.
+
+    Copies share files if their keys are equal up to the last colon."""
+    dockerfile = dockerfile.replace(":", "_")
     return as_text(f"{os.uname().nodename}:{directory.root.resolve()}:{dockerfile}") if directory else "empty"
 
 

@@ -181,8 +181,8 @@ def kept_as(directory: Directory, session_key: str, options: BuildOptions) -> st
 
     Builds that share a directory use different files of it, so each gets a copy. Tags often differ from run to run."""
     repository = re.sub(":[^/]*$", "", options.tags[0]) if options.tags else ""
-    parts = (directory.key or session_key, directory.name, options.file, options.target, repository)
-    return f"client:{sha256(repr(parts).encode()).hexdigest()}"
+    parts = (directory.key or session_key, directory.name), (options.file, options.target, repository)
+    return "client:" + ":".join(sha256(repr(part).encode()).hexdigest() for part in parts)
 
 
 def _with_prefix(attributes: Mapping[str, str], prefix: str) -> dict[str, str]:

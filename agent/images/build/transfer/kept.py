@@ -2,6 +2,9 @@
 
 A client's key only chooses the copy that probably needs the fewest changes. The client's list decides what is in it, so
 clients with the same key cannot get each other's files. A copy serves one build at a time; a concurrent build gets another.
+
+Copies whose keys are equal up to the last colon are *siblings*: they hold parts of the same directory, for different
+Dockerfiles. A copy takes what it can from its siblings before it asks the client.
 """
 
 from __future__ import annotations
@@ -23,6 +26,8 @@ from agent.images.build.transfer.mirror import LIST, Mirror, size_and_last_use
 
 MAX_COPIES = 32
 MAX_BYTES = 8 << 30  # of all copies
+STALL_TIMEOUT = 10.0  # seconds without data after which siblings stop waiting for a transfer
+_DIGITS = 12  # of each digest in the name of a copy: that of its key, then the one that siblings share
 
 
 class KeptCopy(NamedTuple):
@@ -58,11 +63,12 @@ class KeptContexts:
         self._directory, self._boot_id = directory, boot_id
         self._max_copies, self._max_bytes = max_copies, max_bytes
         self._in_use: set[str] = set()
+        self._updates: dict[Mirror, asyncio.Event] = {}  # the running ones, oldest first
 
     @asynccontextmanager
     async def reserve(self, key: str) -> AsyncIterator[Mirror]:
         """Yields a copy that nothing else changes or removes meanwhile. Removes it if its update did not finish."""
-        digest = hashlib.sha256(key.encode()).hexdigest()[:24]
+        digest = _digest(key) + _digest(key.rpartition(":")[0] or key)
         name = next(name for number in itertools.count() if (name := f"{digest}-{number}") not in self._in_use)
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # the files may be setuid root
@@ -76,6 +82,23 @@ class KeptContexts:
             self._in_use.remove(name)
             if mirror.has_changed:
                 await carried_through(self._trim())
+
+    @asynccontextmanager
+    async def updating(self, mirror: Mirror) -> AsyncIterator[list[Path]]:
+        """Yields the siblings for `Mirror.begin`. Waits for their transfers first, so parallel builds send a file once."""
+        own = mirror.root.parent
+        earlier = {other: end for other, end in self._updates.items() if _are_siblings(own, other.root.parent)}
+        self._updates[mirror] = asyncio.Event()
+        try:
+            for other, end in earlier.items():
+                received = -1
+                while not end.is_set() and received < other.received_bytes:
+                    received = other.received_bytes
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(end.wait(), STALL_TIMEOUT)
+            yield [path for path in self._directory.iterdir() if _are_siblings(own, path)]
+        finally:
+            self._updates.pop(mirror).set()
 
     async def _trim(self) -> None:
         await self._remove(surplus(await self.usage(), self._max_copies, self._max_bytes))
@@ -110,3 +133,11 @@ class KeptContexts:
                 self._in_use.remove(copy.name)
             freed += copy.size_bytes
         return freed
+
+
+def _digest(key: str) -> str:
+    return hashlib.sha256(key.encode()).hexdigest()[:_DIGITS]
+
+
+def _are_siblings(one: Path, other: Path) -> bool:
+    return one != other and one.name[_DIGITS : 2 * _DIGITS] == other.name[_DIGITS : 2 * _DIGITS]

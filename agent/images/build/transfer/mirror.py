@@ -4,17 +4,18 @@ The copy's directory has `files/` and `list`, which describes these files. A cop
 of the host. The list is removed before the first change and written after the last. So the copy starts empty after an
 interrupted transfer or a power cut, and nothing needs an fsync.
 
-Unchanged files are not touched, so their remembered hashes stay valid.
+Unchanged files are not touched, so their remembered hashes stay valid. A changed file is replaced and never rewritten, so
+copies can share files through hard links.
 """
 
 # Paths are bytes here, and pathlib is too slow for so many.
-# ruff: noqa: PTH101, PTH102, PTH211
+# ruff: noqa: PTH101, PTH102, PTH108, PTH211
 from __future__ import annotations
 
 import os
 import shutil
 import stat
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -33,6 +34,7 @@ class Mirror:
     def __init__(self, directory: Path, boot_id: str, limits: Limits) -> None:
         self.root = directory / "files"
         self.wanted: set[int] = set()  # positions in the list
+        self.wanted_bytes = self.received_bytes = 0
         self.has_changed = False
         self._list, self._boot_id, self._limits = directory / LIST, boot_id.encode(), limits
         self._prefix = os.fsencode(self.root) + b"/"
@@ -40,8 +42,8 @@ class Mirror:
         self._written: dict[int, int] = {}  # bytes of the files that are not complete yet
         self._size_bytes = 0
 
-    def begin(self, listing: bytes) -> None:
-        """Takes a serialized FileList, and makes everything except the contents of files."""
+    def begin(self, listing: bytes, siblings: Iterable[Path] = ()) -> None:
+        """Takes a serialized FileList, and makes everything except the files that the copies `siblings` lack too."""
         stored = self._stored()
         if listing == stored:
             os.utime(self._list)
@@ -63,14 +65,37 @@ class Mirror:
             with suppress(FileNotFoundError):  # the client lost it during the last transfer
                 (os.rmdir if stat.S_ISDIR(entry.mode) else os.unlink)(self._prefix + entry.path)
         self._add(entries, found.added)
-        check_room(self.root, sum(entries[position].size for position in self.wanted))
+        for sibling in siblings:
+            if any(entries[position].stamp for position in self.wanted):
+                self._link_from(sibling, entries)
+        self.wanted_bytes = sum(entries[position].size for position in self.wanted)
+        check_room(self.root, self.wanted_bytes)
+
+    def _link_from(self, sibling: Path, entries: Sequence[FileEntry]) -> None:
+        """The sibling may be updated or removed meanwhile. Both delete its list first, and then the links are undone."""
+        missing = {entries[position].path: position for position in self.wanted}
+        prefix, linked = os.fsencode(sibling / self.root.name) + b"/", []
+        with suppress(FileNotFoundError), (sibling / LIST).open("rb") as file:
+            for entry in FileList.FromString(self._listing_in(file.read()) or b"").entries:
+                if entry.path in missing and entry == entries[missing[entry.path]]:
+                    with suppress(OSError):
+                        os.link(prefix + entry.path, self._prefix + entry.path, follow_symlinks=False)
+                        linked.append(entry.path)
+            if os.fstat(file.fileno()).st_nlink:
+                self.wanted.difference_update(missing[path] for path in linked)
+                return
+        for path in linked:
+            os.unlink(self._prefix + path)
 
     def _stored(self) -> bytes | None:
         try:
-            header, _, listing = self._list.read_bytes().partition(b"\n")
+            return self._listing_in(self._list.read_bytes()) if self.root.is_dir() else None
         except FileNotFoundError:
             return None
-        return listing if header.partition(b" ")[0] == self._boot_id and self.root.is_dir() else None
+
+    def _listing_in(self, stored: bytes) -> bytes | None:
+        header, _, listing = stored.partition(b"\n")
+        return listing if header.partition(b" ")[0] == self._boot_id else None
 
     def _add(self, entries: Sequence[FileEntry], positions: Sequence[int]) -> None:
         for position in positions:
@@ -99,6 +124,7 @@ class Mirror:
                 self.wanted.remove(position)
                 forget_content(entry)
                 continue
+            self.received_bytes += len(data)
             before = self._written.pop(position, None)
             size = (before or 0) + len(data)
             if size > entry.size:  # the file has grown

@@ -16,6 +16,7 @@ from swarm.v1.builds_pb2 import BuildOutput, ListFiles, ReadFiles
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import disk_error, scratch
+from agent.images.build.client import OnTransfer
 from agent.images.build.transfer import ssh_agents
 from agent.images.build.transfer.conversation import Channel, Conversation
 from agent.images.build.transfer.kept import KeptContexts
@@ -38,35 +39,41 @@ class RemoteClient:
         self._logins: dict[str, LoginSpec | None] = {}
 
     @asynccontextmanager
-    async def context(self, name: str, patterns: Sequence[str]) -> AsyncIterator[Path]:
+    async def context(
+        self, name: str, patterns: Sequence[str], on_transfer: OnTransfer | None = None
+    ) -> AsyncIterator[Path]:
         if name in self._unpacked:
             yield self._unpacked[name]
             return
         subject = f"the build context {name!r}" if name else "the build context"
         if not self._contexts.get(name, "").startswith("client:"):
             raise InvalidArgument(f"the Dockerfile needs files of {subject}, but this build has none")
-        async with self._kept.reserve(self._contexts[name]) as mirror:
+        async with self._kept.reserve(self._contexts[name].removeprefix("client:")) as mirror:
             with self._conversation.channel(subject) as channel:
                 request = ListFiles(context=name, patterns=map(os.fsencode, patterns))
                 try:
-                    await self._update(mirror, channel, request)
+                    await self._update(mirror, channel, request, on_transfer)
                 except OSError as error:
                     raise disk_error(error, mirror.root) from error
             yield mirror.root
 
-    async def _update(self, mirror: Mirror, channel: Channel, request: ListFiles) -> None:
+    async def _update(
+        self, mirror: Mirror, channel: Channel, request: ListFiles, on_transfer: OnTransfer | None
+    ) -> None:
         listing, count = bytearray(), 0
         async for files in channel.ask(BuildOutput(list_files=request), "files"):
             listing += files.SerializeToString()  # joined messages are one message with all entries
             count += len(files.entries)
             self._kept.limits.check(files=count, list_bytes=len(listing))
-        await carried_through(asyncio.to_thread(mirror.begin, bytes(listing)))
-        if mirror.wanted:
-            async for contents in channel.ask(
-                BuildOutput(read_files=ReadFiles(files=sorted(mirror.wanted))), "contents"
-            ):
-                await carried_through(asyncio.to_thread(mirror.write, contents))
-        await carried_through(asyncio.to_thread(mirror.finish))
+        async with self._kept.updating(mirror) as siblings:
+            await carried_through(asyncio.to_thread(mirror.begin, bytes(listing), siblings))
+            if mirror.wanted:
+                reading = BuildOutput(read_files=ReadFiles(files=sorted(mirror.wanted)))
+                async for contents in channel.ask(reading, "contents"):
+                    await carried_through(asyncio.to_thread(mirror.write, contents))
+                    if on_transfer is not None:
+                        await on_transfer(mirror.received_bytes, mirror.wanted_bytes)
+            await carried_through(asyncio.to_thread(mirror.finish))
 
     async def secret(self, secret_id: str) -> bytes | None:
         found: bytes | None = None

@@ -342,3 +342,28 @@ def test_ctrl_c_cancels_the_build_on_the_node(build: Run, builder: Builder, tmp_
         finally:
             command.kill()
     assert ended.wait(60)
+
+
+def test_a_second_dockerfile_sends_only_what_the_first_did_not(build: Run, builder: Builder, project: Path) -> None:
+    (project / "Other").write_text("FROM other")
+    assert "Sent 4 files" in build(".").err
+    (project / "notes").write_text("longer than before")
+    assert "Sent 1 file " in build("-f", "Other", ".").err
+    assert builder.found == tree(project)
+    assert "Sent" not in build(".").err
+    assert builder.found == tree(project)
+
+
+def test_the_builder_learns_how_much_of_a_context_has_arrived(build: Run, builder: Builder, project: Path) -> None:
+    (project / "large").write_bytes(bytes(2 << 20))
+    seen = []
+
+    async def note(received: int, expected: int) -> None:
+        seen.append(received / expected)
+
+    async def read(client: BuildClient) -> None:
+        async with client.context("", ["large"], note):
+            pass
+
+    builder.work = read
+    assert (build(".").code, seen) == (0, [0.5, 1])

@@ -12,6 +12,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
+from agent.images.build.client import OnTransfer
+
 Page = tuple[int, dict[str, str], bytes]
 
 
@@ -20,7 +22,9 @@ class Client:
     secrets: dict[str, bytes] = field(default_factory=dict)
     agent: Path | None = None
 
-    def context(self, name: str, patterns: Sequence[str]) -> AbstractAsyncContextManager[Path]:
+    def context(
+        self, name: str, patterns: Sequence[str], on_transfer: OnTransfer | None = None
+    ) -> AbstractAsyncContextManager[Path]:
         raise AssertionError("remote sources need no context")
 
     async def secret(self, secret_id: str) -> bytes | None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import stat
 from pathlib import Path
 
@@ -9,7 +11,7 @@ import pytest
 from swarm.errors import InvalidArgument, ResourceExhausted
 from swarm.v1.builds_pb2 import FileContents, FileEntry, FileList
 
-from agent.images.build.transfer.kept import KeptContexts
+from agent.images.build.transfer.kept import STALL_TIMEOUT, KeptContexts
 from agent.images.build.transfer.listing import Limits
 from agent.images.build.transfer.mirror import Mirror
 
@@ -135,3 +137,44 @@ async def test_contents_are_checked_too(tmp_path: Path) -> None:
             mirror.write(FileContents(parts=[Part(file=0, data=b"x")]))
         with pytest.raises(ResourceExhausted, match="more than 1 MiB"):
             mirror.write(FileContents(parts=[Part(file=1, data=bytes(600_000))] * 2))
+
+
+async def lacking(kept: KeptContexts, key: str, entry: FileEntry) -> bool:
+    """Whether the client would have to send the file."""
+    async with kept.reserve(key) as mirror, kept.updating(mirror) as siblings:
+        mirror.begin(FileList(entries=[entry]).SerializeToString(), siblings)
+        assert bool(mirror.wanted) is not any(mirror.root.iterdir())
+        return bool(mirror.wanted)
+
+
+async def test_files_come_only_from_an_unchanged_sibling_of_this_boot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kept, link = KeptContexts(tmp_path), os.link
+    await sent(kept, file(b"a"), file(b"b", stamp=b""), key="shop:api")
+    assert not await lacking(kept, "shop:worker", file(b"a"))
+    assert await lacking(kept, "shop:worker", file(b"b", stamp=b""))
+    assert await lacking(kept, "blog:worker", file(b"a"))
+    assert await lacking(KeptContexts(tmp_path, boot_id=lambda: "next"), "shop:worker", file(b"a"))
+    async with kept.reserve("shop:api") as sibling:
+
+        def link_after_a_change(old: bytes, new: bytes, **_: bool) -> None:
+            update(sibling, file(b"a", stamp=b"2"))
+            link(old, new)
+
+        monkeypatch.setattr(os, "link", link_after_a_change)
+        assert await lacking(kept, "shop:worker", file(b"a"))
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("stalls", [False, True])
+async def test_a_parallel_build_waits_for_a_sibling_unless_that_stalls(tmp_path: Path, stalls: bool) -> None:
+    kept = KeptContexts(tmp_path)
+    async with kept.reserve("shop:api") as first, kept.updating(first):
+        begin(first, file(b"a", size=5))
+        second = asyncio.create_task(lacking(kept, "shop:worker", file(b"a", size=5)))
+        for number in range(5):
+            await asyncio.sleep(STALL_TIMEOUT * (3 if stalls else 0.7))
+            first.write(FileContents(parts=[Part(data=b"x", last=number == 4)]))
+        first.finish()
+    assert await second is stalls
