@@ -105,7 +105,7 @@ class Daemon:
         self._runtime = runtime
         self._supervisor = supervisor
         self._data_plane = data_plane
-        self._repair_builds = images.repair_build_networks
+        self._repair_builds = images.builder.repair_networks
         self._image_peers = ImagePeersService(peers) if peers else None
         directories = Directories(options.state, options.run)
         volumes = VolumeStore(directories)

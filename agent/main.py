@@ -89,7 +89,7 @@ async def _run(options: Options) -> bool:
         apparmor_profile=profile,
         build_cache_bytes=options.build_cache_bytes,
     )
-    await images.recover_builds()
+    await images.builder.recover()
     supervisor = Supervisor("swarmd", SystemClock(), random.Random())
     daemon = Daemon(
         options,

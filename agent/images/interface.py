@@ -216,14 +216,6 @@ class ImageStore(Protocol):
         """Raises PermissionDenied if the registry refuses the login, and FailedPrecondition if it does not respond."""
         ...
 
-    async def build_cache(self) -> list[CacheRecord]: ...
-
-    async def prune_build_cache(
-        self, allowed: Callable[[CacheRecord], bool], *, keep_bytes: int = 0
-    ) -> list[CacheRecord]:
-        """Removes unused records, least recently used first, until the cache has `keep_bytes`. Returns them."""
-        ...
-
     # The last line of `pull` is the image's id. The last line of `push` is the digest in the registry.
 
     def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...

@@ -86,7 +86,7 @@ class BuildahImages:
         build_cache_bytes: int = 0,
     ) -> None:
         self._tls = tls if isinstance(tls, TlsFiles) else TlsFiles(tls)
-        self._builder = Builder(
+        self.builder = Builder(
             self,
             state_dir,
             run_dir,
@@ -94,11 +94,7 @@ class BuildahImages:
             apparmor_profile=apparmor_profile,
             cache_bytes=build_cache_bytes,
         )
-        self.solve, self.contexts, self.tidy = self._builder.build, self._builder.contexts, self._builder.tidy
-        self.recover_builds = self._builder.recover
-        self.repair_build_networks = self._builder.repair_networks
-        self.build_cache, self.prune_build_cache = self._builder.records, self._builder.prune
-        self.storage = Storage(state_dir, run_dir, self._tls, default_registry, self._builder.prepare)
+        self.storage = Storage(state_dir, run_dir, self._tls, default_registry, self.builder.prepare)
         self._buildah = self.storage.buildah
         self.directory, self.use_registry = self.storage.directory, self.storage.use_registry
         self.logins = self.storage.logins
@@ -457,7 +453,7 @@ class BuildahImages:
     async def disk_usage(self) -> list[system.DiskUsage]:
         """See `ImageStore`."""
         layers, filesystems = await self.storage.open()
-        cache = await self.build_cache()
+        cache = await self.builder.records()
         results = {record.id for record in await _nameless_results(layers, layers.records())}
         return disk_usage(layers.records(), layers.sizes(), filesystems.image_users(), cache, results)
 
@@ -471,7 +467,7 @@ class BuildahImages:
             return [record for record in chosen if allowed(record.created_at, layers.labels(record))]
 
         pruned = await self._prune(choose)
-        cache = await self.prune_build_cache(lambda record: not record.shared and allowed(record.used_at, {}))
+        cache = await self.builder.prune(lambda record: not record.shared and allowed(record.used_at, {}))
         return replace(pruned, cache=tuple(cache))
 
     async def remove_superseded(self) -> None:
@@ -496,7 +492,7 @@ class BuildahImages:
             kept = {*used, *self.storage.holds.published}
             return replaceable(layers.records(), kept, layers.parents(), layers.last_used)
 
-        cache = await self._builder.prune(is_enough=is_enough)
+        cache = await self.builder.prune(is_enough=is_enough)
         return replace(await self._prune(choose, is_enough), cache=tuple(cache))
 
     async def _prune(

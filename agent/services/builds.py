@@ -65,7 +65,7 @@ class Builds:
                     await take_dockerfile(root, options)
                 await apply_ignore_file(root, options.file if name == MAIN_CONTEXT else "")
                 unpacked[name] = root
-            client = RemoteClient(conversation, options.contexts, unpacked, self.images.contexts, self.uploads)
+            client = RemoteClient(conversation, options.contexts, unpacked, self.images.builder.contexts, self.uploads)
             async with aclosing(self.build(options, client)) as outputs:
                 async for output in outputs:
                     if output.HasField("result"):
@@ -82,7 +82,7 @@ class Builds:
         """Runs the builder in the network that the options name. Does not push."""
         async with (
             self.network(options.network) if options.network else nullcontext() as network,
-            aclosing(self.images.solve(options, client, network)) as outputs,
+            aclosing(self.images.builder.build(options, client, network)) as outputs,
         ):
             async for output in outputs:
                 for tag in options.tags if output.result.image_id else ():

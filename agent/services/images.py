@@ -179,7 +179,7 @@ class ImagesService(ImagesServicer):
         return node.PruneImagesResponse(removed=removed, reclaimed_bytes=reclaimed)
 
     async def ListBuildCache(self, request: cache.ListBuildCacheRequest, context: Any) -> cache.BuildCacheRecords:
-        return _cache_records(await self._images.build_cache())
+        return _cache_records(await self._images.builder.records())
 
     async def PruneBuildCache(self, request: cache.PruneBuildCacheRequest, context: Any) -> cache.BuildCacheRecords:
         until = seconds_of(request.until) if request.HasField("until") else math.inf
@@ -188,7 +188,7 @@ class ImagesService(ImagesServicer):
             named = record.id.startswith(tuple(request.ids) or "") and record.type in (request.types or [record.type])
             return named and record.used_at < until and (request.all or not record.shared)
 
-        return _cache_records(await self._images.prune_build_cache(allowed, keep_bytes=request.keep_bytes))
+        return _cache_records(await self._images.builder.prune(allowed, keep_bytes=request.keep_bytes))
 
     async def Import(
         self, requests: AsyncIterator[node.ImportRequest], context: Any

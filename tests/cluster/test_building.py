@@ -132,7 +132,7 @@ def either(node: Node, request: pytest.FixtureRequest) -> Node:
 
 async def until_output(node: Node, text: str, then: Callable[[], Any], **options: Any) -> Built:
     """Builds, and awaits `then()` when a step has printed `text`. Cancels the build if that returns True."""
-    building = node.images.solve(options_for(node.context, **options), LocalClient({"": node.context}))
+    building = node.images.builder.build(options_for(node.context, **options), LocalClient({"": node.context}))
     built = Built([])
     async with aclosing(building) as messages:
         async for message in messages:
@@ -407,7 +407,7 @@ async def test_cache_mounts_last_until_they_are_pruned(node: Node) -> None:
     node.restart()
     assert await count(3) == 3
     assert await count(4, no_cache=True) == 1
-    assert len(await node.images.prune_build_cache(lambda record: record.type == "exec.cachemount")) == 1
+    assert len(await node.images.builder.prune(lambda record: record.type == "exec.cachemount")) == 1
     assert await count(5) == 1
     assert "busybox" in await node.run(
         "--mount=type=cache,from=first,source=/bin,target=/c ls /c", start=f"{SHELL}FROM shell AS first\nFROM shell\n"
@@ -480,7 +480,7 @@ async def test_a_cancelled_build_leaves_nothing(node: Node) -> None:
 
     await until_output(node, "started", cancel)
     assert node.leftovers() == [] and not [line for line in _command_lines() if line.startswith("sleep 98764")]
-    assert not any(record.in_use for record in await node.images.build_cache())
+    assert not any(record.in_use for record in await node.images.builder.records())
 
 
 async def test_a_build_can_be_cancelled_at_any_time(node: Node) -> None:
@@ -500,7 +500,7 @@ async def test_a_failed_step_cancels_the_others(node: Node) -> None:
     node.write("FROM shell AS slow\nRUN sleep 999\nFROM shell\nRUN sleep 0.3; false\nCOPY --from=slow /bin /x\n")
     states = []
     with pytest.raises(InternalError, match="Dockerfile:7: "):
-        async for message in node.images.solve(options_for(node.context), LocalClient({"": node.context})):
+        async for message in node.images.builder.build(options_for(node.context), LocalClient({"": node.context})):
             states.append(message.step.state)
     assert states[-2:] == [StepProgress.STATE_FAILED, StepProgress.STATE_CANCELLED]
 
@@ -527,9 +527,9 @@ asyncio.run(build_with(images, base / "context"))
         daemon.kill()
         daemon.wait()
     assert step()
-    await node.images.recover_builds()
+    await node.images.builder.recover()
     assert not step()
-    await node.images.tidy()
+    await node.images.builder.tidy()
     await asyncio.to_thread(eventually, lambda: not node.leftovers())
     assert (await node.build("")).executed == [], "the finished steps are still cached"
 
@@ -556,7 +556,7 @@ async def test_a_base_image_stays_until_the_build_has_ended(node: Node) -> None:
         with pytest.raises(InUse, match="in use by a build"):
             await node.images.remove("localhost/shell", force=False)
         await node.images.remove("localhost/shell", force=True)
-        (mount,) = [record for record in await node.images.build_cache() if record.in_use]
+        (mount,) = [record for record in await node.images.builder.records() if record.in_use]
         (node.directory / "state/build-cache" / mount.id / "files/go").touch()
 
     await until_output(node, "waiting", remove_everything, tags=[TAG])
@@ -596,7 +596,7 @@ async def test_images_that_lost_their_tag_do_not_pile_up(node: Node, monkeypatch
         ids.append((await node.build(f"FROM scratch\nLABEL n={number}\n", "")).image_id)
         if number == 0:
             await node.images.mount("user", await node.images.ensure(TAG))
-    await node.images.tidy()
+    await node.images.builder.tidy()
     layers, _ = await node.images.storage.open()
     assert {f"sha256:{record.id}" for record in layers.records()} == {untagged, ids[0], ids[2], ids[3]}
     await node.images.discard("user")
@@ -620,7 +620,7 @@ async def test_an_image_that_survives_pruning_is_rebuilt_from_the_cache(node: No
     again = await node.build(text)
     assert (again.executed, again.image_id) == ([], first.image_id)
     await node.images.prune(every=True)
-    assert await node.images.build_cache() == []
+    assert await node.images.builder.records() == []
 
 
 @pytest.mark.parametrize(
@@ -678,7 +678,7 @@ async def test_the_cache_and_the_image_share_a_layer_and_each_outlives_the_other
     again = await node.build(text)
     assert (again.executed, again.image_id, copies(node, "large")) == ([], first.image_id, ["images"])
 
-    await node.images.prune_build_cache(lambda _: True)
+    await node.images.builder.prune(lambda _: True)
     assert await node.files() == files
     await node.images.remove(TAG, force=False)
     assert copies(node, "large") == []
@@ -691,7 +691,7 @@ async def test_a_build_continues_if_the_image_with_its_cached_steps_is_removed(n
 
     async def remove() -> None:
         await node.images.remove(TAG, force=False)
-        (mount,) = [record for record in await node.images.build_cache() if record.type == "exec.cachemount"]
+        (mount,) = [record for record in await node.images.builder.records() if record.type == "exec.cachemount"]
         (node.directory / "state/build-cache" / mount.id / "files/go").touch()
 
     await until_output(node, "waiting", remove, tags=[TAG])

@@ -86,6 +86,6 @@ async def build_with(
     **options: Any,
 ) -> Built:
     """`options` are fields of `BuildOptions`."""
-    building = images.solve(options_for(directory, **options), client or LocalClient({"": directory}), network)
+    building = images.builder.build(options_for(directory, **options), client or LocalClient({"": directory}), network)
     async with aclosing(building) as messages:
         return Built([message async for message in messages])

@@ -63,7 +63,6 @@ class Builder:
         self.contexts = KeptContexts(state_dir / "build-contexts", boot_id=partial(boot_id, run_dir))
         self._containers = StepContainers(state_dir, cgroup_parent, apparmor_profile)
         self._networks = BuildNetworks(self._namespaces)
-        self.repair_networks = self._networks.repair
         self._mounter = OverlayMounter(self._work)
         self._tidying: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -97,6 +96,10 @@ class Builder:
         if not self.cache.is_tidy:
             self._tidy_soon()
 
+    async def repair_networks(self) -> list[str]:
+        """See `ImageBuilder`."""
+        return await self._networks.repair()
+
     def _tidy_soon(self) -> None:
         """A timer, because a build also ends when the daemon stops, and a new task would then never finish."""
         if self._timer is None:
@@ -122,7 +125,7 @@ class Builder:
     async def build(
         self, options: BuildOptions, client: BuildClient, network: Path | None = None
     ) -> AsyncGenerator[BuildOutput, None]:
-        """See `ImageStore`."""
+        """See `ImageBuilder`."""
         progress = Progress()
         async with aclosing(progress.follow(self._build(options, client, network, progress))) as messages:
             async for message in messages:
@@ -149,7 +152,7 @@ class Builder:
         progress.report(BuildOutput(result=result))
 
     async def records(self) -> list[CacheRecord]:
-        """See `ImageStore.build_cache`."""
+        """See `ImageBuilder`."""
         layers, _ = await self._store.storage.open()
         contexts = [
             CacheRecord(one.name, CONTEXT, "copy of a context", one.size_bytes, one.used_at, one.used_at, one.in_use)
@@ -165,7 +168,7 @@ class Builder:
         keep_bytes: int = 0,
         is_enough: Callable[[], bool] = lambda: False,
     ) -> list[CacheRecord]:
-        """See `ImageStore.prune_build_cache`."""
+        """See `ImageBuilder`."""
         removed = []
         for record in to_remove(await self.records(), allowed, keep_bytes=keep_bytes):
             if is_enough():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from pathlib import Path
 from typing import Protocol
 
@@ -10,19 +10,19 @@ from swarm.v1.builds_pb2 import BuildOptions, BuildOutput
 
 from agent.images.build.client import BuildClient
 from agent.images.build.transfer.kept import KeptContexts
-from agent.images.interface import ImageStore
+from agent.images.interface import CacheRecord, ImageStore
 
 
-class BuildingStore(ImageStore, Protocol):
-    """An image store that also builds."""
+class ImageBuilder(Protocol):
+    """The builds of a node, and their cache."""
 
     contexts: KeptContexts
 
-    async def repair_build_networks(self) -> list[str]:
+    async def repair_networks(self) -> list[str]:
         """Restores the networks of running builds, and returns a sentence for each difference. Raises SwarmError."""
         ...
 
-    def solve(
+    def build(
         self, options: BuildOptions, client: BuildClient, network: Path | None = None
     ) -> AsyncGenerator[BuildOutput, None]:
         """Builds an image, and yields its progress, warnings, files and at last its result. Closing cancels the build.
@@ -30,3 +30,16 @@ class BuildingStore(ImageStore, Protocol):
         `network` is the network namespace of the steps, or HOST_NETWORK; None: new ones. It replaces `options.network`.
         The caller carries out `options.push`."""
         ...
+
+    async def records(self) -> list[CacheRecord]: ...
+
+    async def prune(self, allowed: Callable[[CacheRecord], bool], *, keep_bytes: int = 0) -> list[CacheRecord]:
+        """Removes unused records, least recently used first, until the cache has `keep_bytes`. Returns them."""
+        ...
+
+
+class BuildingStore(ImageStore, Protocol):
+    """An image store with a builder."""
+
+    @property
+    def builder(self) -> ImageBuilder: ...

@@ -176,6 +176,7 @@ class FakeRuntime:
 
 class FakeImages:
     def __init__(self) -> None:
+        self.builder = self
         self.image = IMAGE
         self.error: SwarmError | None = None
         self.troubles: list[str] = []  # what `ensure` reports
@@ -237,7 +238,7 @@ class FakeImages:
     async def resolve(self, reference: str, auth: str = "", *, with_config: bool = False) -> ResolvedImage:
         return ResolvedImage(reference, self.image.digest, [types.Platform(architecture="amd64", os="linux")])
 
-    async def solve(
+    async def build(
         self, options: BuildOptions, client: BuildClient, network: Path | None = None
     ) -> AsyncGenerator[BuildOutput, None]:
         async with client.context("", ["."]) as context:
@@ -298,7 +299,7 @@ class FakeImages:
     async def load(self, archive: Path) -> list[str]:
         return [f"loaded:{archive.stat().st_size}"]
 
-    async def repair_build_networks(self) -> list[str]:
+    async def repair_networks(self) -> list[str]:
         return []
 
     async def save(self, references: list[str], archive: Path) -> None:

@@ -49,6 +49,7 @@ class Builder:
     """Runs `work` instead of a Dockerfile. By default, that reads the files that `patterns` name."""
 
     def __init__(self, directory: Path) -> None:
+        self.builder = self
         self.contexts = KeptContexts(directory)
         self.patterns, self.context = ["."], ""
         self.work: Callable[[BuildClient], Awaitable[Any]] = self._read
@@ -61,7 +62,7 @@ class Builder:
         async with client.context(self.context, self.patterns) as root:
             return tree(root)
 
-    async def solve(self, options: BuildOptions, client: BuildClient, _: Any) -> AsyncGenerator[BuildOutput, None]:
+    async def build(self, options: BuildOptions, client: BuildClient, _: Any) -> AsyncGenerator[BuildOutput, None]:
         self.options, self.found = options, await self.work(client)
         for output in self.outputs:
             yield output
