@@ -1,6 +1,7 @@
 """The gRPC client library that `swarmctl` and Docker's API share.
 
-    target, contexts, ssh, labs    which endpoints a command talks to
+    target, contexts, labs         which endpoints a command talks to
+    ssh, tunnels                   logins, and the shared connections that forward the sockets of a host
     failover                       the retry policy: which errors are retried, where, and for how long (pure)
     caller, session                runs that policy on blocking gRPC, for the CLI
     aio                            runs it on grpc.aio, for Docker's API

@@ -105,7 +105,7 @@ class Target:
 
 def _named(host: str, tls: str | None) -> Endpoints:
     if host.startswith("ssh://"):
-        from orchestrator.client.ssh import sockets_of
+        from orchestrator.client.tunnels import sockets_of
 
         address, sockets = sockets_of(host.split(","))
         found = {name: (Endpoint(address, str(path)),) for name, path in sockets.items()}

@@ -95,13 +95,10 @@ class Server:
 
     def login_address(self) -> str:
         """The IPv4 address of the name that ssh connects to, after the user's configuration. Empty if it has none here."""
-        far = self._destination
+        found = re.search(rb"^hostname (\S+)", self._destination.settings(), re.MULTILINE)
         try:
-            words = ["ssh", "-G", *far.options, "--", far.host]
-            settings = subprocess.run(words, input=b"", capture_output=True, timeout=ssh.TIMEOUT, check=True).stdout
-            found = re.search(rb"^hostname (\S+)", settings, re.MULTILINE)
             return socket.gethostbyname(found[1].decode()) if found else ""
-        except (OSError, UnicodeError, subprocess.SubprocessError):
+        except (OSError, UnicodeError):
             return ""
 
     def upload(self, path: Path) -> str:

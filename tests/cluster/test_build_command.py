@@ -6,10 +6,8 @@ import os
 import subprocess
 from pathlib import Path
 
-import pytest
-
-from tests.cluster.test_contexts import prepare_ssh
 from tests.support.lab import SWARMCTL, TestLab
+from tests.support.openssh import openssh
 
 DOCKERFILE = """
 FROM web AS work
@@ -39,34 +37,27 @@ secrets:
 """
 
 
-def test_a_remote_user_builds_with_files_secrets_and_an_ssh_agent(
-    lab: TestLab, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
-) -> None:
+def test_a_remote_user_builds_with_files_secrets_and_an_ssh_agent(lab: TestLab, tmp_path: Path) -> None:
     project = tmp_path / "project"
     (project / "extra").mkdir(parents=True)
     for name, text in {"Dockerfile": DOCKERFILE, "code": "one", "extra/word": "more"}.items():
         (project / name).write_text(text)
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", project / "key"], check=True)
-    prepare_ssh(tmp_path, lab.host("m1").docker_socket)
-    over_ssh = {
-        "PATH": f"{tmp_path}/bin:{os.environ['PATH']}",
-        "HOME": str(tmp_path),
-        "TMPDIR": str(tmp_path_factory.mktemp("ssh")),
-        "SWARM_HOST": f"ssh://root@shop{lab.host('m1').run_directory}",
-    }
     relayed = lab.outside(tmp_path / "ann", "m2")
     words = "image build --secret id=token,env=TOKEN --ssh default=key --build-context extra=extra"
     words += " --add-host db:10.0.0.1 -o out ."
-    for environment, code in ((relayed, "one"), (relayed, "two"), (over_ssh, "six")):
-        (project / "code").write_text(code)
-        os.utime(project / "code", (0, 0))
-        done = subprocess.run(
-            [SWARMCTL, *words.split()], cwd=project, env={**environment, "TOKEN": "sesame"}, capture_output=True, text=True,
-            timeout=120, check=False,
-        )  # fmt: skip
-        assert (done.returncode, done.stdout) == (0, ""), done.stderr
-        found = {path.name: path.read_text().split() for path in (project / "out").iterdir()}
-        assert found == {"code": [code], "word": ["more"], "length": ["6"], "host": ["10.0.0.1", "db"]}
+    with openssh() as login:
+        over_ssh = login.environment | {"SWARM_HOST": f"ssh://root@shop{lab.host('m1').run_directory}"}
+        for environment, code in ((relayed, "one"), (relayed, "two"), (over_ssh, "six")):
+            (project / "code").write_text(code)
+            os.utime(project / "code", (0, 0))
+            done = subprocess.run(
+                [SWARMCTL, *words.split()], cwd=project, env={**environment, "TOKEN": "sesame"}, capture_output=True, text=True,
+                timeout=120, check=False,
+            )  # fmt: skip
+            assert (done.returncode, done.stdout) == (0, ""), done.stderr
+            found = {path.name: path.read_text().split() for path in (project / "out").iterdir()}
+            assert found == {"code": [code], "word": ["more"], "length": ["6"], "host": ["10.0.0.1", "db"]}
 
 
 def test_a_stack_builds_each_image_once_and_in_order(lab: TestLab, tmp_path: Path) -> None:

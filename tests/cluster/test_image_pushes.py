@@ -19,10 +19,10 @@ import pytest
 from swarm.specs.platforms import architecture_of
 
 from orchestrator.lab import hosts
-from tests.cluster.test_contexts import prepare_ssh
 from tests.support import docker26
 from tests.support.image_archives import SmallImage, classic_archive, containerd_archive, tar_of
 from tests.support.lab import SWARMCTL, TestLab, temporary_lab
+from tests.support.openssh import openssh
 from tests.support.waiting import eventually
 
 NATIVE = architecture_of(os.uname().machine)
@@ -113,17 +113,11 @@ def test_a_push_from_docker_sends_only_new_layers(mixed: TestLab, tmp_path: Path
     mixed.remove_services()
 
 
-def test_each_platform_of_an_archive_goes_to_its_node_over_ssh(
-    mixed: TestLab, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
-) -> None:
-    prepare_ssh(tmp_path, mixed.host("m1").docker_socket)
-    laptop = {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}", "HOME": str(tmp_path)}
-    laptop |= {
-        "TMPDIR": str(tmp_path_factory.mktemp("ssh")),
-        "SWARM_HOST": f"ssh://root@shop{mixed.host('m1').run_directory}",
-    }
+def test_each_platform_of_an_archive_goes_to_its_node_over_ssh(mixed: TestLab) -> None:
     archive = containerd_archive("both:1", [image(each, each) for each in (NATIVE, FOREIGN, "s390x")])
-    code, out, err = swarmctl(laptop, "image", "push", "--input", "-", "both:1", stdin=gzip.compress(archive, 1))
+    with openssh() as login:
+        laptop = login.environment | {"SWARM_HOST": f"ssh://root@shop{mixed.host('m1').run_directory}"}
+        code, out, err = swarmctl(laptop, "image", "push", "--input", "-", "both:1", stdin=gzip.compress(archive, 1))
     assert code == 0 and f"(linux/{FOREIGN}) from the input to node w1" in err and "s390x" not in err, err
     assert mixed.swarmctl("image", "push", "--node", "w1", "both:1") == out, "one part does not replace the whole"
     mixed.swarmctl("service", "create", "--name", "both", *GLOBAL, "both:1")

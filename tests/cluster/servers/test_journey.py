@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.openssh import LOG_OUT
 from tests.support.servers import Host, Site, images, load, servers
 from tests.support.waiting import eventually
 
@@ -70,6 +71,7 @@ def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clea
                 wait_served(site)
             assert requests.answered and not requests.lost, f"while {host.name} rebooted"
 
+        laptop.run(LOG_OUT)
         kinds = {line.partition(":")[0] for line in inventory(site.hosts[0]) - before[0]}
         assert kinds >= {"process", "mount", "interface", "port", "rule", "file"}, "the inventory misses a running node"
         first, second, last = site.hosts

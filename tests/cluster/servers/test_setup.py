@@ -8,6 +8,7 @@ from pathlib import Path
 
 from tests.support import like_macos
 from tests.support.nat import one_to_one
+from tests.support.openssh import LOG_OUT
 from tests.support.servers import Host, Site, images, servers
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
@@ -149,6 +150,7 @@ def test_from_bare_servers_to_a_site() -> None:
 
         # The README's example. The context uses another manager if the first one cannot be reached.
         first.run("systemctl stop ssh")
+        laptop.run(LOG_OUT)
         third.run(BUSYBOX)
         laptop.put("site", EXAMPLE)
         laptop.swarmctl("stack", "deploy", "-c", "site/compose.yaml", "site", timeout=300)
