@@ -56,8 +56,12 @@ class ImagesService(ImagesServicer):
         self._containers_of = containers_of
         self._builds = Builds(images, self._uploads, emit, network, self._pushed)
 
-    def Solve(self, requests: AsyncIterator[BuildInput], context: Any) -> AsyncIterator[BuildOutput]:
-        return self._builds.solve(requests)
+    async def Solve(self, requests: AsyncIterator[BuildInput], context: Any) -> AsyncIterator[BuildOutput]:
+        async with aclosing(self._builds.solve(requests)) as outputs:
+            async for output in outputs:
+                if output.HasField("result"):
+                    output.result.node_id = self._node_id()
+                yield output
 
     async def Build(
         self, requests: AsyncIterator[node.BuildRequest], context: Any

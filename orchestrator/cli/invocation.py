@@ -175,12 +175,17 @@ def listed(
     filters: Iterable[Filter] = (),
     *,
     kind: str = "",
+    first: T | None = None,
     **call: Any,
 ) -> Iterator[T]:
-    """Yields the pages of one of the managers' lists. `kind` is for `ListObjects`; `call` is passed to `Caller.call`."""
+    """Yields the pages of one of the managers' lists. `kind` is for `ListObjects`; `call` is passed to `Caller.call`.
+
+    `first` is the first page, if the caller has it already."""
     from swarm.v1.control_pb2 import ListRequest
 
     def fetch(token: str) -> T:
+        if first is not None and not token:
+            return first
         request = ListRequest(filters=filters, page_size=PAGE_SIZE, page_token=token, kind=kind)
         return managers.call(method, request, **call)
 

@@ -45,15 +45,23 @@ def takes_images(cluster: Cluster) -> bool:
 
 
 def publish(
-    client: Session, names: Iterable[str], image: str, build_inputs: str = "", bases: Iterable[str] = ()
+    client: Session,
+    names: Iterable[str],
+    image: str,
+    build_inputs: str = "",
+    bases: Iterable[str] = (),
+    *,
+    node_id: str = "",
 ) -> str:
     """Publishes an image of the client's node under those of the names that have no registry. `image` is its id or a name.
 
     Returns its digest in the swarm, or "" if it stays on the node. Expects `can_publish`.
-    With `build_inputs`, that may be an earlier image (`PublishImageRequest`)."""
+    With `build_inputs`, that may be an earlier image (`PublishImageRequest`). With `node_id`, `image` must be an id."""
     own = [name for name in names if swarm_name(name)]
     if not own:
         return ""
+    if node_id:
+        return publish_sources(client, own, [(node_id, image)], build_inputs, bases)
     request = node.InspectImageRequest(reference=image)
     found = client.images().call(lambda stub: stub.Inspect, request, timeout=CALL_TIMEOUT)
     if not found.node_id:

@@ -110,6 +110,28 @@ class Caller(Generic[StubT]):
             self.replica = response.replica
         return cast(ResponseT, response)
 
+    def call_all(self, *reads: tuple[Callable[[StubT], grpc.UnaryUnaryMultiCallable[Any, Any]], Message]) -> list[Any]:
+        """Sends (method, request) pairs in one round trip, and returns their responses. A retry repeats all of them.
+
+        Only for reads that managers of every feature level know. Raises the errors of `call`."""
+        if self._stale:  # `call` records the replica
+            return [self.call(method, request) for method, request in reads]
+
+        def send(stub: StubT, seconds: float) -> list[Any]:
+            with _interrupt_delayed():
+                calls = [method(stub).future(request, timeout=seconds) for method, request in reads]
+            try:
+                return [call.result() for call in calls]
+            finally:
+                for call in calls:
+                    call.cancel()
+
+        return self._retry(send, None)
+
+    def note_level(self, level: int) -> None:
+        """Saves later calls the round trip for the swarm's feature level."""
+        self._level = max(self._level, level)
+
     def stream(
         self,
         method: Callable[[StubT], grpc.UnaryStreamMultiCallable[RequestT, ResponseT]],

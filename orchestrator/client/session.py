@@ -52,6 +52,7 @@ class Session:
         self._on_retry = on_retry
         self._callers: list[Caller[Any]] = []
         self._controls: dict[bool, Caller[ControlStub]] = {}  # by `stale`
+        self._images: Caller[ImagesStub] | None = None
 
     def control(self, *, stale: bool = False) -> Caller[ControlStub]:
         """With `stale`, any manager may serve reads from its replica. Raises the errors of `managers`.
@@ -115,12 +116,15 @@ class Session:
 
     def images(self) -> Caller[ImagesStub]:
         """For the images of this host, or of the first lab host that is up. For a remote client, the managers choose the
-        host."""
+        host. Repeated calls return the same caller."""
         from swarm.v1.node_pb2_grpc import BuildHostStub, ImagesStub
 
-        if self._endpoints.remote:
-            return self.managers(cast(Any, BuildHostStub), at_most_once=True)
-        return self._caller(self._daemons(), ImagesStub, _DAEMON, at_most_once=True)
+        if self._images is None:
+            if self._endpoints.remote:
+                self._images = self.managers(cast(Any, BuildHostStub), at_most_once=True)
+            else:
+                self._images = self._caller(self._daemons(), ImagesStub, _DAEMON, at_most_once=True)
+        return self._images
 
     def without_retries(self) -> Session:
         """A session whose calls try each endpoint at most once."""

@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
 from orchestrator.cli.commands.stack.following import Deadline, Follower
 from orchestrator.cli.commands.stack.images import build_images, check_images, check_pinning, note_build
-from orchestrator.cli.commands.stack.present import check_with_managers, read_present
+from orchestrator.cli.commands.stack.present import check_with_managers, read_present, read_swarm
 from orchestrator.cli.commands.stack.removal import begin_removal, finish_removal
 from orchestrator.cli.commands.stack.submitting import submit, takes_release
 from orchestrator.cli.commands.stack.target import RemoteTarget
@@ -70,15 +70,15 @@ def deploy(context: typer.Context, name: ProjectName = "", *, options: DeployFla
         )
     made = session(context)
     managers = made.control()
-    present = read_present(managers)
+    present, cluster = read_swarm(managers)
     first = plan(stack, present, prune=options.prune)
     refuse(first.refusals, NOTHING_DEPLOYED)
     is_release, builds = takes_release(stack, present), stack.builds and not options.no_build
     # The managers check a release anyway, but nobody wants to wait for a build first.
-    if (builds or not is_release) and (checked := check_with_managers(managers, stack, first)):
+    if (builds or not is_release) and (checked := check_with_managers(managers, stack, first, present)):
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
     show_warnings(first.warnings)
-    built = build_images(made, stack, quiet=options.quiet) if builds else {}
+    built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
     logins = {name: service_login(managers, image) for name, image in images.items()}

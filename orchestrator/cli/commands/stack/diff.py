@@ -40,7 +40,7 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     stack = read_stack(context, options, name)
     managers = session(context).control()
     present = read_present(managers)
-    checked = _checked(managers, stack, plan(stack, present, prune=options.prune))
+    checked = _checked(managers, stack, plan(stack, present, prune=options.prune), present)
     present = replace(present, same_content=set(_same_content(managers, stack, present, checked)))
     planned = plan(stack, present, prune=options.prune)
     show_warnings(planned.warnings)
@@ -57,10 +57,10 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
         output.note("Source files were not compared; `stack deploy` builds the images again.")
 
 
-def _checked(managers: Managers, stack: Stack, planned: Plan) -> control.CheckStackResponse:
+def _checked(managers: Managers, stack: Stack, planned: Plan, present: Present) -> control.CheckStackResponse:
     """The managers' check of the stack. If they cannot check it, secrets count as unchanged."""
     try:
-        checked, reason = (check_with_managers(managers, stack, planned), "the managers are too old for that")
+        checked, reason = (check_with_managers(managers, stack, planned, present), "the managers are too old for that")
     except PermissionDenied:
         checked, reason = None, "only administrators may ask for that"
     if checked is None and stack.secrets:

@@ -20,7 +20,7 @@ from orchestrator.cli.commands.stack.building import image_build
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
-from orchestrator.cli.publishing import cluster_of, publish, reachable_cluster, takes_images
+from orchestrator.cli.publishing import cluster_of, publish, takes_images
 from orchestrator.client.session import Session
 from orchestrator.stacks.execution import NOTHING_DEPLOYED
 from orchestrator.stacks.model import Present, Stack
@@ -37,9 +37,8 @@ class Built(NamedTuple):
     local_id: str = ""  # if it stays on its host
 
 
-def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, Built]:
+def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: bool) -> Mapping[str, Built]:
     """Builds images and pushes them to their registry or publishes them to the swarm. Returns them by name."""
-    cluster = reachable_cluster(made)
     own_registry, publishes = bool(cluster.spec.default_registry), takes_images(cluster)
     built: dict[str, Built] = {}
     published: list[tuple[float, Collection[str], Callable[[], str]]] = []
@@ -61,7 +60,7 @@ def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, Bu
             built |= dict.fromkeys(names, Built(build_parts(made, wanted, parts, progress).digest, in_swarm=not push))
             continue
         result = build_image(made, wanted, progress=progress)
-        share = partial(publish, made, names, result.image_id, result.inputs, result.bases)
+        share = partial(publish, made, names, result.image_id, result.inputs, result.bases, node_id=result.node_id)
         if push:
             built |= dict.fromkeys(names, Built(result.digest))
         elif digest := publishes and share():

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterable
+from operator import attrgetter
 from typing import Any
 
 from swarm.names import STACK_LABEL
 from swarm.packing import unpacked
 from swarm.v1 import control_pb2 as control
+from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.cli.invocation import Managers, listed
-from orchestrator.cli.objects import list_networks, list_services
+from orchestrator.cli.invocation import PAGE_SIZE, Managers, listed
 from orchestrator.stacks.messages import check_request
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import Plan
@@ -26,28 +28,46 @@ def of_stack(name: str) -> control.Filter:
 
 def read_present(managers: Managers, *wanted: control.Filter) -> Present:
     """The objects that match the filters. Compares no contents."""
+    return read_swarm(managers, *wanted)[0]
 
-    def objects(kind: str) -> list[Any]:
-        pages = listed(managers, lambda stub: stub.ListObjects, wanted, kind=kind)
+
+def read_swarm(managers: Managers, *wanted: control.Filter) -> tuple[Present, Cluster]:
+    """As `read_present`, and the swarm's settings. It takes one round trip, and one for each further page."""
+    lists = [(attrgetter("ListServices"), ""), (attrgetter("ListNetworks"), "")]
+    lists += [(attrgetter("ListObjects"), kind) for kind in ("volume", "secret", "config")]
+    *first_pages, settings = managers.call_all(
+        *((method, control.ListRequest(filters=wanted, page_size=PAGE_SIZE, kind=kind)) for method, kind in lists),
+        (attrgetter("GetCluster"), control.GetClusterRequest()),
+    )
+    managers.note_level(settings.cluster.feature_level)
+    services, networks, volumes, stored_secrets, configs = (
+        listed(managers, method, wanted, kind=kind, first=first)
+        for (method, kind), first in zip(lists, first_pages, strict=True)
+    )
+
+    def objects(pages: Iterable[Any]) -> list[Any]:
         return [unpacked(one) for page in pages for one in page.objects]
 
-    return Present(
-        services=list_services(managers, wanted),
-        networks=list_networks(managers, wanted),
-        volumes=objects("volume"),
-        secrets=objects("secret"),
-        configs=objects("config"),
-        feature_level=feature_level(managers),
+    present = Present(
+        services=[summary.service for page in services for summary in page.services],
+        networks=[network for page in networks for network in page.networks],
+        volumes=objects(volumes),
+        secrets=objects(stored_secrets),
+        configs=objects(configs),
+        feature_level=settings.cluster.feature_level,
     )
+    return present, settings.cluster
 
 
 def feature_level(managers: Managers) -> int:
     return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster.feature_level
 
 
-def check_with_managers(managers: Managers, stack: Stack, plan: Plan) -> control.CheckStackResponse | None:
+def check_with_managers(
+    managers: Managers, stack: Stack, plan: Plan, present: Present
+) -> control.CheckStackResponse | None:
     """What the managers would refuse, and which contents differ. None if the managers are too old to check that."""
-    if feature_level(managers) < CHECKS_STACKS:
+    if present.feature_level < CHECKS_STACKS:
         return None
     request = check_request(stack, plan, secrets.token_bytes(32))
     return managers.call(lambda stub: stub.CheckStack, request, timeout=CHECK_TIMEOUT)

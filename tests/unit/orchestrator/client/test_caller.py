@@ -74,6 +74,16 @@ def test_a_dead_socket_is_passed_over(serve: Serve, tmp_path: Path) -> None:
     assert create(caller(dead, alive.control_socket)).service.id == "x"
 
 
+def test_reads_that_are_sent_together_fail_over_together(serve: Serve) -> None:
+    answers = {"GetCluster": control.GetClusterResponse(), "GetInfo": control.GetInfoResponse(node_id="b")}
+    demoted = Script({**answers, "GetInfo": NotManager("ask another one")})
+    managers = caller(serve(demoted, "a").control_socket, serve(Script(answers), "b").control_socket)
+    assert list(answers.values()) == managers.call_all(
+        (lambda stub: stub.GetCluster, control.GetClusterRequest()),
+        (lambda stub: stub.GetInfo, control.GetInfoRequest()),
+    )
+
+
 def test_a_manager_that_was_demoted_a_moment_ago_is_passed_over(serve: Serve) -> None:
     demoted = Script({"CreateService": NotManager("this host is no manager any more; ask another one")})
     leading = Script({"CreateService": CREATED})

@@ -186,10 +186,10 @@ def test_more_services_need_no_more_calls(swarm: Swarm, monkeypatch: pytest.Monk
     more = "".join(f"  web{number}: {{image: x, deploy: *quick}}\n" for number in range(8))
     text, calls = COMPOSE.replace("  web:", f"{more}  web:"), []
     swarm.deploy(text)
-    for name in ("call", "stream"):
+    for name in ("call", "call_all", "stream"):
         real = getattr(Caller, name)
         monkeypatch.setattr(Caller, name, lambda *given, real=real, **more: calls.append(given) or real(*given, **more))
-    assert swarm.deploy(text, "").count("converged") == 10 and len(calls) <= 9
+    assert swarm.deploy(text, "").count("converged") == 10 and len(calls) <= 3
 
 
 @pytest.mark.slow
