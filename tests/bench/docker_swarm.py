@@ -25,6 +25,7 @@ from tests.bench.subject import resident, wait
 
 DOCKER = "/usr/bin/docker"
 IMAGE = "web:1"
+REGISTRY = "198.51.100.1:5000"
 PREFIX = f"bdk{os.getpid()}"  # of namespaces and links; other tests may run on this machine
 
 
@@ -43,7 +44,9 @@ class DockerSwarm:
     name = "docker"
     image = IMAGE
 
-    def __init__(self, hosts: int = 5, managers: int = 3) -> None:
+    def __init__(self, hosts: int = 5, managers: int = 3, *, path: str = "") -> None:
+        """`path` is the PATH of another version's daemons."""
+        self._environment = {**os.environ, "PATH": path} if path else None
         self._hosts, self._managers = hosts, managers
         self._directory = Path(tempfile.mkdtemp(prefix="bdk-", dir="/tmp"))
         self._daemons: dict[int, subprocess.Popen[bytes]] = {}
@@ -75,9 +78,10 @@ class DockerSwarm:
             with (directory / "log").open("wb") as log:
                 self._daemons[i] = subprocess.Popen(
                     ["nsenter", f"--net=/run/netns/{namespace}", "unshare", "-m", "dockerd",
-                     "--data-root", str(directory / "data"), "--exec-root", str(directory / "exec"),
+                     "--data-root", str(self.data_root(i)), "--exec-root", str(directory / "exec"),
+                     "--insecure-registry", REGISTRY,
                      "--pidfile", str(directory / "pid"), "-H", f"unix://{directory}/docker.sock"],
-                    stdout=log, stderr=log, stdin=subprocess.DEVNULL, start_new_session=True,
+                    stdout=log, stderr=log, stdin=subprocess.DEVNULL, start_new_session=True, env=self._environment,
                 )  # fmt: skip
         for i in range(1, self._hosts + 1):
             wait(lambda i=i: self._get(i, "/info") is not None, f"dockerd {i}", 90)
@@ -121,6 +125,27 @@ class DockerSwarm:
         finally:
             for daemon in self._daemons.values():
                 daemon.send_signal(signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def registry(self) -> Iterator[None]:
+        """Runs REGISTRY on the first host."""
+        storage, file = {"rootdirectory": str(self._directory / "registry")}, self._directory / "registry.yml"
+        file.write_text(json.dumps({"version": "0.1", "storage": {"filesystem": storage}, "http": {"addr": REGISTRY}}))
+        inside = ("nsenter", f"--net=/run/netns/{PREFIX}1")
+        command = [*inside, "docker-registry", "serve", file]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+            try:
+                wait(lambda: REGISTRY in _output(*inside, "ss", "-ltn"), "the registry listens")
+                yield
+            finally:
+                process.kill()
+
+    def namespaces(self) -> dict[str, str]:
+        """The address of each host, by its network namespace."""
+        return {f"{PREFIX}{i}": f"198.51.100.{i}" for i in range(1, self._hosts + 1)}
+
+    def data_root(self, i: int) -> Path:
+        return self._directory / str(i) / "data"
 
     def _get(self, i: int, path: str) -> Any:
         connection = _UnixConnection(self._directory / str(i) / "docker.sock")

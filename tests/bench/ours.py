@@ -7,6 +7,7 @@ import contextlib
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import grpc
@@ -15,9 +16,11 @@ from swarm.v1 import control_pb2, control_pb2_grpc, types_pb2
 from agent.node.docker_socket import SERVER
 from orchestrator.lab import hosts
 from orchestrator.lab import lab as labs
+from orchestrator.lab.layout import LabLayout, load
 from tests.bench.docker_swarm import DOCKER
 from tests.bench.subject import TIMEOUT, resident, wait
 from tests.support.lab import TestLab
+from tests.support.releases import RELEASES, Program
 
 IMAGE = "bench"
 
@@ -39,15 +42,18 @@ class Ours:
         return self._lab
 
     def up(self) -> None:
-        layout = asyncio.run(labs.up(f"b{os.getpid()}", *self._size, lambda line: print(f"  {line}", file=sys.stderr)))
-        self._lab = TestLab(layout, forks=False)  # users start the program too
+        self._lab = self._start()
         self.lab.build_web(IMAGE)
-        for host in layout.managers:
+        for host in self.lab.layout.managers:
             channel = grpc.insecure_channel(
                 f"unix:{host.control_socket}", options=[("grpc.default_authority", "localhost")]
             )
             self._stubs[host.name] = control_pb2_grpc.ControlStub(channel)
         self._warm()
+
+    def _start(self) -> TestLab:
+        layout = asyncio.run(labs.up(f"b{os.getpid()}", *self._size, lambda line: print(f"  {line}", file=sys.stderr)))
+        return TestLab(layout, forks=False)  # users start the program too
 
     def _warm(self) -> None:
         """Two tasks on each host, so that all hosts have the image, as the other subject's have."""
@@ -183,6 +189,36 @@ class Ours:
                 if command.partition("\0")[0].endswith("/conmon") and ours in command:
                     found.append(int(pid))
         return found
+
+
+class Released(Ours):
+    """An earlier release, with its own client."""
+
+    def __init__(self, commit: str, hosts: int, managers: int, *, same_client: bool) -> None:
+        super().__init__(hosts, managers, same_client=same_client)
+        self.name = commit
+        self._lab_name = f"r{os.getpid()}"
+        self._source = tempfile.TemporaryDirectory(prefix="swarm-bench-")
+
+    def _start(self) -> TestLab:
+        level = next(level for level, commit in RELEASES.items() if commit == self.name)
+        program, (managers, workers) = Program.of(level, Path(self._source.name)), self._size
+        words = ("lab", "up", f"--name={self._lab_name}", f"--managers={managers}", f"--workers={workers}")
+        program.swarmctl("", *words, timeout=600)
+        return _ReleasedLab(load(self._lab_name), program)
+
+    def down(self) -> None:
+        asyncio.run(labs.down(self._lab_name, lambda _: None))
+        self._source.cleanup()
+
+
+class _ReleasedLab(TestLab):
+    def __init__(self, layout: LabLayout, program: Program) -> None:
+        super().__init__(layout, forks=False)
+        self._program = program
+
+    def swarmctl(self, *arguments: str, node: str = "", timeout: float = 90) -> str:
+        return self._program.swarmctl(self.name, *(("--node", node) if node else ()), *arguments, timeout=timeout)
 
 
 def _program(pid: int) -> str:

@@ -32,7 +32,7 @@ def create(subject: Subject, replicas: int) -> Figures:
     return {f"create {replicas}": created, f"remove {replicas}": time.monotonic() - start}
 
 
-def overlay_update_and_lost_host(subject: Subject, network: str) -> Figures:
+def on_overlay(subject: Subject, network: str, *, loses_host: bool = True) -> Figures:
     """On an overlay: create 10, update 10 by 2 (monitor 1 s), cut a worker off → 10 run elsewhere."""
     service = f"o{next(_unique)}"
     start = time.monotonic()
@@ -43,17 +43,23 @@ def overlay_update_and_lost_host(subject: Subject, network: str) -> Figures:
     subject.update(service, parallelism=2, monitor=1.0)
     wait(lambda: subject.updated(service), f"{subject.name}: updated")
     figures[f"update {ON_OVERLAY} by 2"] = time.monotonic() - start
+    if loses_host:
+        figures["lost host → replacements run"] = _lose_host(subject, service)
+    subject.remove(service)
+    _settle(subject)
+    return figures
+
+
+def _lose_host(subject: Subject, service: str) -> float:
     start = time.monotonic()
     worker = subject.cut_worker()
     try:
         wait(lambda: subject.running_elsewhere(service, worker) >= ON_OVERLAY, f"{subject.name}: replaced")
-        figures["lost host → replacements run"] = time.monotonic() - start
+        seconds = time.monotonic() - start
     finally:
         subject.heal(worker)
     wait(subject.healthy, f"{subject.name}: healthy again")
-    subject.remove(service)
-    _settle(subject)
-    return figures
+    return seconds
 
 
 def lost_leader(subject: Subject) -> Figures:
@@ -73,4 +79,4 @@ def lost_leader(subject: Subject) -> Figures:
 def plan(sizes: list[int], network: str) -> list[Callable[[Subject], Figures]]:
     """The scenarios of one round, in order."""
     rounds: list[Callable[[Subject], Figures]] = [lambda s, n=n: create(s, n) for n in sizes]  # type: ignore[misc]
-    return [*rounds, lambda s: overlay_update_and_lost_host(s, network), lost_leader]
+    return [*rounds, lambda s: on_overlay(s, network), lost_leader]

@@ -46,10 +46,15 @@ class Client:
         return done.stdout.decode(errors="replace").strip()
 
 
+def search_path() -> str:
+    """The PATH for its daemon."""
+    root = programs.directory("debian13")
+    return f"{root}/usr/sbin:{root}/usr/bin:{os.environ['PATH']}:/usr/sbin"
+
+
 @contextmanager
 def daemon() -> Iterator[Client]:
     """Starts dockerd, and yields a client for it. It has no images; give it one with `load` or `import`."""
-    root = programs.directory("debian13")
     directory = Path(tempfile.mkdtemp(prefix="docker26-"))
     (directory / "daemon.json").write_text("{}")
     # When the first process of a PID namespace dies, all others die with it, and their mounts and interfaces vanish.
@@ -59,10 +64,9 @@ def daemon() -> Iterator[Client]:
         *("dockerd", "--data-root", directory / "data", "--config-file", directory / "daemon.json"),
         *("--host", f"unix://{directory}/docker.sock", "--iptables=false", "--ip6tables=false"),
     ]
-    path = f"{root}/usr/sbin:{root}/usr/bin:{os.environ['PATH']}:/usr/sbin"
     with (directory / "log").open("wb") as log:
         process = subprocess.Popen(
-            [*isolated, *prepared, *dockerd], env={**os.environ, "PATH": path},
+            [*isolated, *prepared, *dockerd], env={**os.environ, "PATH": search_path()},
             stdin=subprocess.DEVNULL, stdout=log, stderr=log,
         )  # fmt: skip
     try:

@@ -76,8 +76,8 @@ def openssh(docker_host: str = "", docker: Path = SWARMCTL) -> Iterator[Login]:
 
 
 @contextmanager
-def far_away(login: Login) -> Iterator[SlowLink]:
-    """Puts a slow link on loopback between `ssh` and the server."""
+def far_away(login: Login, settings: str = "") -> Iterator[SlowLink]:
+    """Puts a slow link on loopback between `ssh` and the server. `settings`: as for `Login.configure`."""
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
@@ -88,7 +88,7 @@ def far_away(login: Login) -> Iterator[SlowLink]:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
             with slow_link(*server.server_address) as link:
-                login.configure(f"ProxyCommand none\nHostName 127.0.0.1\nPort {link.port}\n")
+                login.configure(f"ProxyCommand none\nHostName 127.0.0.1\nPort {link.port}\n{settings}")
                 yield link
         finally:
             server.shutdown()

@@ -22,6 +22,7 @@ class SlowLink:
     port: int  # of 127.0.0.1
     target: tuple[str, int]
     round_trip: float
+    carried: int = 0  # bytes, in both directions
     most_in_flight: int = 0  # bytes that were unacknowledged at once, in one direction of one connection
 
     async def serve(self, listener: socket.socket, stop: Future[None]) -> None:
@@ -51,6 +52,7 @@ class SlowLink:
 
         while data := await reader.read(WINDOW - in_flight):
             in_flight += len(data)
+            self.carried += len(data)
             self.most_in_flight = max(self.most_in_flight, in_flight)
             loop.call_later(self.round_trip / 2, deliver, data)
             await writer.drain()

@@ -1,0 +1,27 @@
+"""Prints the progress and the tables of comparisons."""
+
+from __future__ import annotations
+
+import statistics
+import sys
+
+
+def say(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)
+
+
+def report(names: list[str], times: dict[tuple[str, str], list[float]], title: str = "seconds") -> None:
+    """One line for each figure: median (minimum–maximum) of each subject, and the ratio of the last to the first."""
+    header = f"{title + ': median (min–max)':34}" + "".join(f"{name:>26}" for name in names)
+    print(header + ("      ratio" if len(names) > 1 else ""))
+    for figure in dict.fromkeys(figure for figure, _ in times):
+        cells, medians = "", []
+        for name in names:
+            values = times[figure, name]
+            if values:
+                medians.append(statistics.median(values))
+                cells += f"{medians[-1]:12.2f} ({min(values):.2f}–{max(values):.2f})".rjust(26)
+            else:
+                cells += "missed".rjust(26)
+        ratio = f"{medians[-1] / medians[0]:10.1f}×" if len(medians) > 1 and medians[0] else ""
+        print(f"{figure:34}{cells}{ratio}", flush=True)
