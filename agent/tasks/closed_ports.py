@@ -19,7 +19,7 @@ from agent.containers.listeners import read_listeners
 from agent.session.mirror import Mirror
 
 INTERVAL = 5.0  # seconds between two checks, at least
-INTERVAL_PER_TASK = 0.25  # seconds; the kernel may walk its whole table of connections for each task
+INTERVAL_PER_TASK = 0.25  # seconds; keeps the load of a node with many tasks low
 GRACE_PERIOD = 10.0  # seconds that a port may be closed, because the program starts or reloads
 MAX_TASKS, MAX_LISTENERS = 32, 16  # in a description, whose size is limited
 _MAY_FORWARD = {"NET_ADMIN", "ALL"}  # with these capabilities, a task can serve a port by rules instead of a socket

@@ -72,13 +72,13 @@ def called(sockets: Iterable[TcpSocket]) -> Counter[str]:
     return Counter(one.remote for one in sockets if one.state in BUSY_STATES)
 
 
-def list_tcp() -> list[TcpSocket]:
-    """All TCP sockets of the calling thread's namespace."""
-    states = sum(1 << state for state in (*BUSY_STATES, LISTEN))
+def list_tcp(states: Iterable[int] = (*BUSY_STATES, LISTEN)) -> list[TcpSocket]:
+    """The TCP sockets of the calling thread's namespace that are in one of these states."""
+    mask = sum(1 << state for state in states)
     found = []
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         for family in (socket.AF_INET, socket.AF_INET6):
-            request = struct.pack("=BBBxI48x", family, socket.IPPROTO_TCP, 0, states)
+            request = struct.pack("=BBBxI48x", family, socket.IPPROTO_TCP, 0, mask)
             found += [_decode_socket(body) for body in netlink.dump(SOCK_DIAG_BY_FAMILY, request)]
     return found
 

@@ -45,6 +45,17 @@ def enter(descriptor: int) -> None:
     _check(_libc.setns(descriptor, CLONE_NEWNET), "setns")
 
 
+@contextlib.contextmanager
+def visiting(path: Path) -> Iterator[None]:
+    """Runs the block in the namespace at `path`, then returns. For a short read on a thread outside `NamespaceThreads`."""
+    with Path("/proc/thread-self/ns/net").open("rb", 0) as home, path.open("rb", 0) as there:
+        enter(there.fileno())
+        try:
+            yield
+        finally:
+            enter(home.fileno())
+
+
 def create(path: Path) -> None:
     """Creates a network namespace, mounts it at `path`, and leaves the calling thread inside it."""
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import os
 import socket
+import subprocess
 import sys
-from ipaddress import IPv4Address, IPv6Address
+from pathlib import Path
 
-from hypothesis import given
-from hypothesis import strategies as st
+import pytest
 
-from agent.containers.listeners import parse_table, read_listeners
+from agent.containers.listeners import read_listeners
 from agent.network.dns.protocol import RESOLVER_ADDRESS
 
 
+@pytest.mark.root
 def test_a_real_listener_is_found_but_not_its_client_or_our_resolver() -> None:
     with (
         socket.create_server(("127.0.0.9", 0)) as server,
@@ -28,15 +29,16 @@ def test_a_process_that_is_gone_has_no_answer() -> None:
     assert read_listeners(0) is None
 
 
-@given(st.ip_addresses(), st.integers(1, 65535), st.booleans())
-def test_each_address_is_read_as_it_was_bound(address: IPv4Address | IPv6Address, port: int, mapped: bool) -> None:
-    address = getattr(address, "ipv4_mapped", None) or address
-    packed = (IPv6Address(f"::ffff:{address}") if mapped and address.version == 4 else address).packed
-    words = "".join(f"{int.from_bytes(packed[at : at + 4], sys.byteorder):08X}" for at in range(0, len(packed), 4))
-    lines = [
-        "sl local_address rem_address st",
-        f"0: {words}:{port:04X} 0:0 0A 0",
-        f"1: {words}:0001 0:0 01 0",
-        "unread",
-    ]
-    assert list(parse_table(lines)) == [(port, str(address))]
+@pytest.mark.root
+def test_another_namespace_is_read_and_left_again() -> None:
+    program = (
+        "import socket as s; kept = s.create_server(('', 80)), s.create_server(('', 81), family=s.AF_INET6); input('.')"
+    )
+    command, home = ["unshare", "--net", sys.executable, "-c", program], Path("/proc/thread-self/ns/net").readlink()
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
+        assert server.stdout.read(1)
+        assert [(each.address, each.port) for each in read_listeners(server.pid)] == [("0.0.0.0", 80), ("::", 81)]
+        assert Path("/proc/thread-self/ns/net").readlink() == home
+        server.kill()
+        os.waitid(os.P_PID, server.pid, os.WEXITED | os.WNOWAIT)
+        assert read_listeners(server.pid) is None, "a zombie has exited too"
