@@ -56,10 +56,16 @@ class ImageKeeper:
         self._report = report
         self._rng = rng
         self._missing: dict[str, str] = {}  # image id → name
+        self._handled: list[_Duty] | None = None  # of the last check, unless it failed
         self._changed, self._checked = Pulse(), Pulse()
 
+    def assigned(self) -> None:
+        """Call this when the mirror has changed. Most changes concern only tasks, and a check reads the whole store's lists."""
+        if list(self._duties()) != self._handled:
+            self.changed()
+
     def changed(self) -> None:
-        """Call this when the mirror has changed, or an image was removed."""
+        """Call this when an image was removed."""
         self._changed.beat()
 
     def only_here(self) -> list[str]:
@@ -77,10 +83,12 @@ class ImageKeeper:
             group.create_task(self._fetch_missing())
             while True:
                 upcoming, duties = self._changed.upcoming, list(self._duties())
+                self._handled = duties
                 try:
                     await self._check(duties)
                 except SwarmError as error:
                     raise_if_cancelled()
+                    self._handled = None
                     log.warning("cannot check the images that this node keeps for the swarm: %s", error)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(CHECK_INTERVAL if duties else None):

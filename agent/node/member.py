@@ -428,7 +428,7 @@ class Member:
     def _apply_tasks(self, mirror: Mirror) -> None:
         self.tasks.apply(mirror)
         self.primaries.assigned()
-        self.kept_images.changed()
+        self.kept_images.assigned()
         self.firewall.changed()
 
     def _agent_address(self, peer: dispatcher.NodePeer) -> str:

@@ -47,7 +47,7 @@ class Node:
 
     def assign(self, *images: types.Image) -> None:
         self.mirror = list(images)
-        self.keeper.changed()
+        self.keeper.assigned()
 
     def reports(self) -> list[tuple[str, bool]]:
         return self._reported
@@ -78,6 +78,19 @@ async def test_a_new_holder_fetches_reports_and_is_silent_once_confirmed(node: N
     assert node.used == {"lost", "web"} and "foreign" not in node.fetched
     node.assign(image("web", me=True, other=True))
     await until(lambda: not node.reports())
+
+
+async def test_assignments_with_the_same_images_do_not_read_the_store(node: Node) -> None:
+    node.session.set()
+    node.assign(image("web", me=True))
+    await until(lambda: node.used)
+    node.used = None
+    node.assign(image("web", me=True))
+    await asyncio.sleep(1)
+    assert node.used is None
+    node.assign(image("web", used=False, me=True))
+    await asyncio.sleep(1)
+    assert node.used == set()
 
 
 async def test_a_failed_fetch_is_repeated(node: Node) -> None:
