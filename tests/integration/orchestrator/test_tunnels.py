@@ -21,9 +21,12 @@ pytestmark = [pytest.mark.root, pytest.mark.slow]
 
 # A pause of the machine must not look like a dead connection, so the test chooses the timeouts.
 COMMAND = """
-import sys
+import os, sys, time
 from orchestrator.client import tunnels
 tunnels.REUSE_TIMEOUT = tunnels.FAILOVER_TIMEOUT = int(sys.argv[1])
+if "DURATION" in os.environ:
+    tunnels.sockets_of(sys.argv[2:])
+    time.sleep(int(os.environ["DURATION"]))
 print(tunnels.sockets_of(sys.argv[2:])[0].split("/")[2])
 """
 
@@ -98,9 +101,9 @@ def test_the_last_working_manager_comes_first(login: Login) -> None:
         login.log_out()
 
 
-def test_an_idle_connection_closes(login: Login) -> None:
+def test_a_connection_closes_only_after_its_last_command(login: Login) -> None:
     assert "write a number of seconds" in reached(login, "a", SWARM_SSH_PERSIST="soon")
-    assert reached(login, "a", SWARM_SSH_PERSIST="0") == "a"
+    assert (reached(login, "a", SWARM_SSH_PERSIST="3", DURATION="5"), login.count) == ("a", 1)
     eventually(lambda: not processes(login, "ssh"))
 
 
