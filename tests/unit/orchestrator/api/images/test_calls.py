@@ -387,7 +387,7 @@ def test_a_build_from_the_same_inputs_keeps_the_image_while_a_node_has_it(swarm:
 def test_a_deployment_gets_its_own_build_and_its_release_keeps_that(
     swarm: Swarm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: int
 ) -> None:
-    def publish(*_: object) -> str:
+    def publish(*_: object, **__: object) -> str:
         digest = swarm.publish("app", ONE).image.id
         swarm.publish("app", TWO)  # another stack's deployment takes the name
         return digest
