@@ -64,11 +64,8 @@ class Assembly:
         """Takes the next batch. Returns the positions of the entries whose contents the peer must send."""
         with self._errors():
             batch = LayerEntries.FromString(decompressed(frame))
-            if (
-                not 0
-                < sum(len(entry.header) + entry.size for entry in batch.entries)
-                <= self._layer.size - self.position
-            ):
+            sizes = [len(entry.header) + entry.size for entry in batch.entries]
+            if min(sizes, default=0) == 0 or self.position + sum(sizes) > self._layer.size:
                 raise ValueError("the entries do not add up to the layer's size")
         self._steps = self._unpack(batch)
         return [at for at, entry in enumerate(batch.entries) if entry.size and not self._earlier.with_content(entry)]

@@ -27,6 +27,7 @@ if sys.version_info >= (3, 14):
 else:
     from backports.zstd import tarfile  # Debian 12's own takes quadratic time for some headers
 
+MAX_DIRECTORY_BYTES = 64 << 20  # of their paths in memory; one name can imply a thousand directories
 _WHITEOUT, _OPAQUE = b".wh.", b".wh..wh..opq"
 _XATTR = "SCHILY.xattr."
 _PLAIN_XATTRS = ("security.capability", "user.")
@@ -61,6 +62,7 @@ class Tree:
         root.mkdir()
         self._disk, self._root = root, bytes(root)
         self._directories: dict[bytes, int | None] = {self._root: None}  # with their times in nanoseconds
+        self._directory_bytes = 0
 
     def share(self, name: bytes, directory: int, existing: bytes) -> None:
         """Makes a hard link to a file of another layer."""
@@ -136,6 +138,9 @@ class Tree:
 
     def _make_directory(self, path: bytes) -> None:
         if path not in self._directories:
+            self._directory_bytes += len(path)
+            if self._directory_bytes > MAX_DIRECTORY_BYTES:
+                raise ValueError("there are too many directories")
             os.mkdir(path)
             os.chown(path, 0, 0)
             os.chmod(path, 0o755 | os.lstat(path).st_mode & stat.S_ISGID)

@@ -124,3 +124,11 @@ def test_a_wrong_checksum_and_attributes_of_overlays_are_not_stored(tmp_path: Pa
         assemble(tmp_path / "1", [entry("a", BLOCK), END], crc_error=1)
     with pytest.raises(Mismatch, match="unusual attribute"):
         assemble(tmp_path / "2", [entry("a", pax_headers={"SCHILY.xattr.trusted.overlay.redirect": "/b"}), END])
+
+
+def test_few_bytes_cannot_cause_much_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.images.peers.tree.MAX_DIRECTORY_BYTES", 1000)
+    with pytest.raises(Mismatch, match="too many directories"):
+        assemble(tmp_path / "1", [entry("a/" * 40 + "file"), END])
+    with pytest.raises(Mismatch, match="do not add up"):
+        assemble(tmp_path / "2", [END, (b"", b"")])
