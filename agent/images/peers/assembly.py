@@ -112,7 +112,7 @@ class Assembly:
 
     def _member(self, entry: LayerEntry, header: bytes) -> Generator[None, None, bytes]:
         """Returns its name."""
-        stored = self._earlier.with_content(entry)
+        stored = self._earlier.with_content(entry)  # as in `choose`
         if stored and (same := self._earlier.identical(entry)) and self._may_share(same):
             place = self._earlier.locate(same)
             self._tree.share(same.name, *place)

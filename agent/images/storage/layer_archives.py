@@ -11,17 +11,18 @@ Keeping the registry's blobs instead would take 45 % more disk, and images that 
 from __future__ import annotations
 
 import asyncio
-import base64
 import gzip
+import io
 import json
 import os
 import stat
 import zlib
+from binascii import a2b_base64
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from swarm.errors import InternalError, NotFound
 from swarm.images.documents import digest_of
@@ -120,13 +121,20 @@ async def on_threads(items: Generator[T, None, None], encode: Callable[[T], E]) 
 
 def entries(tar_split: Path) -> Iterator[bytes | Member]:
     """Yields the raw bytes of an archive, and its members in place of their contents."""
-    with gzip.open(tar_split, "rt", encoding="utf-8") as lines:
-        for entry in map(json.loads, lines):
-            if entry["type"] != FILE_ENTRY:
-                yield base64.b64decode(entry["payload"] or "")
-            else:
-                name = base64.b64decode(entry["name_raw"]) if "name_raw" in entry else entry.get("name", "").encode()
-                yield Member(name, entry.get("size", 0), int.from_bytes(base64.b64decode(entry.get("payload") or "")))
+    for entry in _lines(tar_split):
+        payload = a2b_base64(entry.get("payload") or "")
+        if entry["type"] != FILE_ENTRY:
+            yield payload
+        else:
+            name = a2b_base64(entry["name_raw"]) if "name_raw" in entry else entry.get("name", "").encode()
+            yield Member(name, entry.get("size", 0), int.from_bytes(payload))
+
+
+def _lines(tar_split: Path) -> Iterator[dict[str, Any]]:
+    """Parses many lines at once, because a call of the parser takes longer than a line."""
+    with gzip.open(tar_split, "rt", encoding="utf-8") as file:
+        while lines := file.readlines(1 << 16):
+            yield from json.loads(f"[{','.join(lines)}]")
 
 
 def headers(tar_split: Path) -> Iterator[tuple[bytes, Member]]:
@@ -167,7 +175,7 @@ def _content(root: int, name: bytes, size: int) -> Iterator[bytes]:
     try:
         if not stat.S_ISREG(os.fstat(found).st_mode):
             raise ValueError(f"{name!r} is not a file")
-        with Path(f"/proc/self/fd/{found}").open("rb", buffering=0) as file:
+        with io.FileIO(f"/proc/self/fd/{found}") as file:
             while size and (piece := file.read(min(size, PIECE_BYTES))):
                 size -= len(piece)
                 yield piece
