@@ -98,6 +98,7 @@ class CacheRecord:
     used_at: float
     in_use: bool = False  # by a running build
     shared: bool = False  # a stored image has its layer, or was built from it
+    is_lent: bool = False  # the image store has its files, so its size is 0
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,6 @@
 """The image store of a node.
 
-buildah pulls, pushes and removes images. Everything else works without it, because starting buildah is slow.
+buildah pulls, pushes, unpacks and removes images. Everything else works without it, because starting buildah is slow.
 `layers` reads the store's files, `rootfs` mounts the root filesystems of containers, `build` builds images, and `registry`
 queries registries.
 
@@ -466,9 +466,13 @@ class BuildahImages:
             chosen = unneeded(layers.records(), {*used, *held}, layers.parents(), every=every)
             return [record for record in chosen if allowed(record.created_at, layers.labels(record))]
 
+        # Shared layers return to the cache before they go. They still count for the images, as in `disk_usage`.
+        lent = {record.id for record in await self.builder.records() if record.is_lent}
         pruned = await self._prune(choose)
         cache = await self.builder.prune(lambda record: not record.shared and allowed(record.used_at, {}))
-        return replace(pruned, cache=tuple(cache))
+        reclaimed = pruned.reclaimed_bytes + sum(record.size_bytes for record in cache if record.id in lent)
+        cache = [replace(record, size_bytes=0) if record.id in lent else record for record in cache]
+        return Pruned(pruned.images, reclaimed, tuple(cache))
 
     async def remove_superseded(self) -> None:
         """Removes the older ones of the images whose tags newer builds have taken. Raises InUse like `prune`."""

@@ -678,6 +678,8 @@ async def test_the_cache_and_the_image_share_a_layer_and_each_outlives_the_other
     again = await node.build(text)
     assert (again.executed, again.image_id, copies(node, "large")) == ([], first.image_id, ["images"])
 
+    await node.run("--network=none echo text >/unshared")
+    assert len(await node.images.builder.prune(lambda _: True, keep_bytes=1)) == 1, "the others would free nothing"
     await node.images.builder.prune(lambda _: True)
     assert await node.files() == files
     await node.images.remove(TAG, force=False)

@@ -166,11 +166,12 @@ class BuildCache:
                 entry.id,
                 entry.type,
                 entry.description,
-                0 if entry.is_lent else entry.size_bytes or 0,  # else it would count twice
+                0 if entry.is_lent else entry.size_bytes or 0,
                 entry.created_at,
                 entry.used_at,
                 in_use=entry.users > 0,
                 shared=entry.layer in stored_layers or entry.id in needed,
+                is_lent=entry.is_lent,
             )
             for entry in self._entries.values()
         ]

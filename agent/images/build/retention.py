@@ -34,8 +34,8 @@ def to_remove(
     for record in ordered:
         if keep_bytes and size <= keep_bytes and count <= keep_records:
             break
-        if keep_bytes and record.shared and not record.size_bytes and count <= keep_records:
-            continue  # the image store has its files, so this would free nothing
+        if keep_bytes and record.is_lent and count <= keep_records:
+            continue  # this would free nothing
         if not record.in_use and allowed(record):
             chosen.append(record)
             size, count = size - record.size_bytes, count - 1

@@ -1,4 +1,4 @@
-"""Takes images and layers out of the store, without deleting their files.
+"""Takes images and layers out of the store, and leaves their files to the caller.
 
 buildah cannot do this. It does not remove a layer that belongs to no image, and it would delete files that running containers
 or the build cache still use. The functions block, and raise OSError and InternalError.
