@@ -27,7 +27,7 @@ from orchestrator.client import ssh
 PERSIST_VARIABLE = "SWARM_SSH_PERSIST"
 PERSIST, MAX_PERSIST = 300, 86_400  # seconds for which an idle connection stays open
 FAILOVER_TIMEOUT = 5  # seconds for a host to respond, if there are other hosts to try
-REUSE_TIMEOUT = 1.5  # the same for the connection of an earlier command
+REUSE_TIMEOUT = 1.5  # the same for the connection of an earlier command, which is tried twice
 _LOCK_POLL = 0.05  # seconds
 _SOCKETS = frozenset((CONTROL_SOCKET, NODE_SOCKET))
 _HTTP2_GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))  # RFC 9113, 3.4
@@ -48,9 +48,9 @@ class _Tunnel:
         """Raises FailedPrecondition, Unavailable."""
         if self._hold is not None and self._attach():
             self._live |= self._answering(_SOCKETS - self._live, ssh.TIMEOUT)
-        elif not self._reuse():
+        elif not self._reuse() or self._live != _SOCKETS:
             with _locked(self._directory, timeout):
-                if not self._reuse():  # another command may have logged in meanwhile
+                if not self._reuse():  # another command may have been logging in
                     self._log_in(timeout)
                     self._live = self._answering(_SOCKETS, ssh.TIMEOUT)
         if not self._live:
