@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator
 from contextlib import aclosing
 from typing import Any
 
@@ -69,7 +69,7 @@ class ImagePeersService:
                 if by_files:
                     await _send_files(layers, diff_id, send, requests)
                 else:
-                    await _send_pieces(layer_archives.stream_layer(layers, diff_id, _frame), send)
+                    await _send_pieces(layer_archives.read_layer(layers, diff_id), send)
             except InternalError:
                 integrity = await storage.integrity()
                 await carried_through(integrity.check_layer(diff_id))  # the receiver may give up meanwhile
@@ -100,11 +100,11 @@ async def _send_files(layers: Layers, diff_id: str, send: _Send, requests: Async
             await send(FetchImageResponse(batch=frame))
             lacking = set((await first_request(requests, ANSWER_TIMEOUT)).lacking)
             if files := [member for position, member in enumerate(members) if position in lacking]:
-                await _send_pieces(layer_archives.on_threads(sending.contents(layers, diff_id, files), _frame), send)
+                await _send_pieces(sending.contents(layers, diff_id, files), send)
 
 
-async def _send_pieces(frames: AsyncGenerator[bytes, None], send: _Send) -> None:
-    async with aclosing(frames):
+async def _send_pieces(pieces: Generator[bytes, None, None], send: _Send) -> None:
+    async with aclosing(layer_archives.on_threads(pieces, _frame)) as frames:
         async for frame in frames:
             await send(FetchImageResponse(piece=frame))
 

@@ -19,7 +19,8 @@ BATCH_BYTES = PIECE_BYTES * 3 // 4  # of headers; the rest of a frame is for the
 
 def batches(layers: Layers, diff_id: str) -> Generator[tuple[bytes, list[Member]], None, None]:
     """Yields serialized `LayerEntries`, each with the files that it describes."""
-    batch, members, size = LayerEntries(), [], 0
+    members: list[Member] = []
+    batch, size = LayerEntries(), 0
     with layer_archives.reading(layers, diff_id) as layer:
         for header, member in layer_archives.headers(layers.tar_split(layer)):
             if size >= BATCH_BYTES:

@@ -106,11 +106,6 @@ def in_pieces(data: Iterable[bytes]) -> Iterator[bytes]:
         yield bytes(waiting)
 
 
-def stream_layer(layers: Layers, diff_id: str, encode: Callable[[bytes], bytes] = bytes) -> AsyncGenerator[bytes, None]:
-    """Like `read_layer`, `on_threads`."""
-    return on_threads(read_layer(layers, diff_id), encode)
-
-
 async def on_threads(items: Generator[T, None, None], encode: Callable[[T], E]) -> AsyncGenerator[E, None]:
     """Runs a generator that blocks. `encode` changes each item on the same thread, for example to compress it."""
     with closing(items):

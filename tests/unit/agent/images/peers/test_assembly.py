@@ -94,12 +94,12 @@ def test_cutting_the_archive_elsewhere_hides_and_adds_no_file(tmp_path: Path, se
     for number in range(200):
         data, entries = archive[: chance.choice([None, -512])], []
         for header, content in honest:
-            wrong = chance.choices([0, 1, 512, 1024, 9999], k=2)
+            wrong = chance.choices([0, 1, 512, 1024, 9999], [4, 1, 1, 1, 2], k=2)
             cut, size = wrong if chance.random() < 0.2 else (len(header), len(content))
             entries.append((data[:cut], data[cut : cut + size]))
             data = data[cut + size :]
         with suppress(Mismatch):
-            root = assemble(tmp_path / str(number), [*entries, (data, b"")])
+            root = assemble(tmp_path / str(number), list(filter(any, [*entries, (data, b"")])))
             assert {path.name: path.read_bytes() for path in root.iterdir()} == files
 
 
