@@ -7,10 +7,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
 
-from swarm.errors import InUse, InvalidArgument, SwarmError
+from swarm.errors import InvalidArgument, SwarmError
 from swarm.feature_levels import check_managers
-from swarm.specs.ports import port_key
-from swarm.specs.proxies import PROXY_PORTS
 from swarm.specs.registries import registry_of
 from swarm.specs.routes import route_secrets, take_labels
 from swarm.specs.services import check_service_spec
@@ -36,7 +34,6 @@ from orchestrator.api.services.images import OwnResolver, check_images, fits_no_
 from orchestrator.api.services.one_offs import create_one_off
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.api.services.routes import check_proxy_ports, check_routes, check_secrets, release_routes
-from orchestrator.api.stacks.checks import check_stack
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
 from orchestrator.api.volumes.single_writers import writer_warnings
@@ -94,21 +91,6 @@ class ServiceCalls(Calls):
                 await self._pin(request.routed, self.store.snapshot().services.by_name(request.routed.spec.name))
             except SwarmError as error:
                 response.missing.append(str(error))
-        return response
-
-    async def CheckStack(
-        self, request: control_pb2.CheckStackRequest, context: Context
-    ) -> control_pb2.CheckStackResponse:
-        snapshot = await self._read()
-        response = await in_thread(snapshot, partial(check_stack, request=request, ids=self.ids))
-        used = {port_key(port) for service in snapshot.services for port in service.spec.ports}
-        ports = [port for spec in request.services for port in spec.ports if port_key(port) not in used]
-        try:
-            await check_ports_free(snapshot, ports, self.agent_channel)
-            if any(spec.routes for spec in request.services) and not used & {("tcp", port) for port in PROXY_PORTS}:
-                await check_proxy_ports(snapshot, self.agent_channel)
-        except InUse as error:
-            response.problems.append(str(error))
         return response
 
     async def CreateService(

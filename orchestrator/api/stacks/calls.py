@@ -1,4 +1,4 @@
-"""The calls about stacks: to deploy, roll back, watch and forget them."""
+"""The calls about stacks: to check, deploy, roll back, watch and forget them."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from swarm.errors import Conflict, FailedPrecondition, InUse, InvalidArgument, N
 from swarm.names import STACK_LABEL
 from swarm.rpc.retry import retry
 from swarm.specs.checks import check_text
+from swarm.specs.ports import port_key
+from swarm.specs.proxies import PROXY_PORTS
 from swarm.specs.routes import take_labels
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
@@ -23,8 +25,11 @@ from orchestrator.api.hidden import shown
 from orchestrator.api.listing import fitting
 from orchestrator.api.progress import shown_progress
 from orchestrator.api.services.calls import ServiceCalls
+from orchestrator.api.services.port_conflicts import check_ports_free
+from orchestrator.api.services.routes import check_proxy_ports
 from orchestrator.api.stacks import submission
 from orchestrator.api.stacks.carrying import ReleaseLoops
+from orchestrator.api.stacks.checks import check_stack
 from orchestrator.api.stacks.contents import captured, differences, loaded, present_of, service_named, stack_of
 from orchestrator.api.stacks.history import forget_stack
 from orchestrator.api.stacks.submission import Submitted
@@ -44,6 +49,19 @@ _COMMIT = re.compile(r"([0-9a-f]{7,64}(-dirty)?)?")
 
 class StackCalls(ServiceCalls, ReleaseLoops):
     """A part of `ControlService`."""
+
+    async def CheckStack(self, request: control.CheckStackRequest, context: Context) -> control.CheckStackResponse:
+        snapshot = await self._read()
+        response = await in_thread(snapshot, partial(check_stack, request=request, ids=self.ids))
+        used = {port_key(port) for service in snapshot.services for port in service.spec.ports}
+        ports = [port for spec in request.services for port in spec.ports if port_key(port) not in used]
+        try:
+            await check_ports_free(snapshot, ports, self.agent_channel)
+            if any(spec.routes for spec in request.services) and not used & {("tcp", port) for port in PROXY_PORTS}:
+                await check_proxy_ports(snapshot, self.agent_channel)
+        except InUse as error:
+            response.problems.append(str(error))
+        return response
 
     async def DeployStack(self, request: control.DeployStackRequest, context: Context) -> control.ReleaseProgress:
         if release := self._submitted_by(request.request_id):

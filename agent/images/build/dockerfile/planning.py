@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from swarm.builds.dockerfile.expansion import Expander
-from swarm.builds.dockerfile.instruction import Instruction, located, quoted
+from swarm.builds.dockerfile.instruction import Instruction, Location, located, quoted
 from swarm.builds.dockerfile.limits import MAX_STEPS, Budget
 from swarm.builds.dockerfile.parsing import Dockerfile, check_frontend
 from swarm.builds.urls import without_credentials
@@ -28,7 +28,6 @@ from agent.images.build.graph import (
     Download,
     Git,
     HistoryEntry,
-    Location,
     MakeDirectory,
     Operation,
     Plan,
