@@ -129,7 +129,7 @@ class LinuxDataPlane:
 
     async def clear(self) -> None:
         """See `DataPlane`."""
-        async with self._starting, self._applying:
+        async with self._verifying, self._starting, self._applying:
             if not self._containers.tasks.namespaces.exists():  # no swarm was ever here
                 return
             self._forget_views()
@@ -147,7 +147,7 @@ class LinuxDataPlane:
 
     async def _leave_overlays(self) -> None:
         """Only standalone containers stay, and only in bridge networks."""
-        for task_id in await self.attached():
+        for task_id in sorted(await self.attached()):
             del self._containers.attached[task_id]
             await self._resolver.set_container(task_id, None)
         if not self._containers.attached:
