@@ -1,7 +1,7 @@
 """Keeps this host's part of the mesh as the view wants it, and says what the managers must know of it.
 
-`apply` programs a view. `run` does what no view causes: it replaces a device whose process died, and follows handshakes, direct
-paths and the path MTU. A host that cannot encrypt still gets the namespace, so its encrypted networks end there.
+`applying` programs a view. `run` does what no view causes: it replaces a device whose process died, and follows handshakes,
+direct paths and the path MTU. A host that cannot encrypt still gets the namespace, so its encrypted networks end there.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import socket
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -79,8 +79,11 @@ class MeshPlane:
 
     # ------------------------------------------------------------------------------------------------------ views
 
-    async def apply(self, view: NetworkView) -> None:
-        """Afterwards the namespace exists, even if this host cannot encrypt."""
+    @contextlib.asynccontextmanager
+    async def applying(self, view: NetworkView) -> AsyncIterator[None]:
+        """In the block, the namespace exists even if this host cannot encrypt, and the caller moves its networks there.
+
+        The status changes only after the block: it tells the managers that this host sends no more clear text."""
         mesh = view.mesh
         layout = Layout(view.node_number, mesh_mtu(mesh.path_mtu if mesh else 0), mesh.step if mesh else None)
         members = self._planner.members(view)
@@ -89,7 +92,9 @@ class MeshPlane:
             if before is None or before[0].step != layout.step:
                 self._progress = Progress(layout.step or 0, self._clock.monotonic())
                 self._changed.beat()
-            await self._program(layout, members, view.address)
+            status = await self._program(layout, members, view.address)
+            yield
+            await self._publish(status)
 
     async def remove(self) -> None:
         """Removes the namespace and the keys, if there are any."""
@@ -117,7 +122,7 @@ class MeshPlane:
         """The next view sets up everything again."""
         self._laid_out = None
 
-    async def _program(self, layout: Layout, members: plan.Members, address: str) -> None:
+    async def _program(self, layout: Layout, members: plan.Members, address: str) -> MeshStatus:
         if self._laid_out != layout:
             self._laid_out = self._planned = None
             error = await self._threads.run(self._lay_out, layout)
@@ -139,7 +144,7 @@ class MeshPlane:
                 )
                 await self._threads.run(self._devices.set_peers, generation, peers)
             self._planned = source
-        await self._publish(self._status_of(layout, members, address, reached))
+        return self._status_of(layout, members, address, reached)
 
     def _lay_out(self, layout: Layout) -> str:
         """Returns why a device cannot be created, if so."""
@@ -229,7 +234,7 @@ class MeshPlane:
                         for due in paths.due(_probed(members, layout), self._clock.monotonic()):
                             direct.ping(pings, due)
                     await self._look(layout, members, sizes.smallest())
-                    await self._program(layout, members, address)
+                    await self._publish(await self._program(layout, members, address))
                 if self._clock.monotonic() >= aim_at:
                     aim, aim_at = (path_mtu.targets(members), layout.generations[:1]), self._next_walk(members)
                     if aim != measured:
@@ -246,7 +251,7 @@ class MeshPlane:
         elif self._laid_out is not None and not (self._error and self._clock.monotonic() >= self._retry_at):
             return False
         self._laid_out = None
-        await self._program(layout, members, address)
+        await self._publish(await self._program(layout, members, address))
         return True
 
     def _open_pings(self) -> socket.socket:

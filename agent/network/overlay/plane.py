@@ -67,7 +67,18 @@ class OverlayPlane:
                     overlays.setdefault(interface.network_id, known)
         in_mesh = view.mesh is not None or any(overlay.encrypted for overlay in overlays.values())
         if in_mesh:
-            await self._mesh.apply(view)
+            async with self._mesh.applying(view):
+                wanted = await self._program_devices(view, overlays)
+        else:
+            wanted = await self._program_devices(view, overlays)
+            await self._mesh.remove()
+        table = traffic.usage_table(wanted.overlays[vni] for vni in wanted.learning)
+        if table != self._usage_table:
+            self._usage_table = None
+            await self._threads.run(interfaces.program_host, self._tools, traffic.installation(table))
+            self._usage_table = table
+
+    async def _program_devices(self, view: NetworkView, overlays: dict[str, Overlay]) -> HostState:
         wanted = desired(view, overlays, self._tunnels)
         if self._host is None:
             self._host = await self._threads.run(devices.read, tuple(overlays.values()))
@@ -78,13 +89,7 @@ class OverlayPlane:
             self._host = None
             await self._threads.run(devices.apply_changes, difference_, lambda: self._threads.inside(self._mesh.path))
         self._host, self.overlays = wanted, overlays
-        if not in_mesh:
-            await self._mesh.remove()
-        table = traffic.usage_table(wanted.overlays[vni] for vni in wanted.learning)
-        if table != self._usage_table:
-            self._usage_table = None
-            await self._threads.run(interfaces.program_host, self._tools, traffic.installation(table))
-            self._usage_table = table
+        return wanted
 
     def check_key(self, network_ids: Iterable[str]) -> None:
         """Raises FailedPrecondition if a container on these networks would be cut off, because this host cannot encrypt.

@@ -5,6 +5,7 @@ SWARM_NETWORK_SEEDS sets the number of seeds."""
 from __future__ import annotations
 
 import asyncio
+import copy
 import os
 from dataclasses import replace
 from unittest.mock import patch
@@ -16,6 +17,7 @@ from swarm.mesh import Phase, port_of
 from agent.network.mesh.plane import RETRY_INTERVAL
 from tests.simulation.network.node import ENCRYPTED, LOCAL, STANDALONE, TASKS, Node
 from tests.support.virtual_time import VirtualLoop
+from tests.support.waiting import until
 
 SEEDS = range(int(os.environ.get("SWARM_NETWORK_SEEDS", "8")))
 ROUNDS = 25
@@ -132,3 +134,21 @@ def test_a_deleted_interface_is_restored_while_its_mtu_must_change(simulate) -> 
         node.check()
 
     simulate(history)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_first_key_is_reported_only_when_no_network_sends_clear_text(simulate, seed):
+    """`swarm update --encrypted` returns at that report."""
+
+    async def history(node: Node) -> None:
+        encrypted = node.view
+        clear = tuple(replace(one, network=copy.copy(one.network)) for one in encrypted.overlays)
+        for one in clear:
+            one.network.encrypted = False
+        await node.apply(replace(encrypted, overlays=clear, mesh=None))
+        applying = asyncio.create_task(node.apply(encrypted))
+        await until(lambda: node.reported.peer.keys, period=0.0001)
+        assert node.kernel.state.overlays[ENCRYPTED.vni].encrypted
+        await applying
+
+    simulate(history, seed)
