@@ -31,7 +31,7 @@ _WORD = re.compile(r"[A-Za-z0-9_-]{1,64}")  # ids, and the thumbprint
 
 
 @dataclass(frozen=True)
-class Target:
+class RouteTarget:
     """A serving task of a route."""
 
     task_id: str
@@ -46,7 +46,7 @@ class Site:
 
     service_id: str
     route: Route
-    targets: Sequence[Target] = ()
+    targets: Sequence[RouteTarget] = ()
     users: Mapping[str, str] = field(default_factory=dict)  # hashes of passwords, by name
     has_tasks: bool = False  # also if they only start or stop
     has_canary: bool = False
@@ -138,7 +138,7 @@ def _data(snapshot: ProxySnapshot, secret: RouteSecret) -> bytes:
     return snapshot.secrets[secret.id]
 
 
-def _targets(service: RoutedService, route: Route, endpoints: Sequence[Endpoint]) -> list[Target]:
+def _targets(service: RoutedService, route: Route, endpoints: Sequence[Endpoint]) -> list[RouteTarget]:
     found = []
     for endpoint in endpoints:
         port = task_port(service, route, endpoint.revision_id)
@@ -147,7 +147,7 @@ def _targets(service: RoutedService, route: Route, endpoints: Sequence[Endpoint]
             found.append((_word(endpoint.task_id), f"{_address(endpoint.address)}:{port}", canary))
     canaries = sum(canary for _, _, canary in found)
     weights = _weights(len(found) - canaries, canaries, min(service.canary.percent, 100))
-    return [Target(task_id, address, weights[canary], canary) for task_id, address, canary in found]
+    return [RouteTarget(task_id, address, weights[canary], canary) for task_id, address, canary in found]
 
 
 def _address(text: str) -> ipaddress.IPv4Address:

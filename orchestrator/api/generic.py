@@ -11,7 +11,7 @@ from typing import Any
 
 from google.protobuf.any_pb2 import Any as Packed
 from swarm.errors import Conflict, InvalidArgument
-from swarm.identity.authorization import Target, authorize
+from swarm.identity.authorization import ActionTarget, authorize
 from swarm.ids import IdSource
 from swarm.packing import packed, unpacked
 from swarm.rpc.servers import current_peer
@@ -80,7 +80,7 @@ def called(method: str, name: str) -> Kind[Any]:
     if kind is None:
         known = ", ".join(kind.name for kind in PLAIN) or "none"
         raise InvalidArgument(f"kind: {name!r} has no plain calls; the kinds that have are: {known}")
-    authorize(current_peer(), f"/swarm.v1.Control/{method}", Target(name))
+    authorize(current_peer(), f"/swarm.v1.Control/{method}", ActionTarget(name))
     return kind
 
 

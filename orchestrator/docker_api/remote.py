@@ -19,7 +19,7 @@ import grpc
 from google.protobuf.message import Message
 from swarm.errors import InvalidArgument, NotManager
 from swarm.feature_levels import FIRST, check_managers, needed_level
-from swarm.identity.authorization import Target, authorize
+from swarm.identity.authorization import ActionTarget, authorize
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.identity.redaction import redacted
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
@@ -59,7 +59,7 @@ class Service:
 
     def _authorize(self, name: str, request: Any = None) -> None:
         kind = getattr(request, "kind", "")
-        authorize(acting.get(), self._prefix + name, Target(kind) if kind else None)
+        authorize(acting.get(), self._prefix + name, ActionTarget(kind) if kind else None)
 
     def _method(self, name: str, channel: grpc.aio.Channel) -> Any:
         return getattr(self._make_stub(channel), name)

@@ -16,7 +16,7 @@ import re
 
 from swarm.clock import Clock, seconds_of, timestamp
 from swarm.errors import Conflict, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted
-from swarm.identity.authorization import Action, Target, allowed
+from swarm.identity.authorization import Action, ActionTarget, allowed
 from swarm.identity.peers import Peer, Role, peer_from_certificate
 from swarm.v1 import types_pb2
 
@@ -83,7 +83,7 @@ def revoke_certificates(cluster: types_pb2.Cluster, reference: str, now: float) 
 
 def check_may_save_snapshot(cluster: types_pb2.Cluster, peer: Peer) -> None:
     """Raises PermissionDenied for an administrator unless the cluster allows it. A snapshot contains the CA's key."""
-    if not allowed(peer, Action.EXPORT_CA_KEY, Target("cluster", cluster.spec)):
+    if not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", cluster.spec)):
         raise PermissionDenied(
             "a snapshot holds the key of the swarm's CA, so it is only saved on a manager's host; "
             "`swarmctl swarm update --remote-snapshots` there allows it to administrators everywhere"
@@ -92,7 +92,7 @@ def check_may_save_snapshot(cluster: types_pb2.Cluster, peer: Peer) -> None:
 
 def check_may_allow_snapshots(before: types_pb2.ClusterSpec, after: types_pb2.ClusterSpec, peer: Peer) -> None:
     """Raises PermissionDenied if a remote administrator tries to allow remote snapshots."""
-    if after.remote_snapshots and not allowed(peer, Action.EXPORT_CA_KEY, Target("cluster", before)):
+    if after.remote_snapshots and not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", before)):
         raise PermissionDenied("remote_snapshots: this is only allowed on a manager's host; run the command there")
 
 

@@ -20,7 +20,7 @@ from swarm.subnets import SHORTEST_ROUTE
 from orchestrator.servers import systems
 from orchestrator.servers.installation import layout
 from orchestrator.servers.package import describe
-from orchestrator.servers.package.target import Target
+from orchestrator.servers.package.target import PackageTarget
 from orchestrator.servers.remote import Server
 
 SWARMCTL = f"swarmctl --host unix://{RUN_DIRECTORY}"  # on a server: calls that server itself
@@ -132,8 +132,8 @@ class Facts:
     address: str = ""
 
     @property
-    def target(self) -> Target:
-        return Target(python=self.python, architecture=self.architecture)
+    def target(self) -> PackageTarget:
+        return PackageTarget(python=self.python, architecture=self.architecture)
 
 
 def facts(server: Server) -> Facts:

@@ -1,4 +1,4 @@
-"""Executes the steps of a plan against a `Target`, and describes each in a line.
+"""Executes the steps of a plan against a `PlanTarget`, and describes each in a line.
 
 The leader's target collects transactions. A client's target makes calls: for `stack rm`, and for managers without releases.
 """
@@ -19,7 +19,7 @@ NOTHING_DEPLOYED = "Nothing was deployed."
 LEAVE_TIMEOUT = 60.0  # seconds for tasks to leave a network, in addition to draining and their stop grace period
 
 
-class Target(Protocol):
+class PlanTarget(Protocol):
     """The swarm as the steps change it. Each method raises a SwarmError if the managers refuse the change."""
 
     def create(self, step: Create) -> None: ...
@@ -34,7 +34,7 @@ class Target(Protocol):
         """Does not wait for the tasks of a service to stop."""
 
 
-def execute(target: Target, steps: Iterable[Step]) -> Iterator[str]:
+def execute(target: PlanTarget, steps: Iterable[Step]) -> Iterator[str]:
     """Yields the lines for the user while it proceeds."""
     for step in steps:
         match step:
@@ -63,7 +63,7 @@ def service_removals(stack: Stack, present: Present) -> list[Step]:
     return [*before_removals(present, removed), *removed]
 
 
-def remove_objects(target: Target, stack: Stack, present: Present) -> Iterator[str]:
+def remove_objects(target: PlanTarget, stack: Stack, present: Present) -> Iterator[str]:
     """Follows `service_removals`. Removes what it can, and then raises the errors of the rest, as one."""
     failures: list[SwarmError] = []
     for step in (step for step in removals(stack, present) if step.kind != "service"):

@@ -20,10 +20,10 @@ from orchestrator.store.tables import bare_address, node_name
 
 PORT_LABEL, PATH_LABEL = "prometheus.port", "prometheus.path"  # of services or their containers
 
-Target = dict[str, Any]
+TargetGroup = dict[str, Any]
 
 
-def nodes(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[Target]:
+def nodes(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[TargetGroup]:
     """Every manager and every agent, also of nodes that are down, but not of nodes that left."""
     for node in snapshot.nodes:
         labels = {
@@ -40,7 +40,7 @@ def nodes(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[Target]:
             yield _target(address, MANAGER_METRICS_PORT, {"job": "swarm-manager", **labels})
 
 
-def services(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[Target]:
+def services(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[TargetGroup]:
     """Every service with the label `prometheus.port`, by its name. One of its tasks responds."""
     for service in snapshot.services:
         settings = _settings(service)
@@ -49,7 +49,7 @@ def services(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[Target]:
             yield _target(service.spec.name, port, labels)
 
 
-def tasks(snapshot: Snapshot, query: Mapping[str, str]) -> Iterator[Target]:
+def tasks(snapshot: Snapshot, query: Mapping[str, str]) -> Iterator[TargetGroup]:
     """Every task of these services, at its address on the network that `network=NAME` chooses, or on its first one."""
     for service in snapshot.services:
         settings = _settings(service)
@@ -65,18 +65,18 @@ def tasks(snapshot: Snapshot, query: Mapping[str, str]) -> Iterator[Target]:
             yield _target(address, port, {**labels, "instance": name, "__meta_swarm_node_name": node_name(node)})
 
 
-PAGES: Mapping[str, Callable[[Snapshot, Mapping[str, str]], Iterator[Target]]] = {
+PAGES: Mapping[str, Callable[[Snapshot, Mapping[str, str]], Iterator[TargetGroup]]] = {
     "/sd/nodes": nodes,
     "/sd/services": services,
     "/sd/tasks": tasks,
 }
 
 
-def document(targets: Iterator[Target]) -> bytes:
+def document(targets: Iterator[TargetGroup]) -> bytes:
     return json.dumps(list(targets)).encode()
 
 
-def _target(host: str, port: int | str, labels: Mapping[str, str]) -> Target:
+def _target(host: str, port: int | str, labels: Mapping[str, str]) -> TargetGroup:
     return {"targets": [join_address(host, port)], "labels": dict(labels)}
 
 

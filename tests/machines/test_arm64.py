@@ -84,7 +84,7 @@ for _ in $(seq 60); do ! timeout 20 busybox wget -q -O - http://192.168.77.101:8
 
 def test_a_container_runs_and_a_service_serves_its_page(tmp_path: Path) -> None:
     system = images.layer("bookworm-arm64", SYSTEM, PACKAGES)
-    ours = package.build(package.Target("3.11", "arm64"))
+    ours = package.build(package.PackageTarget("3.11", "arm64"))
     (tmp_path / "init").write_text(INIT)
     make_disk = [*images.ISOLATED, "sh", "-ec", DISK, "sh", str(tmp_path), str(ours), str(system)]
     execute(make_disk, "making the disk", timeout=images.BUILD_TIMEOUT)

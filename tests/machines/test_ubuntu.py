@@ -18,7 +18,7 @@ UPDATE_LIBRARY = 'library=$(realpath /usr/lib/*/libstdc++.so.6); cp "$library" "
 
 def bring_package(site: Site, python: str) -> None:
     architecture = site.hosts[0].run("dpkg --print-architecture").stdout.strip()
-    site.laptop.put("ours.deb", package.build(package.Target(python, architecture)))
+    site.laptop.put("ours.deb", package.build(package.PackageTarget(python, architecture)))
 
 
 def set_up_and_serve(site: Site, *typed: tuple[str, str]) -> None:

@@ -7,7 +7,7 @@ import re
 import pytest
 from packaging.requirements import Requirement
 
-from orchestrator.servers.package import Target
+from orchestrator.servers.package import PackageTarget
 from orchestrator.servers.package.wheels import Pin, pins
 from tests.support import locks
 
@@ -22,7 +22,7 @@ def test_no_lock_is_stale_or_names_an_index() -> None:
 @pytest.mark.parametrize("architecture", ["amd64", "arm64"])
 @pytest.mark.parametrize("python", locks.PYTHONS)
 def test_each_requirement_has_one_fitting_version_with_hashes(python: str, architecture: str) -> None:
-    target = Target(python, architecture)
+    target = PackageTarget(python, architecture)
     found: dict[str, Pin] = {}
     for path, lines in locks.requirements().items():
         for pin in pins(path, target):

@@ -20,7 +20,7 @@ from swarm.errors import (
     PermissionDenied,
     Unavailable,
 )
-from swarm.identity.authorization import Target, authorize
+from swarm.identity.authorization import ActionTarget, authorize
 from swarm.identity.peers import Peer, Role
 from swarm.packing import packed
 from swarm.v1 import control_pb2 as control
@@ -234,10 +234,10 @@ def test_the_api_refuses_what_is_wrong_with_a_widget(managers: ServedApi, swarmc
 
 def test_viewers_may_only_look_at_widgets() -> None:
     viewer = Peer("v", Role.VIEWER, "c")
-    authorize(viewer, "/swarm.v1.Control/ListObjects", Target("widget"))
+    authorize(viewer, "/swarm.v1.Control/ListObjects", ActionTarget("widget"))
     for method, kind in (("CreateObject", "widget"), ("ListObjects", "gadget")):
         with pytest.raises(PermissionDenied):
-            authorize(viewer, f"/swarm.v1.Control/{method}", Target(kind))
+            authorize(viewer, f"/swarm.v1.Control/{method}", ActionTarget(kind))
 
 
 # --------------------------------------------------------------------------------------------------------------- agent

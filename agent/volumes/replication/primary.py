@@ -258,7 +258,7 @@ class PrimaryVolumes:
 
     async def _round(self, volume: types.Volume, progress: ReplicationState) -> None:
         from agent.volumes.replication.rounds import copy_round
-        from agent.volumes.replication.transfer import Target
+        from agent.volumes.replication.transfer import CopyTarget
 
         name, primary, peers = volume.spec.name, volume.home, self.mirror().peers
         is_leaving = primary.HasField("leaving_since")
@@ -267,7 +267,7 @@ class PrimaryVolumes:
             progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0
         paces = {} if is_leaving else {primary.next_node_id: partial(self._pace, volume, progress)}
         targets = {
-            id_: Target(_route(self.host_name, peers[id_]), partial(self.connect, peers[id_]), paces.get(id_))
+            id_: CopyTarget(_route(self.host_name, peers[id_]), partial(self.connect, peers[id_]), paces.get(id_))
             for id_ in copied_to(volume)
             if id_ in peers
         }

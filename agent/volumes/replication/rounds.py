@@ -28,7 +28,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.volumes.file_lists import write_list
 from agent.volumes.replication.capture import LIMITS, MAX_PASSES, SYNC_TIMEOUT, Capture, Limits, Quiesce, settle
-from agent.volumes.replication.transfer import Steps, Target, send
+from agent.volumes.replication.transfer import CopyTarget, Steps, send
 
 log = logging.getLogger(__name__)
 
@@ -47,7 +47,7 @@ class Round:
 async def copy_round(
     start: CopyTransfer.Start,
     source: Path,
-    targets: Mapping[str, Target],
+    targets: Mapping[str, CopyTarget],
     quiesce: Quiesce,
     clock: Clock,
     *,
@@ -184,7 +184,7 @@ class _RoundSteps:
 class _Passes:
     """Passes to several targets at once. A target that fails gets no further ones."""
 
-    def __init__(self, targets: Mapping[str, Target]) -> None:
+    def __init__(self, targets: Mapping[str, CopyTarget]) -> None:
         self.listing = tempfile.TemporaryFile()  # noqa: SIM115  `copy_round` closes it
         self.sent = 0
         self.problems: dict[str, SwarmError] = {}

@@ -37,7 +37,7 @@ _CALL_CLOSED = (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateE
 
 
 @dataclass(frozen=True)
-class Target:
+class CopyTarget:
     """Another node that gets a copy."""
 
     name: str  # for messages
@@ -60,7 +60,9 @@ class Steps:
     valid: asyncio.Event = field(default_factory=asyncio.Event)  # set by the caller: the files were as they should be
 
 
-async def send(target: Target, start: CopyTransfer.Start, source: Path, steps: Steps, *, changing: bool = False) -> int:
+async def send(
+    target: CopyTarget, start: CopyTransfer.Start, source: Path, steps: Steps, *, changing: bool = False
+) -> int:
     """Sends the differences between `source` and the copy of another node. Returns how many bytes that took.
 
     Returns when the other node has everything on its disk. `changing`: files may change meanwhile. Raises SwarmError."""
@@ -125,7 +127,7 @@ async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> bool:
 
 
 async def _send(
-    call: _Watched, start: CopyTransfer.Start, source: Path, target: Target, steps: Steps, *, changing: bool
+    call: _Watched, start: CopyTransfer.Start, source: Path, target: CopyTarget, steps: Steps, *, changing: bool
 ) -> int:
     async with rsync.sender(source, partial=steps.partial) as end:
         responses = asyncio.create_task(_forward_responses(call, end, target.name))

@@ -1,4 +1,4 @@
-"""The leader's `Target`: applies the steps of a release to a copy of the state, and collects them as one transaction."""
+"""The leader's `PlanTarget`: applies the steps of a release to a copy of the state, and collects them as one transaction."""
 
 from __future__ import annotations
 

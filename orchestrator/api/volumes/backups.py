@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, PermissionDenied
-from swarm.identity.authorization import Action, Target, allowed
+from swarm.identity.authorization import Action, ActionTarget, allowed
 from swarm.identity.peers import Peer
 from swarm.specs.backups import WRONG_PASSWORD, check_plan, credentials
 from swarm.v1 import types_pb2 as types
@@ -23,7 +23,7 @@ def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
 def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.ClusterSpec, peer: Peer) -> None:
     """Only a caller who may save snapshots may say where they go. Raises PermissionDenied, NotFound, InvalidArgument."""
     if new.HasField("backups") and new.backups != old.backups:
-        if not allowed(peer, Action.EXPORT_CA_KEY, Target("cluster", old)):
+        if not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", old)):
             raise PermissionDenied("backups: a snapshot holds the key of the swarm's CA; run this on a manager's host")
         check_plan(new.backups)
         check_secret(snapshot, new.backups)

@@ -11,6 +11,6 @@ Of `installation` it imports only `layout`.
 """
 
 from orchestrator.servers.package.building import DEPENDS, build, describe
-from orchestrator.servers.package.target import Package, Target
+from orchestrator.servers.package.target import Package, PackageTarget
 
-__all__ = ["DEPENDS", "Package", "Target", "build", "describe"]
+__all__ = ["DEPENDS", "Package", "PackageTarget", "build", "describe"]

@@ -10,7 +10,7 @@ from pathlib import Path
 from swarm.errors import SwarmError
 
 from orchestrator.servers.package.building import build
-from orchestrator.servers.package.target import MACHINES, Target
+from orchestrator.servers.package.target import MACHINES, PackageTarget
 from orchestrator.servers.systems import SUPPORTED
 
 
@@ -30,7 +30,7 @@ def main() -> None:
     try:
         for system in named or SUPPORTED:
             for architecture in chosen.arch or [own]:
-                path = build(Target(system.python, architecture), chosen.output)
+                path = build(PackageTarget(system.python, architecture), chosen.output)
                 sys.stdout.write(f"{system.name}: {path}\n")
     except (SwarmError, OSError) as error:
         sys.exit(f"Error: {error}")

@@ -22,7 +22,7 @@ from swarm.version import VERSION
 
 from orchestrator.servers.installation import layout
 from orchestrator.servers.package import contents, deb, wheels
-from orchestrator.servers.package.target import GLIBC_MINOR, Package, Target
+from orchestrator.servers.package.target import GLIBC_MINOR, Package, PackageTarget
 
 DEPENDS = (
     "systemd", "crun", "runc", "conmon", "buildah", "netavark", "nftables", "iproute2", "conntrack", "tini", "rsync",
@@ -37,7 +37,7 @@ _SCRIPTS = Path(__file__).with_name("scripts")
 _building = threading.Lock()  # hosts of one kind wait for the same build
 
 
-def build(target: Target, directory: Path | None = None, *, version: str = VERSION) -> Path:
+def build(target: PackageTarget, directory: Path | None = None, *, version: str = VERSION) -> Path:
     """The package of the running code, in `directory` or the user's cache. It is built only if it is not there yet.
 
     Raises SwarmError and OSError."""
@@ -72,7 +72,7 @@ def describe(path: Path) -> Package:
     found = re.fullmatch(r"[\d.]+\+py3(\d+)\.[0-9a-f]+", fields.get("Version", ""))
     if fields.get("Package") != "swarmctl" or found is None:
         raise InvalidArgument(f"{path} is not a complete package of swarmctl; `./dev package` builds one")
-    return Package(found[0], Target(f"3.{found[1]}", fields.get("Architecture", "")))
+    return Package(found[0], PackageTarget(f"3.{found[1]}", fields.get("Architecture", "")))
 
 
 def _code(version: str) -> dict[str, bytes]:

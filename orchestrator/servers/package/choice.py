@@ -10,7 +10,7 @@ from swarm.version import VERSION
 
 from orchestrator.servers.package import contents
 from orchestrator.servers.package.building import build, build_of, describe, own_build
-from orchestrator.servers.package.target import Target
+from orchestrator.servers.package.target import PackageTarget
 
 
 class Packages:
@@ -30,7 +30,7 @@ class Packages:
         first, *others = self._builds or {own_build()}
         return self.version if others else first
 
-    def lack(self, target: Target, version: str) -> str:
+    def lack(self, target: PackageTarget, version: str) -> str:
         """The reason why no package of this version fits the target. Empty if one fits."""
         if version != self.version:
             return (
@@ -41,10 +41,10 @@ class Packages:
             return f"no --package is for Python {target.python} on {target.architecture}; add one, or name none"
         return ""
 
-    def check(self, targets: Iterable[Target]) -> None:
+    def check(self, targets: Iterable[PackageTarget]) -> None:
         """For a dry run: fails if a wheel is missing. The downloads stay in the cache."""
         for target in set(targets) - self._files.keys():
             contents.dependencies(target)
 
-    def get(self, target: Target) -> Path:
+    def get(self, target: PackageTarget) -> Path:
         return self._files.get(target) or build(target)

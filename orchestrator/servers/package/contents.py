@@ -12,7 +12,7 @@ from swarm.errors import FailedPrecondition
 
 from orchestrator.servers.installation import layout
 from orchestrator.servers.package import wheels
-from orchestrator.servers.package.target import MACHINES, Target
+from orchestrator.servers.package.target import MACHINES, PackageTarget
 
 _PACKAGES = ("swarm", "orchestrator", "agent")
 
@@ -30,7 +30,7 @@ def own_files() -> dict[str, bytes]:
     return found
 
 
-def dependencies(target: Target) -> dict[str, bytes]:
+def dependencies(target: PackageTarget) -> dict[str, bytes]:
     """Their code, metadata and licences, by their paths below site-packages. Raises SwarmError and OSError."""
     top = Path(__file__).parents[3]
     own_kind = (sysconfig.get_python_version(), platform.machine())

@@ -12,7 +12,7 @@ GLIBC_MINOR = 36  # that of Debian 12
 
 
 @dataclass(frozen=True)
-class Target:
+class PackageTarget:
     """Raises InvalidArgument if there can be no package for it."""
 
     python: str
@@ -50,7 +50,7 @@ class Target:
 @dataclass(frozen=True)
 class Package:
     version: str  # as dpkg shows it: RELEASE+pyXY.DIGEST
-    target: Target
+    target: PackageTarget
 
     @property
     def release(self) -> str:

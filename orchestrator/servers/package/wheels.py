@@ -23,7 +23,7 @@ from swarm.errors import FailedPrecondition
 from swarm.host.process import run
 from swarm.host.python import python
 
-from orchestrator.servers.package.target import Target
+from orchestrator.servers.package.target import PackageTarget
 
 RUNTIME_LOCK = Path(__file__).with_name("runtime.lock")
 BUILD_LOCK = Path(__file__).with_name("build.lock")
@@ -44,7 +44,7 @@ class Pin:
         return " --hash=".join((f"{self.name}=={self.version}", *self.hashes))
 
 
-def pins(lock: Path, target: Target) -> list[Pin]:
+def pins(lock: Path, target: PackageTarget) -> list[Pin]:
     """The entries that apply to the target."""
     found = []
     for line in re.findall(r"^\w.*", lock.read_text("utf-8").replace("\\\n", ""), re.MULTILINE):
@@ -68,7 +68,7 @@ def note_use(path: Path, pattern: str) -> None:
                 shutil.move(other, trash)
 
 
-def fetch(wanted: Sequence[Pin], target: Target) -> Path:
+def fetch(wanted: Sequence[Pin], target: PackageTarget) -> Path:
     """A directory with one wheel for each pin. It appears complete or not at all. Raises SwarmError and OSError."""
     text = "".join(f"{pin}\n" for pin in wanted)
     sources = [pin for pin in wanted if pin.name in SOURCE_ONLY]
@@ -91,7 +91,7 @@ def fetch(wanted: Sequence[Pin], target: Target) -> Path:
     return directory
 
 
-def _download(wanted: Sequence[Pin], target: Target, scratch: Path) -> None:
+def _download(wanted: Sequence[Pin], target: PackageTarget, scratch: Path) -> None:
     # The lock has checked which Pythons each version allows. pip would take 3.11 for 3.11.0.
     arguments = [
         "download", "--only-binary=:all:", f"--dest={scratch}/wheels", "--ignore-requires-python", "--implementation=cp",
@@ -101,7 +101,7 @@ def _download(wanted: Sequence[Pin], target: Target, scratch: Path) -> None:
     _pip(arguments, wanted, target, scratch, {})
 
 
-def _build(sources: Sequence[Pin], target: Target, scratch: Path, *, keep_builder: bool) -> None:
+def _build(sources: Sequence[Pin], target: PackageTarget, scratch: Path, *, keep_builder: bool) -> None:
     """With the locked setuptools. pip's build isolation would fetch the newest, without a hash."""
     builder = next(scratch.glob("wheels/setuptools-*.whl"))
     with zipfile.ZipFile(builder) as archive:
@@ -112,7 +112,9 @@ def _build(sources: Sequence[Pin], target: Target, scratch: Path, *, keep_builde
     _pip([*arguments, f"--wheel-dir={scratch}/wheels"], sources, target, scratch, {"PYTHONPATH": f"{scratch}/builder"})
 
 
-def _pip(arguments: list[str], wanted: Sequence[Pin], target: Target, scratch: Path, env: Mapping[str, str]) -> None:
+def _pip(
+    arguments: list[str], wanted: Sequence[Pin], target: PackageTarget, scratch: Path, env: Mapping[str, str]
+) -> None:
     listed = scratch / "requirements.txt"
     listed.write_text("".join(f"{pin}\n" for pin in wanted))
     flags = ("--quiet", "--disable-pip-version-check", "--no-deps", "--require-hashes", f"--requirement={listed}")

@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.servers import systems
 from orchestrator.servers.hosts import Facts
-from orchestrator.servers.package.target import MACHINES, Target
+from orchestrator.servers.package.target import MACHINES, PackageTarget
 from orchestrator.servers.setup.wishes import Wish
 
 LEAST_FREE_BYTES = 1 << 30  # the package with its dependencies takes about half of it
@@ -99,7 +99,7 @@ def _of_system(host: Facts) -> Iterator[str]:
     if host.architecture not in MACHINES:
         yield f"{unsupported} on the processor {host.architecture}; use a 64-bit system for {' or '.join(MACHINES)}"
     try:
-        Target(host.python, host.architecture)
+        PackageTarget(host.python, host.architecture)
     except InvalidArgument as error:
         yield f"{unsupported} ({error}); {systems.ADVICE}"
     if host.user_namespace:

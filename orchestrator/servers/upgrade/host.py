@@ -12,7 +12,7 @@ from swarm.names import STATE_DIRECTORY
 
 from orchestrator.servers import hosts
 from orchestrator.servers.installation import layout
-from orchestrator.servers.package import Target
+from orchestrator.servers.package import PackageTarget
 from orchestrator.servers.package.building import build_of
 from orchestrator.servers.remote import Server
 from orchestrator.servers.upgrade.plan import Host, Installed
@@ -67,7 +67,7 @@ def with_installed(server: Server, host: Host) -> Host:
     return replace(host, current=installed(layout.CURRENT), previous=installed(layout.PREVIOUS))
 
 
-def target_of(server: Server) -> Target:
+def target_of(server: Server) -> PackageTarget:
     """The package that the server needs. Raises FailedPrecondition if it cannot take one."""
     facts = hosts.facts(server)
     if not facts.architecture or server.run("systemctl cat swarmd", check=False).code:

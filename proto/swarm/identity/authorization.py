@@ -26,7 +26,7 @@ class Action(enum.StrEnum):
     ACT_AS_MANAGER = "act as a manager"
 
 
-class Target(NamedTuple):
+class ActionTarget(NamedTuple):
     """The object of an action: its kind, such as `secret`, and its spec if the caller of `allowed` has it."""
 
     kind: str
@@ -180,14 +180,14 @@ ALLOWED_KINDS: dict[tuple[str, str], frozenset[Role]] = {
 }
 
 
-def allowed(caller: Peer, action: str, target: Target | None = None) -> bool:
+def allowed(caller: Peer, action: str, target: ActionTarget | None = None) -> bool:
     """Whether `caller` may do `action` to `target`. Without a target: to any object at all.
 
     A server asks twice: without the target before it reads the request, and with it if the right depends on the object."""
     return caller.role in _roles(action, target, relayed=caller.relayed)
 
 
-def authorize(caller: Peer, action: str, target: Target | None = None) -> None:
+def authorize(caller: Peer, action: str, target: ActionTarget | None = None) -> None:
     """Raises PermissionDenied or Unauthenticated unless `allowed`."""
     if allowed(caller, action, target):
         return
@@ -203,7 +203,7 @@ def authorize(caller: Peer, action: str, target: Target | None = None) -> None:
     raise PermissionDenied(f"the role {caller.role.value} of {caller.name!r} may not {'call ' * is_method}{action}")
 
 
-def _roles(action: str, target: Target | None, *, relayed: bool) -> frozenset[Role]:
+def _roles(action: str, target: ActionTarget | None, *, relayed: bool) -> frozenset[Role]:
     if action == Action.EXPORT_CA_KEY and target is not None and target.spec.remote_snapshots:
         return _WRITE
     if isinstance(action, Action):

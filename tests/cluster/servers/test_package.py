@@ -36,7 +36,9 @@ def site() -> Iterator[Site]:
 
 
 def bring(host: Host, **options: str) -> Path:
-    path = package.build(package.Target(host.python, host.run("dpkg --print-architecture").stdout.strip()), **options)
+    path = package.build(
+        package.PackageTarget(host.python, host.run("dpkg --print-architecture").stdout.strip()), **options
+    )
     host.put("/root/ours.deb", path)
     return path
 

@@ -121,8 +121,8 @@ def package_file(suite: str) -> Path:
     return package.build(_target(PYTHONS[suite]))
 
 
-def _target(python: str) -> package.Target:
-    return package.Target(python, subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip())
+def _target(python: str) -> package.PackageTarget:
+    return package.PackageTarget(python, subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip())
 
 
 def released(suite: str) -> list[Path]:

@@ -1,4 +1,4 @@
-"""The client's `Target`: executes each step of a plan with a call."""
+"""The client's `PlanTarget`: executes each step of a plan with a call."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ import pytest
 
 from orchestrator.servers import systems
 from orchestrator.servers.hosts import Facts, parse_facts
-from orchestrator.servers.package import Target
+from orchestrator.servers.package import PackageTarget
 from orchestrator.servers.package import __main__ as dev_package
 from orchestrator.servers.setup.checks import Swarm, warnings
 from orchestrator.servers.setup.plan import plan
@@ -73,7 +73,7 @@ def test_a_supported_system_gets_the_package_for_its_own_python(name: str, archi
     for installed in ("", "3.9"):
         facts = host(name, architecture=architecture, python=installed)
         assert (refusal(facts), list(warnings(facts))) == ("", [])
-        assert facts.target == Target(HOSTS[name][3], architecture)
+        assert facts.target == PackageTarget(HOSTS[name][3], architecture)
 
 
 @pytest.mark.parametrize("name", ["Debian sid", "Ubuntu 25.10", "Linux Mint 22"])

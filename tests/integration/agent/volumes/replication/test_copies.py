@@ -30,7 +30,7 @@ from agent.volumes.replication.capture import Limits
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
-from agent.volumes.replication.transfer import Steps, Target, send
+from agent.volumes.replication.transfer import CopyTarget, Steps, send
 from tests.unit.orchestrator.identity.certificates import WORKER, TestAuthority
 
 AUTHORITY = TestAuthority()
@@ -80,9 +80,9 @@ class Copying:
             async with asyncio.timeout(20):
                 return await send(self.target(sender), start, self.source, steps, changing=not complete)
 
-    def target(self, sender: str = "n1") -> Target:
+    def target(self, sender: str = "n1") -> CopyTarget:
         material = AUTHORITY.node(sender, WORKER)
-        return Target(
+        return CopyTarget(
             "node n2", lambda: open_channel(f"127.0.0.1:{self.port}", material, "n2"), None, self.stall_timeout
         )
 
@@ -208,7 +208,7 @@ async def test_a_round_keeps_the_files_still_only_while_it_reads_the_last_differ
         copying.write("a", "3", at=LONG_AGO + 2)
 
     start = CopyTransfer.Start(volume="data", generation=1)
-    gone = Target("node n3", lambda: open_channel("127.0.0.1:1", AUTHORITY.node("n1", WORKER), "n3"))
+    gone = CopyTarget("node n3", lambda: open_channel("127.0.0.1:1", AUTHORITY.node("n1", WORKER), "n3"))
     made = await copy_round(start, copying.source, {"n2": copying.target(), "n3": gone}, still, SystemClock())
     assert (copying.copied / "a").read_text() == "2"
     assert log == ["frozen", "thawed"]

@@ -10,9 +10,9 @@ from pathlib import Path, PurePosixPath
 import pytest
 from swarm.errors import InvalidArgument
 
-from orchestrator.servers.package import Package, Target, build, contents, deb, describe
+from orchestrator.servers.package import Package, PackageTarget, build, contents, deb, describe
 
-TARGET = Target("3.11", "amd64")
+TARGET = PackageTarget("3.11", "amd64")
 FIELDS = {"Package": "swarmctl", "Version": "26.101.5+py313.0123abcd", "Architecture": "arm64", "Description": "a\n b"}
 
 
@@ -30,7 +30,7 @@ def dpkg_deb(*words: str | Path) -> str:
 def test_dpkg_and_we_read_what_we_write(tmp_path: Path) -> None:
     path = tmp_path / "a.deb"
     path.write_bytes(small_package())
-    assert describe(path) == Package(FIELDS["Version"], Target("3.13", "arm64"))
+    assert describe(path) == Package(FIELDS["Version"], PackageTarget("3.13", "arm64"))
     assert describe(path).release == "26.101.5"
     assert dpkg_deb("--field", path, "Version").strip() == FIELDS["Version"]
     dpkg_deb("--extract", path, tmp_path / "root")
@@ -51,7 +51,7 @@ def test_other_files_and_incomplete_ones_are_refused(tmp_path: Path, seed: int) 
 @pytest.mark.parametrize(("python", "architecture"), [("3.9", "amd64"), ("3", "amd64"), ("3.11", "armhf")])
 def test_a_host_without_a_package_is_refused(python: str, architecture: str) -> None:
     with pytest.raises(InvalidArgument, match="there is no package for"):
-        Target(python, architecture)
+        PackageTarget(python, architecture)
 
 
 @pytest.mark.slow

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from swarm.errors import FailedPrecondition
 
-from orchestrator.servers.package import Target, contents, wheels
+from orchestrator.servers.package import PackageTarget, contents, wheels
 from orchestrator.servers.package.choice import Packages
 from tests.support.wheels import write_wheel
 
-TARGET = Target("3.14", "arm64")
+TARGET = PackageTarget("3.14", "arm64")
 pytestmark = pytest.mark.slow
 
 
