@@ -21,6 +21,7 @@ import signal
 import socket
 import subprocess
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, InternalError
@@ -134,6 +135,13 @@ async def start(arguments: Sequence[str], log_path: Path, *, timeout: float, pas
         os.close(ready)
 
 
+async def stop(process: Handle | None, timeout: float) -> None:
+    """Terminates the process, if one was found, and closes its handle."""
+    if process is not None:
+        with process:
+            await process.terminate(timeout)
+
+
 async def _wait_until_ready(ready: int, process: Handle, timeout: float) -> None:
     try:
         async with asyncio.timeout(timeout):
@@ -193,6 +201,11 @@ def find(pid: int, is_expected: Callable[[int], bool]) -> Handle | None:
     return handle if found else None
 
 
+def adopt(pid: int, *words: str | Path) -> Handle | None:
+    """Like `find`, for a process that is recognized by these words of its command line."""
+    return find(pid, lambda each: set(map(str, words)) <= set(command_line(each)))
+
+
 def is_zombie(pid: int) -> bool:
     """Whether the process is a zombie or does not exist."""
     return _state(pid) in (b"Z", b"X", b"")
@@ -209,6 +222,11 @@ def _state(pid: int) -> bytes:
 
 def command_line(pid: int) -> list[str]:
     return _content(Path(f"/proc/{pid}/cmdline")).decode(errors="replace").split("\0")
+
+
+def options_of(pid: int) -> dict[str, str]:
+    """The values in the process's command line, by the flag that precedes each."""
+    return dict(pairwise(command_line(pid)))
 
 
 def in_group(pid: int, group: str) -> bool:

@@ -20,7 +20,6 @@ import socket
 import subprocess
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
-from itertools import pairwise
 from pathlib import Path
 
 from swarm.addresses import split_address
@@ -85,9 +84,7 @@ class DockerSocket:
     async def stop(self) -> None:
         """Stops the processes that outlive `run`."""
         for process in (self.server(), self.keeper()[0]):
-            if process is not None:
-                with process:
-                    await process.terminate(STOP_TIMEOUT)
+            await processes.stop(process, STOP_TIMEOUT)
 
     async def _serve(self, listening: socket.socket, over_tls: socket.socket | None) -> None:
         delays = _BACKOFF.delays(random.Random())
@@ -134,7 +131,7 @@ class DockerSocket:
         if process is None:
             return opened
         with process:
-            given = dict(pairwise(processes.command_line(process.pid)))
+            given = processes.options_of(process.pid)
             if opened is None and "--tls" not in given:
                 return None
             if opened is not None and given.get("--tls") == self._tls_directory:
@@ -150,10 +147,7 @@ class DockerSocket:
 
     def server(self) -> processes.Handle | None:
         """The process that an earlier `swarmd` started."""
-        return processes.find(
-            processes.read_pid(self._options.run / SERVER),
-            lambda pid: str(self._options.run) in processes.command_line(pid),
-        )
+        return processes.adopt(processes.read_pid(self._options.run / SERVER), self._options.run)
 
     # -------------------------------------------------------------------------------------------------------- the socket
 
@@ -239,7 +233,7 @@ class DockerSocket:
         if process is None:
             return None
         with process:
-            descriptor = dict(pairwise(processes.command_line(process.pid))).get("--socket-fd")
+            descriptor = processes.options_of(process.pid).get("--socket-fd")
             found = _socket_at(path, process, int(descriptor)) if descriptor else None
         if found is not None:
             self._keep(found)

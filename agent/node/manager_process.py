@@ -136,10 +136,7 @@ class ManagerProcess:
             yield
 
     async def _terminate(self) -> None:
-        process = self._process.copy() if self._process is not None else self._adopt()
-        if process is not None:
-            with process:
-                await process.terminate(STOP_TIMEOUT)
+        await processes.stop(self._process.copy() if self._process is not None else self._adopt(), STOP_TIMEOUT)
 
     # ------------------------------------------------------------------------------------------------------ startup
 
@@ -155,7 +152,7 @@ class ManagerProcess:
                 try:
                     fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except BlockingIOError:
-                    process = processes.find(int(file.read()), lambda _: True)
+                    process = processes.adopt(int(file.read()))
                 else:
                     return None
         except (FileNotFoundError, ValueError):
@@ -170,8 +167,7 @@ class ManagerProcess:
         if process is None or _advertised(processes.command_line(process.pid)) == _advertised(self._arguments()):
             return process
         log.warning("the running manager has another address than this node has now, and is restarted")
-        with process:
-            await process.terminate(STOP_TIMEOUT)
+        await processes.stop(process, STOP_TIMEOUT)
         return None
 
     async def _start(self) -> processes.Handle:

@@ -43,7 +43,7 @@ class Process:
 
     def handle(self) -> processes.Handle | None:
         """None if it has exited. Raises InternalError."""
-        return processes.find(self.pid, lambda pid: str(self._socket.with_name(MAIN)) in processes.command_line(pid))
+        return processes.adopt(self.pid, self._socket.with_name(MAIN))
 
     def send(self, number: int) -> bool:
         """Sends a signal. Returns whether the process is alive."""

@@ -176,6 +176,5 @@ class Observation:
 
     def _monitor(self, container_id: str) -> processes.Handle | None:
         files = self._files(container_id)
-        bundle = str(files.bundle)
         pid = processes.read_pid(files.monitor_pid)
-        return processes.find(pid, lambda number: bundle in processes.command_line(number))
+        return processes.adopt(pid, files.bundle)

@@ -30,7 +30,9 @@ from swarm.host import logs
 
 from agent.runtime import cgroups
 
-log = logging.getLogger("agent.volumes.guard")
+MODULE = "agent.volumes.guard"
+
+log = logging.getLogger(MODULE)
 
 FILE, LOCK = "leases", "leases.lock"
 PERIOD = 0.5  # seconds between two reads of the file

@@ -116,7 +116,7 @@ class Leases:
             if entries != before:
                 guard.write(self._run, entries)
             if entries and not guard.is_running(self._run):
-                words = python("-m", "agent.volumes.guard", str(self._run.absolute()))
+                words = python("-m", guard.MODULE, str(self._run.absolute()))
                 try:
                     (await processes.start(words, self._log_path, timeout=GUARD_TIMEOUT)).close()
                 except SwarmError as error:

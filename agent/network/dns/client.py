@@ -16,7 +16,7 @@ from swarm.errors import SwarmError, Unavailable, is_host_exhausted
 from swarm.host.python import python
 
 from agent.host import processes
-from agent.network.dns.protocol import PID, SOCKET, STATE, VERSION, Message, read_message, write_message
+from agent.network.dns.protocol import MODULE, PID, SOCKET, STATE, VERSION, Message, read_message, write_message
 from agent.network.dns.records import Record
 
 START_TIMEOUT = 20.0
@@ -202,7 +202,7 @@ class ResolverClient:
         await self._terminate()
         self._run_dir.mkdir(parents=True, exist_ok=True)
         arguments = [
-            *python("-m", "agent.network.resolver"),
+            *python("-m", MODULE),
             *("--run-dir", str(self._run_dir.absolute()), "--resolv-conf", str(self._resolv_conf.absolute())),
         ]
         try:
@@ -212,10 +212,7 @@ class ResolverClient:
 
     async def _terminate(self) -> None:
         """Stops a resolver that uses the run directory but does not answer. Finds it by its pid file."""
-        process = _find(self._run_dir)
-        if process is not None:
-            with process:
-                await process.terminate(REPLY_TIMEOUT)
+        await processes.stop(_find(self._run_dir), REPLY_TIMEOUT)
 
     async def stop(self, *, remove: bool) -> None:
         """Disconnects from the resolver. With `remove`, stops it and removes its files."""
@@ -233,12 +230,7 @@ class ResolverClient:
 
 def _find(run_dir: Path) -> processes.Handle | None:
     """Finds the resolver's process. Raises InternalError if it cannot check the process."""
-
-    def ours(pid: int) -> bool:  # the pid may belong to another program by now
-        arguments = processes.command_line(pid)
-        return "agent.network.resolver" in arguments and str(run_dir.absolute()) in arguments
-
-    return processes.find(processes.read_pid(run_dir / PID), ours)
+    return processes.adopt(processes.read_pid(run_dir / PID), MODULE, run_dir.absolute())
 
 
 def _changes(sent: Mapping[str, Message], wanted: Mapping[str, Message]) -> dict[str, Message | None]:

@@ -18,6 +18,7 @@ RESOLVER_PORT = 9953
 SOCKET = "resolver.sock"
 STATE = "resolver.json"
 PID = "resolver.pid"
+MODULE = "agent.network.resolver"
 VERSION = 6  # the agent replaces a resolver of another version
 MAX_MESSAGE_BYTES = 64 << 20
 

@@ -74,7 +74,7 @@ class RelayClient:
         try:
             self.open = await self._ask(wanted)
         except TimeoutError:
-            if process := processes.find(self._pid, lambda pid: MODULE in processes.command_line(pid)):
+            if process := processes.adopt(self._pid, MODULE):
                 with process:
                     process.send(signal.SIGKILL)
             raise

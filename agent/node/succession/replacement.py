@@ -21,7 +21,6 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from functools import partial
-from itertools import pairwise
 from pathlib import Path
 
 from swarm.errors import SwarmError
@@ -39,7 +38,7 @@ log = logging.getLogger(__name__)
 MARK = "SWARMD_CODE"
 THIS_CODE = f"{VERSION} {Path(__file__).parents[3]}"
 MANAGER, API = "orchestrator.manager", "orchestrator.docker_api"
-RESOLVER, GUARD = "agent.network.resolver", "agent.volumes.guard"
+RESOLVER, GUARD = protocol.MODULE, guard.MODULE
 START_TIMEOUT = 60.0  # seconds
 DRAIN_TIMEOUT = 2.0  # seconds for open queries and requests; streams such as `docker events` never end by themselves
 DRAIN_INTERVAL = 0.01  # seconds
@@ -92,7 +91,7 @@ async def _succeed_guard(start: tuple[str, ...], run: Path, log_path: Path, _: p
 
 async def _succeed_resolver(start: tuple[str, ...], run: Path, log_path: Path, old: processes.Handle) -> None:
     """Returns when the successor answers, and the predecessor has no open query."""
-    resolv_conf = dict(pairwise(processes.command_line(old.pid)))["--resolv-conf"]
+    resolv_conf = processes.options_of(old.pid)["--resolv-conf"]
     with ExitStack() as stack:
         listening, lasting = [], set()
         for descriptor, name in _sockets(old.pid).items():
