@@ -1,6 +1,6 @@
 """Decides whether a new task accepts the connections that it should. Pure.
 
-A task with routes must open their ports. Any other must open those of the task before it, if the managers name them. But a
+The managers say whether a task must open the ports of its routes, or those of the task before it. In the second case a
 release may change its ports on purpose. So other ports will do once they have been open for a while, and fewer ones will do
 when the time is up.
 """
@@ -41,7 +41,7 @@ class AwaitedPorts:
         if is_job(spec) or may_forward(spec) or not start_timeout(spec) or not task.attachments:
             return cls()
         has_deadline = task.expected.has_deadline
-        if expected.routed:
+        if expected.routed and task.expected.awaits_routes:
             return cls(expected.routed, True, has_deadline, frozenset(route_ports(spec)), expected.address)
         return cls(frozenset(task.expected.ports), False, has_deadline)
 

@@ -14,6 +14,7 @@ from orchestrator.controllers.update_defaults import (
     clients_of,
     has_safe_updates,
     has_sidecar,
+    is_safe_swarm,
     serving_task,
 )
 from orchestrator.store import Snapshot
@@ -32,6 +33,8 @@ class Expectations:
         """Sets `new.expected`."""
         if self._is_awaited and (expected := self._of(new)).ByteSize() and not self._has_sidecar:
             new.expected.CopyFrom(expected)
+        if self._awaits_routes:
+            new.expected.awaits_routes = True
         return new
 
     def _of(self, new: Task) -> Expectation:
@@ -55,9 +58,18 @@ class Expectations:
     @cached_property
     def _is_awaited(self) -> bool:
         spec = self.service.spec
-        return not is_job(spec) and bool(
-            self._inherits_ports or spec.routes or spec.task.container.readiness.ByteSize()
-        )
+        return not is_job(spec) and (self._inherits_ports or self._awaits_routes or self._has_check)
+
+    @cached_property
+    def _has_check(self) -> bool:
+        return bool(self.service.spec.task.container.readiness.ByteSize())
+
+    @cached_property
+    def _awaits_routes(self) -> bool:
+        """Docker has no routes, so it has no default to keep for its clients."""
+        spec = self.service.spec
+        asks = self._has_check or spec.task.container.HasField("start_timeout")
+        return bool(spec.routes) and (asks or is_safe_swarm(self.snapshot))
 
     @cached_property
     def _inherits_ports(self) -> bool:

@@ -27,10 +27,13 @@ DATABASE_PORTS = frozenset(
 METRICS_PORTS = range(9100, 10000)  # of Prometheus's exporters; workers have them too
 
 
+def is_safe_swarm(snapshot: Snapshot) -> bool:
+    return snapshot.cluster is not None and snapshot.cluster.spec.safe_updates
+
+
 def has_safe_updates(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
     """Whether the swarm's setting is on and may apply to this service."""
-    is_on = snapshot.cluster is not None and snapshot.cluster.spec.safe_updates
-    return is_on and not spec.docker_defaults and not is_job(spec)
+    return is_safe_swarm(snapshot) and not spec.docker_defaults and not is_job(spec)
 
 
 def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:

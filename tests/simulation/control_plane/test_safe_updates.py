@@ -7,10 +7,13 @@ from typing import Any
 
 import pytest
 from swarm.names import STACK_LABEL
+from swarm.specs.health import DEFAULT_START_TIMEOUT
 from swarm.specs.services import changed_spec, new_spec
 from swarm.specs.setting import SettingContext
 from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import UpdateServiceRequest
 
+from orchestrator.api.services.changes import change_service
 from orchestrator.controllers.downtime import downtime_warnings
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
@@ -23,10 +26,14 @@ from tests.simulation.control_plane.world import Agent, World
 
 DOMAIN = {"domain": ["shop.test,port=80"]}
 NGINX = {"domain": ["front.test,port=80"], "depends-on": ["web"]}
+MOVES = ("drain", "rebalancing")
+CAUSES = ("update", "rotation", "canary", *MOVES)
 
 
 class Shop(World):
-    """A stack with `web`, which listens on `port`, and another service. Tasks need `warm_up` seconds."""
+    """A stack with `web`, which listens on `port`, and another service. Tasks need `warm_up` seconds.
+
+    Like an agent, a node waits only if the task says so, and at most for the start timeout."""
 
     def __init__(self, web: dict[str, Any], other: dict[str, Any], port: int = 80, *, is_on: bool = True) -> None:
         self.port, self.warm_up = port, 0.0
@@ -34,6 +41,7 @@ class Shop(World):
         cluster = copy_of(self.snapshot.cluster)
         cluster.spec.safe_updates = is_on
         self.commit("api", [Update(cluster)])
+        self.write_secret("key")
         self.web, self.other = (
             self.create_service(name, new_spec("good", (), {"label": [f"{STACK_LABEL}=a"], **flags}, SettingContext()))
             for name, flags in (("web", web), ("other", other))
@@ -48,8 +56,31 @@ class Shop(World):
     def report(self, agent: Agent, task_id: str, status: types.TaskStatus) -> None:
         if status.HasField("running_since") and self.port:
             status.open_ports[:] = [self.port]
-        delay = self.warm_up if status.state == types.TASK_STATE_RUNNING else 0.0
-        self.after(delay, lambda: World.report(self, agent, task_id, status))
+        expected = (self.snapshot.tasks.get(task_id) or types.Task()).expected
+        delay = self.warm_up if status.state == types.TASK_STATE_RUNNING and expected.ByteSize() else 0.0
+        if delay > DEFAULT_START_TIMEOUT and expected.has_deadline:
+            status.ClearField("running_since")
+            self.after(DEFAULT_START_TIMEOUT, lambda: self.container_ends(agent, task_id))
+        else:
+            self.after(min(delay, DEFAULT_START_TIMEOUT), lambda: World.report(self, agent, task_id, status))
+
+    def replace_task(self, cause: str) -> None:
+        if cause == "update":
+            self.release("next")
+        elif cause == "rotation":
+            self.write_secret("key")
+        elif cause == "canary":
+            spec, version = (
+                changed_spec(self.service.spec, {"force": True}, SettingContext()),
+                self.service.meta.version,
+            )
+            request = UpdateServiceRequest(reference=self.web, version=version, spec=spec, canary_tasks=1)
+            self.commit("api", change_service(self.snapshot, request, self.now, ids=self.new_id))
+        elif cause == "drain":
+            self.set_availability(self.old.node_id, types.AVAILABILITY_DRAIN)
+        else:
+            [target] = self.agents.keys() - {self.old.node_id}
+            self.commit("api", begin_moves(self.snapshot, [Move(self.old, target)], self.now, self.new_id))
 
     def release(self, image: str) -> str:
         """Returns the announcement."""
@@ -122,23 +153,45 @@ def test_the_client_that_changes_the_tasks_chooses_the_defaults() -> None:
     assert has_safe_defaults(shop.snapshot, changed_spec(dockers, {"force": True}, SettingContext()))
 
 
-@pytest.mark.parametrize("cause", ["update", "drain", "rebalancing"])
-def test_the_old_task_serves_until_a_slow_successor_has_opened_its_port(cause: str) -> None:
-    shop = Shop({}, NGINX)
-    shop.warm_up = 50
-    if cause == "update":
-        shop.release("next")
-    elif cause == "drain":
-        shop.set_availability(shop.old.node_id, types.AVAILABILITY_DRAIN)
-    else:
-        [target] = shop.agents.keys() - {shop.old.node_id}
-        shop.commit("api", begin_moves(shop.snapshot, [Move(shop.old, target)], shop.now, shop.new_id))
-    shop.run(49)
-    new, front_id = shop.tasks(shop.web)[-1], shop.other if cause == "update" else ""
-    assert shop.keeps_old_task()
-    assert new.expected == types.Expectation(ports=[80], has_deadline=True, front_id=front_id)
-    shop.settle()
-    assert [task.id for task in shop.serving(shop.web)] == [new.id]
+@pytest.fixture(params=["routed", "behind nginx"])
+def site(request: pytest.FixtureRequest) -> Shop:
+    web, other = (DOMAIN, {}) if request.param == "routed" else ({}, NGINX)
+    return Shop({**web, "secret": ["key"]}, other)
+
+
+@pytest.mark.parametrize("cause", CAUSES)
+def test_the_old_task_serves_until_a_slow_successor_has_opened_its_port(site: Shop, cause: str) -> None:
+    site.warm_up = 50
+    site.replace_task(cause)
+    site.run(49)
+    [new] = (task for task in site.tasks(site.web) if task.id != site.old.id)
+    assert site.keeps_old_task()
+    if not site.service.spec.routes:
+        front_id = site.other if cause in ("update", "rotation") else ""
+        assert new.expected == types.Expectation(ports=[80], has_deadline=True, front_id=front_id)
+    site.settle()
+    assert {task.id for task in site.serving(site.web)} == ({new.id, site.old.id} if cause == "canary" else {new.id})
+
+
+@pytest.mark.parametrize("cause", CAUSES)
+def test_a_successor_that_never_listens_replaces_no_task(site: Shop, cause: str) -> None:
+    site.warm_up = 1000
+    site.replace_task(cause)
+    site.run(DEFAULT_START_TIMEOUT if cause == "drain" else 200)
+    assert site.keeps_old_task() and was_rolled_back(site.service) == (cause not in MOVES)
+    site.run(60)
+    assert (site.old.id in site.containers()) == (cause != "drain"), "only a drain must end in any case"
+
+
+@pytest.mark.parametrize(
+    ("flags", "waits"), [({}, False), ({"start-timeout": "60s"}, True), ({"ready-cmd": "x"}, True)]
+)
+def test_without_safe_updates_only_a_service_that_asks_for_it_is_awaited(flags: dict, waits: bool) -> None:
+    shop = Shop({**DOMAIN, "update-order": "start-first", **flags}, {}, is_on=False)
+    shop.warm_up = 90
+    shop.release("next")
+    shop.run(70)
+    assert is_paused(shop.service) == shop.keeps_old_task() == waits
 
 
 def test_restarts_and_new_replicas_await_the_port_without_a_deadline() -> None:

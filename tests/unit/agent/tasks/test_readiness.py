@@ -33,7 +33,7 @@ class Program(AsyncExitStack):
         self.host.listeners = lambda: found if self.host.clock.wall() >= self.began + 25 else []
         self.host.runtime.exec = self._check
         task = make_task(attached=True)
-        task.expected.CopyFrom(types.Expectation(**expected or {}))
+        task.expected.CopyFrom(types.Expectation(**{"awaits_routes": bool(route), **(expected or {})}))
         service = ServiceEndpoint(network_id="net", service_id="s1", route_ports=[route] if route else [])
         self.mirror = mirror_of(make_revision(types.ContainerSpec(image="web", **settings)), INGRESS, service, task)
 
@@ -86,6 +86,13 @@ async def test_a_start_timeout_of_zero_awaits_no_port(tmp_path: Path) -> None:
     async with Program(tmp_path, "", 80, {"has_deadline": True}, start_timeout={}) as program:
         await program.start_agent()
         await program.status(lambda status: status.state == RUNNING)
+
+
+async def test_a_route_is_awaited_only_if_the_managers_say_so(tmp_path: Path) -> None:
+    async with Program(tmp_path, "", 80, {"awaits_routes": False}) as program:
+        await program.start_agent()
+        status = await program.status(lambda status: status.state == RUNNING)
+        assert "closed" not in status.message
 
 
 async def test_a_healthy_task_must_still_open_its_port(tmp_path: Path) -> None:
