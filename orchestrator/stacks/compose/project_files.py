@@ -34,6 +34,7 @@ from orchestrator.stacks.model import Build
 MAX_FILES = 100  # of one directory
 MAX_BYTES = 1000 << 10  # of one directory as it is stored; the same as a single config may have
 MAX_NAMED = 8  # files in a warning
+PREFIX = 20  # characters of the stack's name in the names of its volumes and copies
 _PATH_NAME = re.compile(r".*-[0-9a-f]{8}")  # see `ProjectFiles._name`
 
 Flags = Iterator[tuple[str, Sequence[str]]]  # of `service create`
@@ -59,6 +60,7 @@ class Deployed:
 
     services: Sequence[types.ServiceSpec] = ()  # of the stack
     filled_volumes: Collection[str] = ()  # on any node
+    others: Sequence[types.ServiceSpec] = ()  # of other stacks that may have got the same names
 
     def mount(self, service: str, target: str) -> types.Mount:
         """Empty if the service has none there."""
@@ -67,10 +69,26 @@ class Deployed:
 
     def has_data(self, volume: str, copies: Collection[str]) -> bool:
         """An unused volume counts only if the secrets and configs `copies` have not taken its place already."""
-        if any(mount.source == volume for spec in self.services for mount in volume_mounts(spec.task)):
+        if volume in _volumes(self.services):
             return True
-        used = {file.name for spec in self.services for _, file in files_of(spec.task.container)}
-        return volume in self.filled_volumes and used.isdisjoint(copies)
+        return volume in self.filled_volumes and _copies(self.services).isdisjoint(copies)
+
+    def keeps(self, earlier: str, name: str) -> bool:
+        """Whether a volume or copy keeps the name that earlier versions gave it. Other stacks may have got the same one."""
+        if earlier in _volumes(self.services):
+            return True
+        has_moved = name in self.filled_volumes or name in _volumes(self.services)
+        if has_moved or earlier in _volumes(self.others) | _copies(self.others):
+            return False
+        return earlier in self.filled_volumes or earlier in _copies(self.services)
+
+
+def _volumes(services: Sequence[types.ServiceSpec]) -> set[str]:
+    return {mount.source for spec in services for mount in volume_mounts(spec.task)}
+
+
+def _copies(services: Sequence[types.ServiceSpec]) -> set[str]:
+    return {file.name for spec in services for _, file in files_of(spec.task.container)}
 
 
 class MountingService(NamedTuple):
@@ -81,7 +99,7 @@ class MountingService(NamedTuple):
 
 @dataclass
 class ProjectFiles:
-    """Collects the secrets and configs that the mounts of a stack need. Calls `deployed` only if a mount may hold data."""
+    """Collects the secrets and configs that the mounts of a stack need. Calls `deployed` only if it must."""
 
     project: Project
     builds: Sequence[Build]
@@ -127,10 +145,14 @@ class ProjectFiles:
         yield from self._copy(mount, found, contents, is_compressed=is_compressed)
 
     def _name(self, path: str) -> str:
-        """Readable, and different for each path of the project."""
+        """Readable, and different for each stack and path."""
         relative = os.path.relpath(path, self.project.directory)
         readable = re.sub(r"[^a-zA-Z0-9.]+", "-", relative)[-30:].strip("-.")
-        return f"{self.project.name[:20]}_{readable}-{sha256(relative.encode()).hexdigest()[:8]}"
+        by_path, by_stack = (
+            f"{self.project.name[:PREFIX]}_{readable}-{sha256(key.encode()).hexdigest()[:8]}"
+            for key in (relative, f"{self.project.name}/{relative}")
+        )
+        return by_path if len(self.project.name) < PREFIX or self.deployed().keeps(by_path, by_stack) else by_stack
 
     # -------------------------------------------------------------------------------------------------------- volumes
 
@@ -168,6 +190,10 @@ class ProjectFiles:
             if has_files
             else f"{source} has no files, so the service gets the volume {name} instead",
         )
+        if sharing := [spec.name for spec in self.deployed().others if name in _volumes([spec])]:
+            self.problems.warn(
+                mount, f"{sharing[0]} of another stack has the same volume; to separate them, name a volume here"
+            )
         fields = {"type": "volume", "source": name, "target": mount.get("target"), "readonly": mount.get("read_only")}
         yield "mount", [joined({**fields, "volume-label": f"{STACK_LABEL}={self.project.name}"})]
 

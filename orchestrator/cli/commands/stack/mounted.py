@@ -11,6 +11,7 @@ from swarm.builds.dockerfile.parsing import parse
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES
 from swarm.builds.patterns import Ignored
 from swarm.errors import InvalidArgument
+from swarm.names import STACK_LABEL
 from swarm.specs.files import MAX_UNPACKED_BYTES
 
 from orchestrator.cli.builds.inputs import context_directory, find_dockerfile, read_limited
@@ -18,7 +19,7 @@ from orchestrator.cli.commands.stack.present import of_stack
 from orchestrator.cli.invocation import Managers, listed
 from orchestrator.cli.objects import list_services
 from orchestrator.cli.text_files import read_content
-from orchestrator.stacks.compose.project_files import MAX_FILES, Deployed, Files
+from orchestrator.stacks.compose.project_files import MAX_FILES, PREFIX, Deployed, Files
 from orchestrator.stacks.copied_sources import is_copied
 from orchestrator.stacks.model import Build
 
@@ -32,9 +33,13 @@ def user_files() -> Files:
 
 def read_deployed(managers: Managers, stack: str) -> Deployed:
     nodes = (node for page in listed(managers, lambda stub: stub.ListNodes, ()) for node in page.nodes)
+    filters = [of_stack(stack)] if len(stack) < PREFIX else []
+    specs = [service.spec for service in list_services(managers, filters) if not service.removing]
+    alike = [spec for spec in specs if spec.labels.get(STACK_LABEL, "")[:PREFIX] == stack[:PREFIX]]
     return Deployed(
-        [service.spec for service in list_services(managers, [of_stack(stack)]) if not service.removing],
+        [spec for spec in alike if spec.labels[STACK_LABEL] == stack],
         {volume.name for node in nodes for volume in node.description.used_volumes if not volume.empty},
+        [spec for spec in alike if spec.labels[STACK_LABEL] != stack],
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 from dataclasses import dataclass, field
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -29,6 +30,7 @@ class Checkout:
     stack: Stack = field(default_factory=lambda: Stack("s"))
     filled: tuple[str, ...] = ()
     warnings: str = ""
+    others: list[types.ServiceSpec] = field(default_factory=list)
 
     def write(self, *paths: str, text: str = "text") -> None:
         for path in paths:
@@ -43,8 +45,12 @@ class Checkout:
         listed = ", ".join(f"s{number}: {{{keys}}}" for number, keys in enumerate(services))
         texts = {f"{self.directory}/compose.yaml": f"services: {{{listed}}}\nvolumes: {{data: }}"}
         problems, before = Problems(), self.stack.services
-        project = load((), Workspace(self.directory, {"HOME": "/nonexistent"}, texts.get), problems, name="s")
-        self.stack = converted(project, {}, user_files(), problems, deployed=lambda: Deployed(before, self.filled))
+        project = load(
+            (), Workspace(self.directory, {"HOME": "/nonexistent"}, texts.get), problems, name=self.stack.name
+        )
+        self.stack = converted(
+            project, {}, user_files(), problems, deployed=lambda: Deployed(before, self.filled, self.others)
+        )
         present = Present(services=[types.Service(spec=spec) for spec in before])
         self.warnings = "\n".join([*problems.warnings, *checks.warnings(self.stack, present)])
         return self.stack.services[-1].task.container
@@ -145,3 +151,37 @@ def test_a_line_that_would_mean_other_data_is_refused(checkout: Checkout) -> Non
 def test_placement_that_splits_a_shared_volume_is_a_warning(checkout: Checkout, other: str, is_split: bool) -> None:
     checkout.deploy(*(f"image: x, volumes: ['data:/data'], {keys}" for keys in (PINNED, other)))
     assert ("share the volume s_data" in checkout.warnings) == is_split
+
+
+LONG = "a-name-of-twenty-chars"
+WITH_FILE = "image: x, volumes: ['./uploads:/uploads', './conf:/conf:ro']"
+
+
+def names_in(container: types.ContainerSpec) -> list[str]:
+    return [container.mounts[0].source, *(file.name for _, file in files_of(container))]
+
+
+def test_stacks_whose_names_begin_alike_share_nothing(tmp_path: Path) -> None:
+    Checkout(tmp_path).write("conf")
+    stacks = (Checkout(tmp_path, Stack(name)) for name in (LONG[:20], f"{LONG}-live", f"{LONG}-test"))
+    assert len({name for each in stacks for name in names_in(each.deploy(WITH_FILE))}) == 6
+
+
+def test_a_stack_with_a_long_name_keeps_what_earlier_versions_named(tmp_path: Path) -> None:
+    volume, file = (f"{LONG[:20]}_{path}-{sha256(path.encode()).hexdigest()[:8]}" for path in ("uploads", "conf"))
+    old = types.ServiceSpec(name=f"{LONG}_s0")
+    old.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=volume, target="/uploads")
+    old.task.container.configs.add(name=file, target="/conf")
+    checkout = Checkout(tmp_path, Stack(LONG, services=[old]), filled=(volume,))
+    checkout.write("conf")
+    assert names_in(checkout.deploy(WITH_FILE)) == [volume, file]
+
+    checkout.others = [types.ServiceSpec(name="staging", task=old.task)]
+    shared, own = names_in(checkout.deploy(WITH_FILE))
+    assert shared == volume and own != file and "staging of another stack" in checkout.warnings
+
+    assert names_in(Checkout(tmp_path, Stack(LONG), (volume,)).deploy(UPLOADS)) == [volume], "after `stack rm`"
+    newcomer = Checkout(tmp_path, Stack(LONG), (volume,), others=checkout.others)
+    first = newcomer.deploy(UPLOADS)
+    newcomer.others = []
+    assert names_in(first) != [volume] and newcomer.deploy(UPLOADS) == first
