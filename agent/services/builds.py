@@ -74,8 +74,8 @@ class Builds:
                         steps = max(steps, output.step.number)
                         await conversation.send(output)
         for number, tag in enumerate(options.tags if options.push else (), steps + 1):
-            digest = await self._push(tag, number, client, conversation)
-            result.digest = result.digest or digest
+            result.digests.append(await self._push(tag, number, client, conversation))
+            result.digest = result.digests[0]
         await conversation.send(BuildOutput(result=result))
 
     async def build(self, options: BuildOptions, client: BuildClient) -> AsyncGenerator[BuildOutput, None]:

@@ -121,10 +121,10 @@ def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progr
         return BuildResult(digest=digest)
     if len(parts) > 1:
         digests = [_push_index(client, tag, parts, sources, quiet) for tag in tags]
-        return BuildResult(digest=digests[0])
+        return BuildResult(digest=digests[0], digests=digests)
     ((node_id, image_id),) = sources
     digests = [_push(client, node_id, tag, quiet) for tag in tags]
-    return BuildResult(image_id=image_id, digest=next(iter(digests), ""))
+    return BuildResult(image_id=image_id, digest=next(iter(digests), ""), digests=digests)
 
 
 def _build_all(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> list[BuildResult]:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from itertools import zip_longest
 from typing import NamedTuple
 
 from swarm.errors import FailedPrecondition, NotFound
@@ -13,6 +14,7 @@ from swarm.specs.references import parse_image_reference
 from swarm.specs.routes import needs_default_port
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.builds_pb2 import BuildResult
 
 from orchestrator.cli.builds.platforms import build_parts, plan_parts
 from orchestrator.cli.builds.running import build_image
@@ -58,12 +60,13 @@ def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, Bu
         )
         placements = [spec.task.placement for spec in stack.services if spec.task.container.image in names]
         if parts := plan_parts(made, wanted, publish=publishes and not push, placements=placements):
-            built |= dict.fromkeys(names, Built(build_parts(made, wanted, parts, progress).digest, in_swarm=not push))
+            result = build_parts(made, wanted, parts, progress)
+            built |= _pushed(names, result) if push else dict.fromkeys(names, Built(result.digest, in_swarm=True))
             continue
         result = build_image(made, wanted, progress=progress)
         share = partial(publish, made, names, result.image_id, result.inputs, result.bases)
         if push:
-            built |= dict.fromkeys(names, Built(result.digest))
+            built |= _pushed(names, result)
         elif digest := publishes and share():
             built |= dict.fromkeys(names, Built(digest, in_swarm=True))
             published.append((time.monotonic(), names, share))
@@ -73,6 +76,11 @@ def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, Bu
         if time.monotonic() > at + REPUBLISH_AFTER:
             built |= dict.fromkeys(shared, Built(again(), in_swarm=True))
     return built
+
+
+def _pushed(names: Sequence[str], result: BuildResult) -> dict[str, Built]:
+    """An older node reports only the first digest, so the managers look the other names up."""
+    return {name: Built(digest) for name, digest in zip_longest(names, result.digests or [result.digest], fillvalue="")}
 
 
 def note_build(spec: types.ServiceSpec, built: Mapping[str, Built], resolve: str) -> str:
