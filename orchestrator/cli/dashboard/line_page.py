@@ -28,9 +28,9 @@ def line_page(title: str) -> Page:
     return titled(title, tag("ol", id="log", class_="log", tabindex="0", aria_label=title))
 
 
-def log_lines(session: Session, reference: str, after: int) -> Iterator[Line]:
+def log_lines(session: Session, reference: str, after: int, *, archived: bool) -> Iterator[Line]:
     """The output of a service or a task. `after` is the time of the last known line in nanoseconds, or 0."""
-    request = control.ServiceLogsRequest(reference=reference, follow=True, tail=TAIL, ended=True)
+    request = control.ServiceLogsRequest(reference=reference, follow=True, tail=TAIL, ended=True, archived=archived)
     if after:
         request.since.FromNanoseconds(after + 1)
         request.tail = MAX_TAIL

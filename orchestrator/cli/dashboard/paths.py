@@ -15,9 +15,9 @@ def node_path(id_: str) -> str:
     return f"node?{urlencode({'name': id_})}"
 
 
-def log_path(of: str) -> str:
+def log_path(of: str, *, archived: bool = False) -> str:
     """`of`: a service or a task."""
-    return f"logs?{urlencode({'of': of})}"
+    return f"logs?{urlencode({'of': of})}" + ("&archived=1" if archived else "")
 
 
 def event_path(of: str) -> str:

@@ -95,6 +95,7 @@ def actions(service: types.Service, *, may_change: bool) -> Markup:
         "div",
         forms if may_change else READ_ONLY,
         tag("a", "Logs", class_="button", href=log_path(name)),
+        tag("a", "All logs", class_="button", href=log_path(name, archived=True)),
         tag("a", "Events", class_="button", href=event_path(name)),
         class_="actions",
     )

@@ -176,7 +176,7 @@ class Site:
             with closing(self._connect()) as session:
                 managers = await self._in_thread(Managers.of, session)
                 if path == "logs":
-                    events = line_events(log_lines(session, of, after), self._in_thread)
+                    events = line_events(log_lines(session, of, after, archived="archived" in query), self._in_thread)
                 elif path == "events":
                     events = line_events(event_lines(session, of, after, self._now()), self._in_thread)
                 else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from swarm.v1.node_pb2_grpc import add_NodeAgentServicer_to_server
 from agent.host.layout import Owner
 from agent.services.logs import NodeAgentService
 from orchestrator.cli import main
+from orchestrator.cli.dashboard.line_page import log_lines
 from orchestrator.cli.progress import last_lines
 from orchestrator.store import Create, Remove, SetTaskStatus, features, kinds
 from tests.support.waiting import until
@@ -77,6 +79,12 @@ def test_all_and_a_time_range_include_removed_tasks(api: ServedApi, capsys: pyte
         assert logs(api, capsys, *flags, "web")[:2] == (0, ["old", "new"])
     assert logs(api, capsys, "--since", "2001-01-02T12:00:00Z", "web")[:2] == (0, ["new"])
     assert logs(api, capsys, "--all", "--follow", OLD[:12])[:2] == (0, ["old"])
+
+
+def test_the_dashboard_reads_the_archive_on_request(api: ServedApi) -> None:
+    for archived, first in ((False, "new</span>"), (True, "old</span>")):
+        with closing(log_lines(api.session, "web", 0, archived=archived)) as lines:
+            assert first in str(next(lines))
 
 
 def test_a_removed_service_is_found_until_its_name_is_reused(
