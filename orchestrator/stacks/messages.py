@@ -18,12 +18,17 @@ MAX_SPEC_BYTES = 300 << 10  # with their ids and lines, two releases must fit in
 _BYTES_PER_FILE = 200  # its name, labels and id
 
 
-def is_too_large(stack: Stack, present: Present) -> bool:
-    """Whether the stack is too large for a release, before or after its deployment."""
+def size_problem(stack: Stack, present: Present) -> str:
+    """Empty unless the stack is too large for a release, before or after its deployment."""
     before = {name: each.spec for name, each in present.by_name("service").items() if stack.owns(each.spec)}
     after = before | {spec.name: spec for spec in stack.services}
     files = _BYTES_PER_FILE * (len(stack.secrets) + len(stack.configs))
-    return files + max(sum(spec.ByteSize() for spec in specs.values()) for specs in (before, after)) > MAX_SPEC_BYTES
+    if files + max(sum(spec.ByteSize() for spec in specs.values()) for specs in (before, after)) <= MAX_SPEC_BYTES:
+        return ""
+    return (
+        f'stack "{stack.name}" has more than {MAX_SPEC_BYTES >> 10} KiB of specs, so it gets no history and cannot roll '
+        "back as a whole; split it, or move large variables into configs"
+    )
 
 
 def as_contents(stack: Stack, store: Callable[[bytes], str]) -> StackContents:

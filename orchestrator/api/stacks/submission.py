@@ -19,7 +19,7 @@ from orchestrator.api.stacks.draft import Draft, StillHeld
 from orchestrator.api.stacks.history import Commits, History
 from orchestrator.stacks import checks
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
-from orchestrator.stacks.messages import is_too_large
+from orchestrator.stacks.messages import size_problem
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import plan
 from orchestrator.stacks.restoring import keep_volumes, restored_stack
@@ -95,8 +95,8 @@ def add_rollback(history: History, target: Release, source: stacks.ReleaseSource
 
 def check_size(snapshot: Snapshot, stack: Stack) -> None:
     """Raises ResourceExhausted."""
-    if is_too_large(stack, present_of(snapshot)):
-        raise ResourceExhausted(f'stack "{stack.name}" is too large for releases and rollbacks; split it')
+    if problem := size_problem(stack, present_of(snapshot)):
+        raise ResourceExhausted(problem)
 
 
 def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:

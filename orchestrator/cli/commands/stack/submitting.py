@@ -12,7 +12,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
-from orchestrator.stacks.messages import as_contents, is_too_large
+from orchestrator.stacks.messages import as_contents, size_problem
 from orchestrator.stacks.model import Present, Stack
 
 INLINE_BYTES = 2 << 20  # of secrets and configs in the request; each further one takes a call
@@ -24,9 +24,9 @@ def takes_release(stack: Stack, present: Present) -> bool:
     """Whether the managers can carry out the deployment."""
     if not present.has_level(STACK_RELEASES):
         return False
-    if is_large := is_too_large(stack, present):
-        output.note(f"Warning: stack {stack.name} is too large for releases and rollbacks; split it")
-    return not is_large
+    if problem := size_problem(stack, present):
+        output.note(f"Warning: {problem}")
+    return not problem
 
 
 def submit(
