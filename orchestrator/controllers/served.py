@@ -5,18 +5,41 @@ The answer comes from the update status and the tasks, at the moment when anothe
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarm.clock import seconds_of
 from swarm.specs.modes import is_job
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.controllers.pace import monitor_period
+from orchestrator.controllers.reaper import KEPT_REVISIONS
 from orchestrator.controllers.restarts import exited_by_itself, running_seconds
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, features
+from orchestrator.store.states import has_run
 
 
 def last_served(snapshot: Snapshot, service: types.Service) -> str:
     """The id of the current revision if it has served, else of the previous one. Empty if there is none."""
     return service.revision_id if _has_served(snapshot, service) else service.previous_revision_id
+
+
+def with_served(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
+    """`Service.served_revisions` with one more. The list begins when no older leader can leave gaps in it."""
+    revision = snapshot.revisions.get(revision_id)
+    if revision is None or features.level_of(snapshot.cluster) < features.RELEASES:
+        return service.served_revisions
+    return sorted({*service.served_revisions, revision.number})[-KEPT_REVISIONS:]
+
+
+def outcomes(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
+    """Whether each revision has served, by its id. Leaves out the canary, and those from before the first known one."""
+    has_begun = any(map(has_run, snapshot.tasks.of_service(service.id)))
+    served = with_served(snapshot, service, last_served(snapshot, service) if has_begun else "")
+    return {
+        revision.id: revision.number in served
+        for revision in snapshot.revisions.of_service(service.id)
+        if served and revision.number >= served[0] and revision.id != service.canary.revision_id
+    }
 
 
 def _has_served(snapshot: Snapshot, service: types.Service) -> bool:

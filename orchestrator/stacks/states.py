@@ -1,6 +1,6 @@
 """The states of a release.
 
-    PENDING ──► UPDATING ──► SERVED
+    PENDING ──► UPDATING ──► SERVED or PAUSED
        └───────────┴───────► FAILED, ROLLED_BACK or SUPERSEDED
 
 A rollback is a release too. It never rolls back itself.

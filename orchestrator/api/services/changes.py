@@ -7,6 +7,7 @@ settings, for example replicas, labels and ports, change without a new revision.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import pairwise
 
 from swarm.clock import timestamp
 from swarm.errors import AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotFound
@@ -37,7 +38,7 @@ from orchestrator.controllers.modes.stopped import starts_at, with_stopped
 from orchestrator.controllers.preview import preview
 from orchestrator.controllers.rebalancing import Move, Plan, plan_moves
 from orchestrator.controllers.rollbacks import remember_routes, restored_spec
-from orchestrator.controllers.served import last_served
+from orchestrator.controllers.served import last_served, outcomes, with_served
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import ON_REQUEST, is_automatic_rollback, is_paused
 from orchestrator.store.tables import node_name
@@ -105,6 +106,7 @@ def update_service(
         written = Update(revision)
     changed.ClearField("canary")
     changed.previous_revision_id = last_served(snapshot, service)
+    changed.served_revisions[:] = with_served(snapshot, service, changed.previous_revision_id)
     changed.revision_id = revision.id
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
@@ -199,6 +201,7 @@ def roll_back_service(
         )
     check_writers(snapshot, changed.spec)
     served = last_served(snapshot, service)
+    changed.served_revisions[:] = with_served(snapshot, service, served)
     changed.revision_id, changed.previous_revision_id = previous.id, "" if served == previous.id else served
     if served == previous.id:
         changed.waiting = False  # it has served, so a dependency that failed since must not hold it back
@@ -213,16 +216,17 @@ def roll_back_service(
 
 
 def _went_back_unasked(snapshot: Snapshot, service: types_pb2.Service) -> bool:
-    """Whether the swarm's defaults or the service's stack have done what `deploy || service rollback` asks for."""
+    """Whether the swarm's defaults or the service's stack have done what `deploy || service rollback` asks for.
+
+    The service's own `failure_action: rollback` does not count: scripts know a further rollback as an error."""
     if is_paused(service):
         return False
-    if is_automatic_rollback(service):
-        return service.spec.update.failure_action != types_pb2.FAILURE_ACTION_ROLLBACK
-    return any(
-        release.source == stacks_pb2.RELEASE_SOURCE_AUTOMATIC_ROLLBACK and each.revision_id == service.revision_id
-        for release in snapshot.releases.of_stack(service.spec.labels.get(STACK_LABEL, ""))[-1:]
-        for each in release.services
-    )
+    has_asked = service.spec.update.failure_action == types_pb2.FAILURE_ACTION_ROLLBACK
+    for failed, last in pairwise(snapshot.releases.of_stack(service.spec.labels.get(STACK_LABEL, ""))[-2:]):
+        is_restored = any(each.revision_id == service.revision_id for each in last.services)
+        if is_restored and last.source == stacks_pb2.RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
+            return not (has_asked and failed.failed_service == service.spec.name)
+    return is_automatic_rollback(service) and not has_asked
 
 
 def _numbered(snapshot: Snapshot, service: types_pb2.Service, number: int) -> types_pb2.ServiceRevision:
@@ -319,6 +323,7 @@ def list_revisions(snapshot: Snapshot, reference: str) -> control_pb2.ListRevisi
         current_id=service.revision_id,
         previous_id=service.previous_revision_id,
         canary_id=service.canary.revision_id,
+        served=outcomes(snapshot, service),
     )
 
 

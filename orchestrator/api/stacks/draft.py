@@ -24,6 +24,7 @@ from orchestrator.api.services.guard_warnings import guard_warnings
 from orchestrator.api.services.routes import release_routes
 from orchestrator.api.stacks.contents import service_named
 from orchestrator.api.stacks.history import TRANSACTION_BYTES
+from orchestrator.api.stacks.outcomes import is_held_back
 from orchestrator.api.stacks.reverting import as_rollback
 from orchestrator.api.volumes.single_writers import writer_warnings
 from orchestrator.api.volumes.splits import split_warnings
@@ -32,7 +33,6 @@ from orchestrator.stacks import plan
 from orchestrator.stacks.execution import execute
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.store.changes import to_action
-from orchestrator.store.states import is_paused
 
 
 class TransactionFull(Exception):
@@ -154,13 +154,14 @@ class Draft:
         known = (each for each in self.release.services if each.name == new.spec.name)
         entry: ReleasedService = next(known, None) or self.release.services.add(name=new.spec.name)
         entry.id, entry.revision_id = new.id, new.revision_id
-        if not is_paused(new):  # the tasks do not run what the release says, so an earlier pause counts as its failure
-            entry.before.CopyFrom(new.update_status)
+        entry.before.CopyFrom(new.update_status)
         entry.decides |= new.spec != old.spec or new.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED
         entry.routes_changed |= bool(old.id) and new.spec.routes != old.spec.routes
         warnings = [*writer_warnings(before, new.spec, old.spec), *guard_warnings(before, old, new)]
         warnings += split_warnings(self.snapshot, new)
         warnings += canary_warnings(old, new, UpdateServiceRequest())
+        if is_held_back(self.snapshot, new):
+            warnings.append(f"the update of service {new.spec.name} is still paused; correct it, or roll it back")
         if new.revision_id != old.revision_id:
             warnings += downtime_warnings(before, new.spec)
         self.release.warnings.extend(each for each in warnings if each not in self.release.warnings)

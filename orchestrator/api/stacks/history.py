@@ -83,7 +83,9 @@ class History:
         if self.releases and not is_finished(self.last):
             return
         services = [each for each in self.snapshot.services if Stack(self.name).owns(each.spec) and not each.removing]
-        if self.releases and has_failed(self.last) and not all(self._serves(each, now) for each in services):
+        # A paused release was accepted, so a later failure must not undo its other services.
+        is_broken = self.releases and has_failed(self.last) and self.last.state != stacks.RELEASE_STATE_PAUSED
+        if is_broken and not all(self._serves(each, now) for each in services):
             return
         stack = captured(self.snapshot.with_changes(self._as_served(services)), self.name)
         if (stack.services or self.served) and any(differences(self.served_stack(), stack)):

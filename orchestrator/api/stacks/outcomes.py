@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from swarm.clock import seconds_of
 from swarm.errors import Conflict, DeadlineExceeded, SwarmError
+from swarm.listeners import STARTED_ALTHOUGH
 from swarm.specs.modes import is_job
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
@@ -15,11 +16,9 @@ from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK
 from orchestrator.controllers.progress import RolloutProgress, measure
 from orchestrator.controllers.update_defaults import failure_action
 from orchestrator.store import Snapshot, earliest
-from orchestrator.store.states import is_automatic_rollback
+from orchestrator.store.states import is_automatic_rollback, is_paused, is_serving, is_wanted
 
-JOB_GRACE_PERIOD = (
-    600.0  # seconds from its start in which a rollback does not interrupt a job, which may be a migration
-)
+JOB_GRACE_PERIOD = 600.0  # seconds from its start in which no rollback interrupts a job, such as a migration
 
 
 class Outcome(NamedTuple):
@@ -50,10 +49,21 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outco
     if any(_is_at_work(snapshot, service, now) for service in open_) if rolls_back else open_:
         return Outcome(stable_in=earliest(progress.stable_in or None for _, progress in measured))
     if not failed:
-        return Outcome(stacks.RELEASE_STATE_SERVED)
+        is_partial = any(is_held_back(snapshot, service) for service, _ in measured)
+        return Outcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED)
     cause, progress = min(failed, key=lambda each: each[0].waiting)
     state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
     return Outcome(state, DeadlineExceeded(progress.message), cause.spec.name)
+
+
+def is_held_back(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether a paused update has left tasks that are old or do not work. Otherwise restarts have completed it."""
+    tasks = filter(is_wanted, snapshot.tasks.of_service(service.id))
+    return is_paused(service) and not all(task.revision_id == service.revision_id and _works(task) for task in tasks)
+
+
+def _works(task: types.Task) -> bool:
+    return is_serving(task) and not task.verdict.failure and STARTED_ALTHOUGH not in task.status.message
 
 
 def any_rolls_back(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bool:

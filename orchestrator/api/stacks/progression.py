@@ -17,7 +17,7 @@ from orchestrator.api.stacks.outcomes import any_rolls_back, outcome_of
 from orchestrator.api.stacks.submission import add_rollback
 from orchestrator.stacks.execution import leave_timeout, remove_objects, service_removals
 from orchestrator.stacks.plan import plan
-from orchestrator.stacks.states import has_outcome, has_served, is_finished
+from orchestrator.stacks.states import has_outcome, is_finished
 from orchestrator.store import Change, Snapshot
 
 RECHECK = 1.0  # seconds after which an unfinished release is looked at without an event
@@ -39,7 +39,7 @@ def advance(snapshot: Snapshot, name: str, now: float, *, ids: IdSource) -> Adva
         return Advance([])
     if release.state == stacks.RELEASE_STATE_PENDING:
         return Advance(history.commits(_write(history, now)))
-    if has_served(release) or release.pruning == stacks.PRUNING_WHEN_WRITTEN:
+    if has_outcome(release) or release.pruning == stacks.PRUNING_WHEN_WRITTEN:
         commits = history.commits(_prune(history, now))
         if commits or has_outcome(release):
             return Advance(commits)

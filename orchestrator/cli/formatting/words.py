@@ -86,3 +86,8 @@ def wrapped(text: str, width: int) -> list[str]:
     glued = re.sub(command, lambda found: found[0].replace(" ", glue), text)
     lines = textwrap.wrap(glued, max(width, 1), break_on_hyphens=False, break_long_words=False)
     return [line.replace(glue, " ") for line in lines] or [""]
+
+
+def short_hash(text: str, *, whole: bool) -> str:
+    """The first seven digits of a commit or digest, as Git shows them."""
+    return text.rpartition(":")[2][: None if whole else 7]

@@ -230,3 +230,26 @@ def test_lost_leaders_and_nodes_and_concurrent_releases(seed: int, monkeypatch: 
         assert (len(world.task_ids("web")), len(world.task_ids("worker"))) == (2, 1)
         runs = [run.revision_id for run in world.service("migrate").runs if not run.skipped]
         assert len(set(runs)) == len(runs), "a migration ran again"
+
+
+def test_a_paused_service_can_be_scaled_and_a_later_failure_keeps_that() -> None:
+    world = StackWorld(1)
+    for replicas, web, worker in ((2, "good", "good"), (2, "bad", "good"), (1, "bad", "next"), (1, "bad", "bad")):
+        stack = shop("A", web=web, worker=worker)
+        stack.services[1].update.parallelism = 1
+        stack.services[1].mode.replicated.replicas = replicas
+        world.deploy(stack)
+        world.finish()
+    assert (world.releases[2].state, world.releases[2].error) == (stacks.RELEASE_STATE_PAUSED, "")
+    assert [world.service(name).spec.task.container.image for name in ("web", "worker")] == ["good", "next"]
+    assert len(world.task_ids("web")) == 1
+
+
+def test_a_release_serves_if_restarts_have_completed_its_paused_update() -> None:
+    world = StackWorld(1, safe_updates=False)
+    world.release("A")
+    world.release("B", worker="crashing")
+    world.crashing_images.clear()
+    world.run(60)
+    world.release("B", worker="crashing")
+    assert [has_served(each) for each in world.releases] == [True, False, True]

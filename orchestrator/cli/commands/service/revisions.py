@@ -18,7 +18,8 @@ from orchestrator.cli.invocation import Service, reading, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import network_names
 
-COLUMNS = ("REVISION", "CREATED", "STATE", "IMAGE", "CHANGES")
+COLUMNS = ("REVISION", "CREATED", "OUTCOME", "STATE", "IMAGE", "DIGEST", "CHANGES")
+OUTCOMES = {True: "served", False: "not served", None: ""}
 
 
 @takes(SwarmListOptions)
@@ -36,8 +37,10 @@ def history(context: typer.Context, service: Service, *, options: SwarmListOptio
         return [
             str(revision.number),
             words.ago(output.since(revision.meta.created_at)),
+            OUTCOMES[response.served.get(revision.id)],
             Cell(state, "green" if state == "current" else ""),
             revision.spec.task.container.image,
+            words.short_hash(revision.spec.task.container.image_digest, whole=options.no_trunc),
             ", ".join(difference.title for difference in changed),
         ]
 

@@ -28,7 +28,6 @@ from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.stacks.states import has_failed, has_served
 
 COLUMNS = ("RELEASE", "CREATED", "OUTCOME", "COMMIT", "IMAGES", "CHANGES")
-SHORT = 7  # hexadecimal digits of a commit or digest
 MAX_NAMED = 10  # objects with drift
 
 
@@ -52,7 +51,7 @@ def history(context: typer.Context, name: StackName, *, options: SwarmListOption
         document=as_json,
     )
     if options.format == "table" and not options.quiet:
-        for release in filter(has_failed, releases[:2]):
+        for release in (each for each in releases[:2] if each.error):
             output.note(f"Release {release.number}: {release.error}")
         if not releases:
             output.note(f"Stack {name} has no releases yet; `swarmctl stack deploy` adopts it.")
@@ -61,9 +60,8 @@ def history(context: typer.Context, name: StackName, *, options: SwarmListOption
 
 def _row(release: stacks.Release, releases: Sequence[stacks.Release], *, whole: bool) -> list[str | Cell]:
     before = next((each.images for each in releases if each.number < release.number and has_served(each)), ())
-    length = None if whole else SHORT
     images = [
-        "@".join(filter(None, (image.name.partition("@")[0], image.digest.partition(":")[2][:length])))
+        "@".join(filter(None, (image.name.partition("@")[0], words.short_hash(image.digest, whole=whole))))
         for image in release.images
         if whole or image not in before
     ]
@@ -75,7 +73,7 @@ def _row(release: stacks.Release, releases: Sequence[stacks.Release], *, whole: 
         str(release.number),
         words.ago(output.since(release.meta.created_at)),
         Cell("current", "green") if is_current else Cell(outcome, "red" if has_failed(release) else ""),
-        commit[:length] + dash + dirty,
+        words.short_hash(commit, whole=whole) + dash + dirty,
         ", ".join(images),
         ": ".join(
             filter(None, (f"back to {release.restores}" if release.restores else cause, ", ".join(release.changes)))

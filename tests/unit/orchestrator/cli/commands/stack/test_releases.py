@@ -11,20 +11,22 @@ from typing import Any
 
 import grpc
 import pytest
-from swarm.errors import Conflict, InvalidArgument, NotFound
+from swarm.errors import Conflict, InvalidArgument, NotFound, ResourceExhausted
 from swarm.feature_levels import known_to_nodes
 from swarm.names import STACK_LABEL
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.builds_pb2 import BuildResult
 
 from orchestrator.cli import main
+from orchestrator.cli.commands.stack import images as stack_images
 from orchestrator.cli.commands.stack.following import Follower
 from orchestrator.cli.progress.flags import WaitFlags
 from orchestrator.client.caller import Caller
 from orchestrator.controllers import ControlCore
 from orchestrator.store import SetTaskStatus, Update, copy_of, features, kinds
-from orchestrator.store.states import is_ended, is_wanted
+from orchestrator.store.states import is_ended, is_serving, is_wanted
 from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
 
 COMPOSE = """\
@@ -65,9 +67,14 @@ class Swarm:
     def history(self) -> list[str]:
         return self.run("stack history --format {{.Release}}|{{.Outcome}}|{{.Changes}} s").splitlines()
 
-    def set_level(self, level: int) -> None:
+    def images(self) -> set[str]:
+        snapshot = self.api.snapshot
+        specs = (snapshot.revisions[task.revision_id].spec for task in snapshot.tasks if is_serving(task))
+        return {spec.task.container.image for spec in specs}
+
+    def set_level(self, level: int, *, safe_updates: bool = True) -> None:
         cluster = copy_of(self.api.snapshot.cluster)
-        cluster.feature_level, cluster.spec.safe_updates = level, True
+        cluster.feature_level, cluster.spec.safe_updates = level, safe_updates
         self.served.commit([Update(cluster)])
 
     async def start(self) -> asyncio.Task[None]:
@@ -119,13 +126,63 @@ def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> N
     assert "has no release 9" in swarm.run("stack rollback --to 9 s", 3)
 
 
-def test_a_paused_release_fails_again_until_it_is_rolled_back(swarm: Swarm) -> None:
-    pausing = COMPOSE.replace("monitor: 1ms", "monitor: 1ms, failure_action: pause", 1)
-    swarm.deploy(pausing)
-    for _ in range(2):
-        assert swarm.deploy(pausing.replace("web:1", "bad"), code=7).count("s_web is paused") == 1
+def acting(action: str) -> str:
+    return COMPOSE.replace("monitor: 1ms", f"monitor: 1ms, failure_action: {action}", 1) if action else COMPOSE
+
+
+@pytest.mark.parametrize("safe_updates", [True, False])
+@pytest.mark.parametrize(("action", "code"), [("", 0), ("pause", 0), ("rollback", 10)])
+def test_a_script_that_rolls_back_keeps_its_exit_codes(
+    swarm: Swarm, action: str, code: int, safe_updates: bool
+) -> None:
+    swarm.set_level(features.SUPPORTED, safe_updates=safe_updates)
+    good = acting(action)
+    swarm.deploy(good.replace(":1'", ":0'"))
+    swarm.deploy(good)
+    swarm.deploy(good.replace("web:1", "bad").replace("app:1", "app:2"), code=7)
+    swarm.run("service rollback -q s_web", code)
+    swarm.run("service rollback -q s_worker")
+    assert swarm.images() == {"web:1", "app:1"}
+
+
+def test_an_earlier_pause_fails_no_deployment_and_never_counts_as_served(swarm: Swarm) -> None:
+    good = acting("pause")
+    swarm.deploy(good)
+    bad = good.replace("web:1", "bad")
+    assert swarm.deploy(bad, code=7).count("s_web is paused") == 1
+    swarm.run("service scale -d s_web=2")
+    printed = swarm.deploy(bad.replace("site", "other"), "-q --prune")
+    assert "s_web is still paused" in printed and "Removing config s_site" in printed
     assert "to release 1" in swarm.run("stack rollback s")
-    assert swarm.history()[:2] == ["4|current|back to 1", "3|failed|web"]
+    assert [line.split("|")[1] for line in swarm.history()] == ["current", "paused", "failed", "served"]
+
+
+def test_the_history_of_a_service_says_which_revisions_served(swarm: Swarm) -> None:
+    for image, code in (("web:1", 0), ("bad", 7), ("web:3", 0), ("web:4", 0)):
+        swarm.deploy(COMPOSE.replace("web:1", image), code=code)
+    swarm.run("service rollback -q s_web")
+    swarm.deploy(COMPOSE.replace("web:1", "slow"), "-d")
+    outcomes = swarm.run("service history --format {{.Outcome}} s_web").splitlines()
+    assert outcomes == ["not served", "served", "served", "not served", "served"]
+    assert f" {DIGEST[7:14]} " in swarm.run("service history s_web")
+
+
+def test_a_stack_that_is_too_large_for_releases_is_deployed_with_a_warning(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    variables = {f"V{number}": "x" * 20_000 for number in range(4)}
+    large = {"services": {name: {"image": "x", "environment": variables} for name in "abcd"}}
+    assert "more than 300 KiB of specs" in swarm.deploy(json.dumps(large), "-d")
+    assert "more than 300 KiB of specs" in swarm.run("stack rollback s", ResourceExhausted.exit_code)
+
+
+def test_each_tag_of_a_pushed_build_has_its_own_digest(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    digests = {f"{name}.test/app": f"sha256:{name * 64}" for name in "bc"}
+    result = BuildResult(digest=digests["b.test/app"], digests=digests.values())
+    monkeypatch.setattr(stack_images, "build_image", lambda *_, **__: result)
+    build = "build: {dockerfile_inline: FROM x, tags: [c.test/app]}"
+    swarm.deploy(f"services: {{b: {{image: b.test/app, {build}}}, c: {{image: c.test/app}}}}", "-d")
+    containers = (service.spec.task.container for service in swarm.api.snapshot.services)
+    assert {each.image: each.image_digest for each in containers} == digests
 
 
 @pytest.mark.parametrize("flags", ["-q --prune", "-d --prune"])
