@@ -102,6 +102,7 @@ class Trial:
     is_sticky: bool
     has_share: bool  # false if the tasks get only requests that ask for them, which are unlike those of the old tasks
     front_id: str = ""
+    rejected: frozenset[str] = frozenset()  # ids of revisions that failed this way and are gone; they set no standard
 
     @property
     def windows(self) -> Windows[float]:
@@ -138,6 +139,7 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
     if not tasks:
         return None
     has_old = any(task.revision_id != state.revision.id for task in serving)
+    failed = {task.revision_id for task in snapshot.tasks.of_service(service.id) if task.verdict.failure}
     return Trial(
         service.id,
         state.revision.id,
@@ -148,6 +150,7 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
         is_sticky=any(route.sticky for route in service.spec.routes),
         has_share=not state.is_canary or canary_percent(service) > 0,
         front_id=tasks[0].expected.front_id,
+        rejected=frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)}),
     )
 
 
@@ -189,7 +192,7 @@ def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> di
 
 
 def _of_old(trial: Trial, window: ServiceTraffic) -> Rate:
-    return Rate.of(*(part for id_, part in window.revisions.items() if id_ != trial.revision_id))
+    return Rate.of(*(part for id_, part in window.revisions.items() if id_ not in (trial.revision_id, *trial.rejected)))
 
 
 def _excuses(trial: Trial, traffic: Windows[ServiceTraffic]) -> Iterator[Rate]:
