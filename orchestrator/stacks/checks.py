@@ -131,11 +131,15 @@ def warnings(stack: Stack, present: Present) -> Iterator[str]:
 
 def _unmounted_volumes(stack: Stack, present: Present) -> Iterator[str]:
     services = present.by_name("service")
+    users: dict[tuple[str, str], list[str]] = {}
     for spec in stack.services:
         kept = {mount.source for mount in _volume_mounts(spec)}
         for mount in _volume_mounts(services.get(spec.name, types.Service()).spec):
             if mount.source not in kept and binds(mount.volume.spec):
-                yield f"{spec.name} no longer gets the volume {mount.source} at {mount.target}; the data stays in that volume"
+                users.setdefault((mount.source, mount.target), []).append(spec.name)
+    for (volume, target), names in users.items():
+        verb = "gets" if len(names) == 1 else "get"
+        yield f"{' and '.join(names)} no longer {verb} the volume {volume} at {target}; the data stays in that volume"
 
 
 def _split_volumes(stack: Stack) -> Iterator[str]:

@@ -46,14 +46,19 @@ def restored_stack(target: Stack, history: Sequence[Stack], present: Present) ->
 
 def keep_volumes(stack: Stack, served: Stack) -> list[str]:
     """Gives the services of `stack` the volumes that they have in `served` and would lose. Returns a warning for each."""
-    warnings, later = [], {spec.name: spec for spec in served.services}
-    for spec in (each for each in stack.services if each.name in later and not is_job(each)):
-        known = {mount.source for mount in volume_mounts(spec.task)}
+    later = {spec.name: spec for spec in served.services}
+    users: dict[tuple[str, str, str], list[str]] = {}
+    for spec in (each for each in stack.services if each.name in later):
+        known = {mount.target: mount.source for mount in volume_mounts(spec.task)}
         for mount in volume_mounts(later[spec.name].task):
-            if mount.source not in known:
+            if mount.source not in known.values():
                 _replace_mount(spec.task.container, mount)
-                warnings.append(f"the rollback keeps the volume {mount.source} at {mount.target} of {spec.name}")
-    return warnings
+                users.setdefault((mount.source, mount.target, known.get(mount.target, "")), []).append(spec.name)
+    return [
+        f"the rollback keeps the volume {volume} at {target} of {' and '.join(names)}"
+        + (f";\n  to return to {earlier}, deploy files that name it" if earlier else "")
+        for (volume, target, earlier), names in users.items()
+    ]
 
 
 def _replace_mount(container: ContainerSpec, mount: Mount) -> None:
