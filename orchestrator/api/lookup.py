@@ -6,11 +6,12 @@ them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from typing import Any
 
 from swarm.errors import InvalidArgument, NotFound
-from swarm.names import some_of, task_name
+from swarm.names import STACK_LABEL, some_of, task_name
 from swarm.v1 import types_pb2
 
 from orchestrator.controllers.progress import current_task
@@ -21,6 +22,7 @@ from orchestrator.store.tables import Table
 MAX_LISTED = 5  # objects that the error about an ambiguous reference lists
 # The command that lists a kind, if it is not `KIND ls`.
 _LISTED_BY = {"task": "service ps SERVICE", "login": "registry ls"}
+_OF_STACKS = ("service", "secret", "config")
 
 
 def find(snapshot: Snapshot, kind: Kind[ObjectT], reference: str) -> ObjectT:
@@ -56,10 +58,10 @@ def find_service_or_task(snapshot: Snapshot, reference: str) -> types_pb2.Servic
         return find_service(snapshot, reference)
     with suppress(NotFound):
         return find_task(snapshot, reference)
-    raise NotFound(
-        f'there is no service and no task "{reference}"; `swarmctl service ls` lists the services, and '
-        "`swarmctl ps --node NODE` the standalone containers"
+    advice = _full_name(snapshot.services, reference) or (
+        "`swarmctl service ls` lists the services, and `swarmctl ps --node NODE` the standalone containers"
     )
+    raise NotFound(f'there is no service and no task "{reference}"; {advice}')
 
 
 def name_of_task(task: types_pb2.Task) -> str:
@@ -88,6 +90,15 @@ def _find(kind: str, reference: str, table: Table[ObjectT], named: Sequence[Obje
         return found[0]
     if not found:
         listed_by = _LISTED_BY.get(kind, f"{kind} ls")
-        raise NotFound(f'{kind} "{reference}" was not found; `swarmctl {listed_by}` lists what is there')
+        advice = (
+            _full_name(table if kind in _OF_STACKS else (), reference) or f"`swarmctl {listed_by}` lists what is there"
+        )
+        raise NotFound(f'{kind} "{reference}" was not found; {advice}')
     ids = some_of(sorted(obj.id for obj in found), MAX_LISTED)
     raise InvalidArgument(f'{kind} "{reference}" is ambiguous: it could be {ids}; give more of the id')
+
+
+def _full_name(objects: Iterable[Any], key: str) -> str:
+    """Advice for a user who typed the key from a Compose file. Empty if no stack has it."""
+    names = {obj.spec.name for obj in objects if obj.spec.name == f"{obj.spec.labels.get(STACK_LABEL, '')}_{key}"}
+    return f"did you mean {' or '.join(sorted(names)[:MAX_LISTED])}?" if names else ""
