@@ -83,7 +83,7 @@ class Readiness:
                 self._say(events.BecameReady(is_checked=True) if result.healthy else events.NotReady(result.summary))
 
     def _overdue(self, problem: str) -> str:
-        return f"not ready after {self.timeout:g} s (--start-timeout): {problem}"
+        return f"not ready after {self.timeout:g} s (--start-timeout, x-start-timeout): {problem}"
 
     def _say(self, event: events.Event) -> None:
         if event != self._posted:

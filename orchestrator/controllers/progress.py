@@ -257,7 +257,7 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
     is_new = (status.state, status.started_at) != (before.state, before.started_at)
     if is_new and not requested and status.state in _FAILED_UPDATES:
         outcome, sentence = _FAILED_UPDATES[status.state]
-        what, _, reason = status.message.partition(": ")  # `update paused: 1 failed, first web.1: exit code 3`
+        what, _, reason = status.message.partition(": ")  # `update paused: web.1: exit code 3`
         return outcome, ": ".join(filter(None, (sentence.format(name), reason or what)))
     if status.state in _IN_PROGRESS:
         return OUTCOME_UNSPECIFIED, ""

@@ -223,7 +223,8 @@ def _too_many(failed: Sequence[Task], config: UpdateConfig, slots: int) -> str:
     task = failed[0]
     why = task.verdict.failure or task.status.error or (task.status.message if is_unready(task) else "")
     why = why or f"it ended with exit code {task.status.container.exit_code}"
-    return f"{len(failed)} failed, first {task_name(task.service_name, task.slot, task.node_id)}: {why}"
+    count = f"{len(failed)} failed, first " if len(failed) > 1 else ""
+    return f"{count}{task_name(task.service_name, task.slot, task.node_id)}: {why}"
 
 
 def _act_on_failure(view: ServiceView, service: Service, what: str, slots: Sequence[Slot]) -> Service:

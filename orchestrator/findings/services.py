@@ -14,6 +14,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.restarts import STABLE_AFTER, exited_by_itself, failures_up_to, running_seconds
+from orchestrator.controllers.runs import is_skipped
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.outages import start_timeout, why_down
@@ -21,7 +22,7 @@ from orchestrator.findings.volumes import has_conflict, other_contents
 from orchestrator.scheduler.volumes import placement, remedies
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.store import Snapshot
-from orchestrator.store.states import has_run, is_live, is_paused, is_wanted, was_rolled_back
+from orchestrator.store.states import OF_ITS_STACK, has_run, is_live, is_paused, is_wanted, was_rolled_back
 
 CRASHES = 3  # failures in a row from which a service counts as crashing
 RESTARTS = 3  # failures of tasks that had been running for a while, within RESTART_WINDOW
@@ -65,7 +66,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
         problem = f"waits for its data ({_running(found)}): {where}"
         yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=waits_since)
-    elif failed := _crashing(tasks, now):
+    elif not is_skipped(snapshot, service) and (failed := _crashing(tasks, now)):
         why, newest = failed
         yield finding(
             "service",
@@ -170,7 +171,7 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
             f"swarmctl service logs --all {name}",
         )
     since = seconds_of(update.completed_at)
-    if was_rolled_back(service) and now - since < ROLLED_BACK_FOR:
+    if was_rolled_back(service) and now - since < ROLLED_BACK_FOR and not update.message.endswith(OF_ITS_STACK):
         yield finding(
             "service",
             name,

@@ -29,6 +29,7 @@ from swarm.v1.types_pb2 import (
 )
 
 ON_REQUEST = " on request"  # ends the message of a rollback that a user began
+OF_ITS_STACK = " of its stack"  # ends the message of a rollback whose cause another service reports
 TAKES_OLD_ADDRESS = "; it gets that of the old task"  # ends the status message
 
 

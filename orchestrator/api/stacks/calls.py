@@ -30,7 +30,7 @@ from orchestrator.api.services.routes import check_proxy_ports
 from orchestrator.api.stacks import submission
 from orchestrator.api.stacks.carrying import ReleaseLoops
 from orchestrator.api.stacks.checks import check_stack
-from orchestrator.api.stacks.contents import captured, differences, loaded, present_of, service_named, stack_of
+from orchestrator.api.stacks.contents import captured, drift, loaded, present_of, service_named, stack_of
 from orchestrator.api.stacks.history import forget_stack
 from orchestrator.api.stacks.submission import Submitted
 from orchestrator.controllers.progress import measure
@@ -107,7 +107,7 @@ class StackCalls(ServiceCalls, ReleaseLoops):
                 raise NotFound(f"nothing found in stack: {name}")
             response = control.GetStackResponse(releases=[shown(release, listed=True) for release in releases])
             if releases and has_served(releases[0]) and is_finished(releases[0]):
-                response.drift.extend(differences(stack_of(snapshot, releases[0]), present))
+                response.drift.extend(drift(stack_of(snapshot, releases[0]), present))
             return response
 
         return await self._shown(request, show)

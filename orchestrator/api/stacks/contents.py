@@ -79,5 +79,13 @@ def differences(old: Stack, new: Stack) -> Iterator[str]:
                 yield sign + ("" if kind == "service" else f"{kind} ") + name.removeprefix(f"{new.name}_")
 
 
+def drift(released: Stack, present: Stack) -> Iterator[str]:
+    """The differences, except for restarts."""
+    released, present = deepcopy(released), deepcopy(present)
+    for spec in (*released.services, *present.services):
+        spec.task.force_update = 0
+    return differences(released, present)
+
+
 def by_name(stack: Stack, kind: Kind) -> Mapping[str, Any]:
     return {spec.name: spec for spec in stack.specs(kind)}

@@ -10,7 +10,7 @@ from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
 from orchestrator.api.stacks.contents import service_named
 from orchestrator.controllers.runs import skip_run
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, merge_changes
-from orchestrator.store.states import ON_REQUEST, is_paused
+from orchestrator.store.states import OF_ITS_STACK, ON_REQUEST, is_paused
 
 
 def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: Release, now: float) -> list[Change]:
@@ -29,7 +29,7 @@ def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: R
             if release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or new.previous_revision_id == new.revision_id:
                 new.previous_revision_id = ""
         if new.revision_id != old.revision_id or is_paused(old):
-            new.update_status.CopyFrom(_started(snapshot, release, now))
+            new.update_status.CopyFrom(_started(snapshot, name, release, now))
         elif old.HasField("update_status"):
             new.update_status.CopyFrom(old.update_status)
     if is_job(new.spec):
@@ -37,9 +37,19 @@ def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: R
     return [] if new == old else merge_changes([*changes, Update(new)])
 
 
-def _started(snapshot: Snapshot, release: Release, now: float) -> types.UpdateStatus:
+def _started(snapshot: Snapshot, name: str, release: Release, now: float) -> types.UpdateStatus:
     message = f"rolling back{ON_REQUEST}"
     if release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
-        failed = snapshot.releases.of_stack(release.stack)[-2]
-        message = f"rolling back: {failed.failed_service or 'a step'} failed in release {failed.number} of its stack"
+        message = f"rolling back: {_cause(name, snapshot.releases.of_stack(release.stack)[-2], release)}"
     return types.UpdateStatus(state=types.UPDATE_STATE_ROLLBACK_STARTED, started_at=timestamp(now), message=message)
+
+
+def _cause(name: str, failed: Release, rollback: Release) -> str:
+    """If the service that failed goes back too, the others only refer to it. So `status` shows one problem."""
+    bad, good = (
+        [spec.task for spec in each.contents.services if spec.name == failed.failed_service]
+        for each in (failed, rollback)
+    )
+    if name != failed.failed_service and good and good != bad:
+        return f"{failed.failed_service} failed in release {failed.number}{OF_ITS_STACK}"
+    return failed.error

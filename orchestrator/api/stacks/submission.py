@@ -137,7 +137,8 @@ def _numbered(history: History, number: int) -> Release:
     name, advice = history.name, f"`swarmctl stack history {history.name}` lists the releases"
     release = next((each for each in history.releases if each.number == number), None)
     if release is None:
-        raise NotFound(f'stack "{name}" has no release {number}; {advice}')
+        lacks = "no longer keeps" if number < history.last.number else "has no"
+        raise NotFound(f'stack "{name}" {lacks} release {number}; {advice}')
     if not has_served(release):
         raise FailedPrecondition(f'release {number} of stack "{name}" has not served; {advice}')
     return release

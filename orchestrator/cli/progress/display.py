@@ -6,6 +6,7 @@ import sys
 import time
 from typing import Any
 
+from swarm import traffic
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output, words
@@ -44,6 +45,8 @@ class Lines(Display):
         self._summary = ""
         self._is_verifying = False
         self._compared_at = time.monotonic()
+        self._revision = 0  # the number that the update brings; it stays during a rollback
+        self._requests = 0  # of that revision, in the last table
 
     def show(self, tracker: Tracker) -> None:
         summary, remark = tracker.summary(), tracker.remark()
@@ -51,12 +54,20 @@ class Lines(Display):
             output.line(summary)
         if remark and not self._is_verifying:  # print it only once, not every second
             output.line(remark)
-        if tracker.has_finished or time.monotonic() - self._compared_at >= COMPARE_INTERVAL:
-            self._compared_at = time.monotonic()
-            for line in comparison_lines(tracker.latest.comparison):
-                output.line(line)
+        self._compare(tracker)
         sys.stdout.flush()
         self._summary, self._is_verifying = summary, bool(remark)
+
+    def _compare(self, tracker: Tracker) -> None:
+        """Prints the table if it says something new about this update."""
+        rows, state = tracker.latest.comparison.revisions, "canary" if tracker.canary else "current"
+        self._revision = self._revision or next((row.number for row in rows if row.state == state), 0)
+        requests = sum(traffic.count(row.responses) for row in rows if row.number == self._revision)
+        is_due = tracker.has_finished or time.monotonic() - self._compared_at >= COMPARE_INTERVAL
+        if is_due and requests not in (0, self._requests):
+            self._compared_at, self._requests = time.monotonic(), requests
+            for line in comparison_lines(tracker.latest.comparison):
+                output.line(line)
 
     def problem(self, text: str) -> None:
         output.note(text)

@@ -60,7 +60,9 @@ class Tracker:
         done, desired = self.counts
         if is_job(self.latest.summary.service.spec):
             return f"job progress: {done} out of {desired} complete{self.waits}"
-        return f"{'canary' if self.canary else 'overall'} progress: {done} out of {words.plural(desired, 'task')}{self.waits}"
+        is_rollback = self.latest.summary.service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED
+        title = "canary progress" if self.canary else "overall progress" + (": rolling back" if is_rollback else "")
+        return f"{title}: {done} out of {words.plural(desired, 'task')}{self.waits}"
 
     def remark(self) -> str:
         """What the change still waits for after all tasks run. Empty if some tasks do not run, or if it has finished."""

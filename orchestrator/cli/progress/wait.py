@@ -62,9 +62,9 @@ def wait(
 ) -> None:
     """Waits until a change of a service has finished. `service` is the service after the change. With `canary`, it
     waits for the tasks of the service's canary. `known`: its outcome, if the caller has that already. `explains`: show
-    the last lines of a failed task.
+    the last lines of a failed task, or a note on Ctrl-C.
 
-    Raises NotConverged if the change failed, or after `timeout` seconds. Returns with a note on Ctrl-C.
+    Raises NotConverged if the change failed, or after `timeout` seconds.
     """
     tracker, name = Tracker(canary=canary), service.spec.name
     shown = display(quiet)
@@ -83,9 +83,10 @@ def wait(
                 if tracker.has_finished:
                     break
     except KeyboardInterrupt:
-        output.note(
-            f"Stopped waiting; service {name} continues in the background (`swarmctl service ps {name}` shows it)"
-        )
+        if explains:
+            output.note(
+                f"Stopped waiting; service {name} continues in the background (`swarmctl service ps {name}` shows it)"
+            )
         raise
     except _TimeIsUp:
         explain()

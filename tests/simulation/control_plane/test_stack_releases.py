@@ -7,9 +7,10 @@ from contextlib import suppress
 import pytest
 from swarm.errors import FailedPrecondition
 from swarm.v1 import stacks_pb2 as stacks
-from swarm.v1.types_pb2 import UPDATE_ORDER_START_FIRST
+from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, UPDATE_ORDER_START_FIRST
 
 from orchestrator.api.stacks import draft, history
+from orchestrator.findings.services import service_findings
 from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.store import Remove, kinds
 from tests.simulation.control_plane.stacks import FAULTS, StackWorld, shop, version_of
@@ -253,3 +254,37 @@ def test_a_release_serves_if_restarts_have_completed_its_paused_update() -> None
     world.run(60)
     world.release("B", worker="crashing")
     assert [has_served(each) for each in world.releases] == [True, False, True]
+
+
+@pytest.mark.parametrize("name", ["migrate", "worker"])
+def test_a_failed_release_is_one_problem_with_its_cause(world: StackWorld, name: str) -> None:
+    world.release("B", **{name: "bad"})
+    (found,) = service_findings(world.snapshot, world.now)
+    assert found.name == f"shop_{name}" and "no such image" in found.problem
+
+
+def test_a_job_keeps_the_same_volume_as_its_service_in_a_rollback() -> None:
+    world = StackWorld(1)
+    for version, volume in (("A", "uploads"), ("B", "media")):
+        stack = shop(version)
+        for spec in stack.services[:2]:
+            spec.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source=volume, target="/data")
+        world.deploy(stack)
+        world.finish()
+    world.roll_back_stack()
+    world.finish()
+    assert {mount.source for each in world.snapshot.services for mount in each.spec.task.container.mounts} == {"media"}
+    (warning,) = (text for text in world.releases[-1].warnings if "/data" in text)
+    assert "to return to uploads, deploy files that name it" in warning and world.completions.total() == 2
+
+
+def test_the_errors_of_a_failed_release_do_not_excuse_the_next_one() -> None:
+    world = StackWorld(1)
+    world.requests = 2
+    for version, image in (("A", "good"), ("B", "broken"), ("C", "broken")):
+        stack = shop(version, web=image)
+        stack.services[1].mode.replicated.replicas = 1
+        stack.services[1].task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source="uploads", target="/data")
+        world.deploy(stack)
+        world.finish()
+    assert world.versions() == {"A"} and "(0 %) from the old one" in world.releases[-2].error

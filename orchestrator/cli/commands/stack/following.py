@@ -62,11 +62,17 @@ class Follower:
             if not has_failed(self._release):
                 self._report()
             return
-        for entry in self._release.services:
-            if not self._is_replaced():
-                self._wait_for(entry)
-        self._until(is_finished)
-        self._report()
+        try:
+            for entry in self._release.services:
+                if not self._is_replaced():
+                    self._wait_for(entry)
+            self._until(is_finished)
+            self._report()
+        except KeyboardInterrupt:
+            name = self._release.stack
+            output.note(f"Stopped waiting; release {self._release.number} of stack {name} continues in the background.")
+            output.note(f"`swarmctl stack history {name}` shows its outcome.")
+            raise
 
     def _is_replaced(self) -> bool:
         return self._release.state in (stacks.RELEASE_STATE_ROLLED_BACK, stacks.RELEASE_STATE_SUPERSEDED)
@@ -74,7 +80,11 @@ class Follower:
     def _wait_for(self, entry: stacks.ReleasedService) -> None:
         service = types.Service(id=entry.id, spec=types.ServiceSpec(name=entry.name), update_status=entry.before)
         known = next((each for each in self._begun.converged if each.summary.service.id == entry.id), None)
+        if known and not (entry.decides and self._begun.is_new):
+            return  # it is unchanged, and runs
         left = self._deadline.left(f"service {entry.name}")
+        if not self._flags.quiet:
+            output.line(f"Waiting for service {entry.name}")
         try:
             progress.wait(self._managers, service, quiet=self._flags.quiet, timeout=left, known=known, explains=False)
         except (DeadlineExceeded, NotFound) as error:

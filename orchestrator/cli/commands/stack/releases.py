@@ -51,7 +51,7 @@ def history(context: typer.Context, name: StackName, *, options: SwarmListOption
         document=as_json,
     )
     if options.format == "table" and not options.quiet:
-        for release in (each for each in releases[:2] if each.error):
+        for release in (each for each in releases[:2] if each.error and each.state != stacks.RELEASE_STATE_SUPERSEDED):
             output.note(f"Release {release.number}: {release.error}")
         if not releases:
             output.note(f"Stack {name} has no releases yet; `swarmctl stack deploy` adopts it.")
@@ -59,7 +59,8 @@ def history(context: typer.Context, name: StackName, *, options: SwarmListOption
 
 
 def _row(release: stacks.Release, releases: Sequence[stacks.Release], *, whole: bool) -> list[str | Cell]:
-    before = next((each.images for each in releases if each.number < release.number and has_served(each)), ())
+    earlier = (each for each in releases if each.number < release.number)
+    before = next((each.images for each in earlier if release.restores or has_served(each)), ())
     images = [
         "@".join(filter(None, (image.name.partition("@")[0], words.short_hash(image.digest, whole=whole))))
         for image in release.images
@@ -86,7 +87,7 @@ class RollbackFlags(WaitFlags):
     to: Annotated[
         int | None,
         typer.Option(
-            "--to", metavar="RELEASE", min=1, max=2**63, help="A release that served, as `stack history` shows it"
+            "--to", metavar="RELEASE", min=1, max=10**9, help="A release that served, as `stack history` shows it"
         ),
     ] = None
 
@@ -110,7 +111,8 @@ def rollback(context: typer.Context, name: StackName, *, options: RollbackFlags)
     follower = Follower(managers, begun, options)
     follower.until_written()
     follower.until_finished()
-    output.note(DATA_STAYS)
+    if begun.is_new:
+        output.note(DATA_STAYS)
 
 
 def note_drift(managers: Managers, name: str) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -23,6 +24,7 @@ from orchestrator.cli import main
 from orchestrator.cli.commands.stack import images as stack_images
 from orchestrator.cli.commands.stack.following import Follower
 from orchestrator.cli.progress.flags import WaitFlags
+from orchestrator.cli.progress.tracker import Tracker
 from orchestrator.client.caller import Caller
 from orchestrator.controllers import ControlCore
 from orchestrator.store import SetTaskStatus, Update, copy_of, features, kinds
@@ -116,12 +118,14 @@ def swarm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Swarm]
 def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> None:
     swarm.deploy(COMPOSE)
     printed = swarm.deploy(SECOND.replace("web:1", "bad"), code=7)
-    assert printed.count("Error:") == 1 and "s_web.1: it is bad" in printed and "runs release 1 again" in printed
+    assert printed.count("Error:") == 1 and "back: s_web.1: it is bad" in printed and "runs release 1 again" in printed
     for line in ("service rollback -q s_web", "service rollback -q s_worker", "stack rollback -q s"):
         assert "already; --to chooses" in swarm.run(line)
     assert swarm.deploy(COMPOSE).splitlines() == ["Service s_worker is up to date", "Service s_web is up to date"]
     assert swarm.history()[:2] == ["3|current|back to 1", "2|rolled back|web, worker, config site"]
     assert f"app:2@{DIGEST[7:14]}" in swarm.run("stack history s")
+    assert "app:1@" in swarm.run("stack history s").splitlines()[1]
+    assert len(swarm.run("stack rollback s").splitlines()) == 1
     assert "has not served" in swarm.run("stack rollback --to 2 s", 10)
     assert "has no release 9" in swarm.run("stack rollback --to 9 s", 3)
 
@@ -246,7 +250,7 @@ def test_more_services_need_no_more_calls(swarm: Swarm, monkeypatch: pytest.Monk
     for name in ("call", "stream"):
         real = getattr(Caller, name)
         monkeypatch.setattr(Caller, name, lambda *given, real=real, **more: calls.append(given) or real(*given, **more))
-    assert swarm.deploy(text, "").count("converged") == 10 and len(calls) <= 9
+    assert len(swarm.deploy(text, "").splitlines()) == 10 and len(calls) <= 9
 
 
 @pytest.mark.slow
@@ -308,3 +312,23 @@ def test_a_rollback_takes_no_volume_from_its_path(swarm: Swarm, earlier: str) ->
     container = swarm.api.snapshot.services.named("s_web")[0].spec.task.container
     assert (container.image, [mount.source for mount in container.mounts]) == ("web:1", ["s_new"])
     assert not container.configs and not container.secrets
+
+
+def test_a_restart_is_no_drift_and_no_release_to_return_from(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    swarm.deploy(SECOND)
+    swarm.run("service restart -q s_web")
+    assert swarm.run(f"stack diff -c {swarm.file} s") == "No difference\n"
+    assert "to release 1" in swarm.run("stack rollback -q s")
+
+
+def test_a_name_from_the_compose_file_leads_to_the_full_name(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE, "-d")
+    for line, name in (("service restart web", "s_web"), ("service logs web", "s_web"), ("config rm site", "s_site")):
+        assert f"did you mean {name}?" in swarm.run(line, 3)
+
+
+def test_an_interrupted_client_says_that_the_release_continues(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Tracker, "feed", Mock(side_effect=KeyboardInterrupt))
+    printed = swarm.deploy(COMPOSE.replace("web:1", "slow"), code=130)
+    assert printed.count("Stopped waiting") == 1 and "release 1 of stack s continues" in printed
