@@ -125,6 +125,7 @@ def _without_reserved(spec: types.NetworkSpec) -> types.NetworkSpec:
 
 def warnings(stack: Stack, present: Present) -> Iterator[str]:
     yield from _unmounted_volumes(stack, present)
+    yield from _lost_domains(stack, present)
     yield from _split_volumes(stack)
     yield from _ambiguous_names(stack, present)
 
@@ -140,6 +141,15 @@ def _unmounted_volumes(stack: Stack, present: Present) -> Iterator[str]:
     for (volume, target), names in users.items():
         verb = "gets" if len(names) == 1 else "get"
         yield f"{' and '.join(names)} no longer {verb} the volume {volume} at {target}; the data stays in that volume"
+
+
+def _lost_domains(stack: Stack, present: Present) -> Iterator[str]:
+    before = {name: service.spec for name, service in present.by_name("service").items()}
+    after = before | {spec.name: spec for spec in stack.services}
+    kept = {route.domain for spec in after.values() for route in spec.routes}
+    for name, spec in before.items():
+        for domain in sorted({route.domain for route in spec.routes} - kept):
+            yield f"{name} no longer has the domain {domain}, so that site goes offline"
 
 
 def _split_volumes(stack: Stack) -> Iterator[str]:

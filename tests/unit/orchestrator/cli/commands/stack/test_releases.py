@@ -332,3 +332,11 @@ def test_an_interrupted_client_says_that_the_release_continues(swarm: Swarm, mon
     monkeypatch.setattr(Tracker, "feed", Mock(side_effect=KeyboardInterrupt))
     printed = swarm.deploy(COMPOSE.replace("web:1", "slow"), code=130)
     assert printed.count("Stopped waiting") == 1 and "release 1 of stack s continues" in printed
+
+
+def test_a_domain_that_no_service_keeps_is_a_warning(swarm: Swarm) -> None:
+    domain = ", x-domains: ['shop.test,port=80']"
+    swarm.deploy(COMPOSE.replace("'web:1'", f"'web:1'{domain}"), "-d")
+    for text, is_lost in ((COMPOSE.replace("'app:1'", f"'app:1'{domain}"), False), (COMPOSE, True)):
+        swarm.file.write_text(text)
+        assert ("s_web no longer has the domain shop.test" in swarm.run(f"stack diff -c {swarm.file} s")) == is_lost
