@@ -4,6 +4,9 @@ New tasks fail if their rate is *clearly higher* than that of the old revisions,
 Both are measured over the same seconds, so an outage or a client that hits both changes nothing. If no old task is left,
 the old figures are those of the last minutes. `manager.judge` gets the figures and stores the verdicts.
 
+A quiet site gets too few requests in the monitor period to rule out chance. If many of them fail, the new tasks are
+*suspects*, and their verdict waits for more requests.
+
 Proxies do not see the tasks of an application behind a routed service such as nginx, its *front*. These are judged by the
 front's responses before and after they began to serve.
 """
@@ -23,7 +26,7 @@ from swarm.v1.traffic_pb2 import Responses, ServiceTraffic
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
 
 from orchestrator.controllers.canaries import canary_state
-from orchestrator.controllers.pace import awaits_verdict, gets_verdict, monitor_period
+from orchestrator.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, gets_verdict, monitor_period
 from orchestrator.controllers.service_view import ServiceState
 from orchestrator.store import Change, Snapshot, Update, copy_of
 from orchestrator.store.states import is_serving
@@ -35,6 +38,8 @@ MIN_ERRORS = 5
 MIN_INCREASE = 0.05  # of the rate of errors
 ENOUGH = 20  # requests that show that a task works
 SIGNIFICANCE = 1e-5  # small, because a canary is looked at again and again
+SUSPICIOUS = 0.25  # share of errors; one error in a handful of requests delays no update
+EXTENSION = VERDICT_TIMEOUT - 2.0  # seconds that suspects are watched longer; the rest is for storing the verdict
 
 T = TypeVar("T")
 
@@ -103,6 +108,7 @@ class Trial:
     has_share: bool  # false if the tasks get only requests that ask for them, which are unlike those of the old tasks
     front_id: str = ""
     rejected: frozenset[str] = frozenset()  # ids of revisions that failed this way and are gone; they set no standard
+    extendable: frozenset[str] = frozenset()  # ids of the tasks whose verdict may still wait
 
     @property
     def windows(self) -> Windows[float]:
@@ -151,6 +157,7 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
         has_share=not state.is_canary or canary_percent(service) > 0,
         front_id=tasks[0].expected.front_id,
         rejected=frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)}),
+        extendable=frozenset(task.id for task in tasks if ages[task.id] < monitor + EXTENSION and not state.is_canary),
     )
 
 
@@ -158,15 +165,14 @@ def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
     """Why tasks fail, by id. A task fails by its own responses, or if it has its part in those of the whole revision."""
     if trial.front_id:
         return _failures_behind_front(trial, traffic)
-    usual = _of_old(trial, traffic.during if trial.old_serve else traffic.remembered)
+    usual = _usual(trial, traffic)
     others = [usual, *_excuses(trial, traffic)]
 
     def is_worse(rate: Rate, recent: Rate) -> bool:
-        has_warmed_up = recent.requests >= ENOUGH and not recent.exceeds(usual)
-        is_clear = rate.errors >= MIN_ERRORS and all(map(rate.exceeds, others)) and not has_warmed_up
+        is_clear = rate.errors >= MIN_ERRORS and all(map(rate.exceeds, others)) and not _has_warmed_up(recent, usual)
         return trial.has_share and is_clear and chance(rate, usual) < SIGNIFICANCE
 
-    whole, recent = (Rate.of(window.revisions.get(trial.revision_id)) for window in (traffic.during, traffic.recent))
+    whole, recent = _of_new(trial, traffic.during), _of_new(trial, traffic.recent)
     found, all_worse = {}, is_worse(whole, recent)
     for task in trial.tasks:
         own, recent = (Rate.of(window.tasks.get(task.id)) for window in (traffic.during, traffic.recent))
@@ -178,9 +184,8 @@ def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
 
 def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
     """The errors must last until now, because a stop-first update causes some before its new task serves."""
-    windows = traffic.recent, traffic.during, traffic.lately, traffic.remembered
-    recent, during, lately, remembered = (Rate.of(*window.revisions.values()) for window in windows)
-    usual = remembered.without(during)
+    recent, during, lately = (_of_new(trial, window) for window in (traffic.recent, traffic.during, traffic.lately))
+    usual = _usual(trial, traffic)
     is_new = not trial.old_serve or during.exceeds(lately.without(during))
     lasts = recent.exceeds(usual) or (trial.old_serve and recent.requests < ENOUGH)
     is_clear = during.errors >= MIN_ERRORS and during.exceeds(usual) and lasts and is_new
@@ -189,6 +194,35 @@ def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> di
     return {
         task.id: f"5xx responses of the site: {during} with the new revision, {usual} before" for task in trial.tasks
     }
+
+
+def _suspects(trial: Trial, traffic: Windows[ServiceTraffic]) -> frozenset[str]:
+    """The ids of the tasks that do not pass yet. Errors of tasks that have their verdict do not count."""
+
+    def own(window: ServiceTraffic) -> Rate:
+        if trial.front_id:
+            return _of_new(trial, window)
+        return Rate.of(*(window.tasks.get(task.id) for task in trial.tasks))
+
+    during, recent, usual = own(traffic.during), own(traffic.recent), _usual(trial, traffic)
+    looks_bad = during.share >= SUSPICIOUS and during.exceeds(usual) and not _has_warmed_up(recent, usual)
+    return trial.extendable if looks_bad else frozenset()
+
+
+def _has_warmed_up(recent: Rate, usual: Rate) -> bool:
+    return recent.requests >= ENOUGH and not recent.exceeds(usual)
+
+
+def _usual(trial: Trial, traffic: Windows[ServiceTraffic]) -> Rate:
+    """The rate that the new tasks are compared with."""
+    if trial.front_id:
+        return Rate.of(*traffic.remembered.revisions.values()).without(_of_new(trial, traffic.during))
+    return _of_old(trial, traffic.during if trial.old_serve else traffic.remembered)
+
+
+def _of_new(trial: Trial, window: ServiceTraffic) -> Rate:
+    """Behind a front, all responses count."""
+    return Rate.of(*(part for id_, part in window.revisions.items() if trial.front_id or id_ == trial.revision_id))
 
 
 def _of_old(trial: Trial, window: ServiceTraffic) -> Rate:
@@ -212,7 +246,7 @@ def _excuses(trial: Trial, traffic: Windows[ServiceTraffic]) -> Iterator[Rate]:
 def verdicts(snapshot: Snapshot, trial: Trial, traffic: Windows[ServiceTraffic]) -> list[Change]:
     """Writes the verdicts to the tasks. `snapshot` may be newer than the trial."""
     failed, changes = failures(trial, traffic), list[Change]()
-    for task_id in sorted({*failed, *trial.finished}):
+    for task_id in sorted({*failed, *(trial.finished - _suspects(trial, traffic))}):
         if (task := snapshot.tasks.get(task_id)) is not None:
             judged = copy_of(task)
             judged.verdict.failure = failed.get(task_id, "")

@@ -27,6 +27,13 @@ log = logging.getLogger(__name__)
 
 TICK = 0.25  # seconds between two checks for tasks that are due
 TICK_PER_TASK = 1e-4  # seconds more, so that a large service costs no more CPU time
+REPEAT = 1.0  # seconds between looks at tasks that got no verdict at the end of their monitor period
+
+
+@dataclass(frozen=True)
+class Look:
+    at: float = float("-inf")  # monotonic time
+    finished: frozenset[str] = frozenset()  # as in `Trial`
 
 
 @dataclass(eq=False)
@@ -35,7 +42,7 @@ class Judge:
     transactions: Transactions
     agent_channel: AgentChannel
     clock: Clock
-    _looked_at: dict[str, float] = field(default_factory=dict)  # monotonic time, by service id
+    _looks: dict[str, Look] = field(default_factory=dict)  # the last one, by service id
 
     async def run(self) -> None:
         """Runs until cancelled."""
@@ -43,7 +50,7 @@ class Judge:
             await self._until_needed()
             snapshot, now = self.store.snapshot(), self.clock.wall()
             services = list(filter(is_judged, snapshot.services))
-            self._looked_at = {each.id: self._looked_at.get(each.id, float("-inf")) for each in services}
+            self._looks = {each.id: self._looks.get(each.id, Look()) for each in services}
             trials = filter(None, (trial_of(snapshot, service, now) for service in services))
             await asyncio.gather(*(self._look(trial) for trial in trials if self._is_due(trial)))
             await asyncio.sleep(
@@ -60,10 +67,11 @@ class Judge:
                 is_needed = any(map(is_judged, events.snapshot.services if events.changes is None else changed))
 
     def _is_due(self, trial: Trial) -> bool:
-        return bool(trial.finished) or self.clock.monotonic() - self._looked_at[trial.service_id] >= INTERVAL
+        last, interval = self._looks[trial.service_id], REPEAT if trial.finished else INTERVAL
+        return bool(trial.finished - last.finished) or self.clock.monotonic() - last.at >= interval
 
     async def _look(self, trial: Trial) -> None:
-        self._looked_at[trial.service_id] = self.clock.monotonic()
+        self._looks[trial.service_id] = Look(self.clock.monotonic(), trial.finished)
         routed_id = trial.front_id or trial.service_id
         read = partial(read_traffic, self.store.snapshot(), self.agent_channel, service_ids=[routed_id])
         reads = map(read, astuple(trial.windows))

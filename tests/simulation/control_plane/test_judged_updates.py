@@ -122,3 +122,37 @@ def test_an_outage_that_hits_both_revisions_fails_no_update(begins: float) -> No
     world.is_broken = lambda task: True
     world.run(30)
     assert status(world, web).state == UPDATE_STATE_COMPLETED
+
+
+def quiet_site(name: str) -> tuple[ReleaseWorld, str]:
+    """The old and the new task share two requests a second."""
+    spec = routed_spec(1)
+    spec.update.order, spec.update.failure_action = UPDATE_ORDER_START_FIRST, FAILURE_ACTION_ROLLBACK
+    world, web = updating(spec, name)
+    world.requests = 1
+    return world, web
+
+
+def test_a_bad_release_of_a_quiet_site_is_watched_until_it_fails() -> None:
+    world, web = quiet_site("broken")
+    (old,) = world.serving(web)
+    world.run(30)
+    assert status(world, web).state == UPDATE_STATE_ROLLBACK_COMPLETED
+    assert [task.id for task in world.serving(web)] == [old.id]
+
+
+def test_a_good_release_of_a_quiet_site_is_not_watched_longer() -> None:
+    world, web = quiet_site("better")
+    world.run(DEFAULT_MONITOR + 3)
+    assert status(world, web).state == UPDATE_STATE_COMPLETED
+
+
+def test_a_suspect_passes_if_no_more_requests_come() -> None:
+    world, web = quiet_site("broken")
+    world.run(DEFAULT_MONITOR)
+    world.requests = 0
+    world.run(3)
+    assert status(world, web).state == UPDATE_STATE_UPDATING
+    world.run(VERDICT_TIMEOUT)
+    assert status(world, web).state == UPDATE_STATE_COMPLETED
+    assert [task.HasField("verdict") for task in world.serving(web)] == [True]
