@@ -374,7 +374,8 @@ async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -
             os.close(ready_fd)
         log.info("the resolver runs as process %d", os.getpid())
         await resolver.stopping.wait()
-        signal.set_wakeup_fd(-1)  # the agent's SIGTERM may follow its `stop`, when the loop has closed this socket
+        # The agent's SIGTERM may follow its `stop`. Python logs an error if it arrives while the loop closes.
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
         listener.close()
         resolver.close()
         path.unlink(missing_ok=True)
