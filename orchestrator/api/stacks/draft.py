@@ -154,7 +154,9 @@ class Draft:
         known = (each for each in self.release.services if each.name == new.spec.name)
         entry: ReleasedService = next(known, None) or self.release.services.add(name=new.spec.name)
         entry.id, entry.revision_id = new.id, new.revision_id
-        entry.before.CopyFrom(new.update_status)
+        # If the same files are deployed again, as when CI retries, their earlier pause fails this release too.
+        if new.spec != old.spec or not is_held_back(self.snapshot, new):
+            entry.before.CopyFrom(new.update_status)
         entry.decides |= new.spec != old.spec or new.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED
         entry.routes_changed |= bool(old.id) and new.spec.routes != old.spec.routes
         warnings = [*writer_warnings(before, new.spec, old.spec), *guard_warnings(before, old, new)]

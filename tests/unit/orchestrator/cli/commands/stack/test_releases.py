@@ -149,7 +149,13 @@ def test_a_script_that_rolls_back_keeps_its_exit_codes(
     assert swarm.images() == {"web:1", "app:1"}
 
 
-def test_an_earlier_pause_fails_no_deployment_and_never_counts_as_served(swarm: Swarm) -> None:
+def test_a_repeated_deployment_fails_again_while_its_update_is_paused(swarm: Swarm) -> None:
+    swarm.deploy(acting("pause"))
+    for _ in range(2):
+        assert "s_web is paused" in swarm.deploy(acting("pause").replace("web:1", "bad"), code=7)
+
+
+def test_a_deployment_that_scales_a_paused_service_succeeds_but_never_counts_as_served(swarm: Swarm) -> None:
     good = acting("pause")
     swarm.deploy(good)
     bad = good.replace("web:1", "bad")
