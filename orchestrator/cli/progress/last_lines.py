@@ -25,12 +25,6 @@ LINES = 20
 MAX_LENGTH = 500  # characters of a line
 
 
-def of_task(managers: Managers, task_id: str) -> None:
-    """Also works if the task or its service was removed."""
-    with _noting_errors():
-        _show(managers, task_id)
-
-
 def of_failure(managers: Managers, service_name: str, since_index: int) -> None:
     """For the service's newest failed task that was created at this Raft index or later. For a service that was
     removed: its last task."""

@@ -28,10 +28,9 @@ def rm(
 ) -> None:
     """Remove stacks: services, networks, secrets, configs and releases. Their volumes stay."""
     managers = session(context).control()
-    for name in (
-        names if feature_level(managers) >= STACK_RELEASES else ()
-    ):  # first, so that no release restores anything
-        managers.call(lambda stub: stub.ForgetStack, RemoveRequest(reference=name))
+    if feature_level(managers) >= STACK_RELEASES:
+        for name in names:  # first, so that no release restores anything
+            managers.call(lambda stub: stub.ForgetStack, RemoveRequest(reference=name))
     stopping = {name: begin_removal(managers, Stack(name)) for name in names}  # the tasks of all stacks stop together
 
     def finish(name: str) -> None:

@@ -124,6 +124,3 @@ def test_the_last_lines_are_those_of_a_task_that_failed_since(
     assert (shown(index), shown(index + 1)) == (expected, "")
     api.commit([Remove(kinds.TASK, NEW), Remove(kinds.SERVICE, "s1")])
     assert shown(index) == expected
-    last_lines.of_task(managers, "unknown")
-    last_lines.of_task(managers, OLD)
-    assert capsys.readouterr().err.startswith("Last lines of web.1 on w1:\n  | old\n")
