@@ -8,23 +8,27 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
-from swarm.errors import Conflict, InvalidArgument, NotFound
+from swarm.errors import Conflict, InvalidArgument, NotFound, ResourceExhausted
 from swarm.feature_levels import known_to_nodes
 from swarm.names import STACK_LABEL
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.builds_pb2 import BuildResult
 
 from orchestrator.cli import main
+from orchestrator.cli.commands.stack import images as stack_images
 from orchestrator.cli.commands.stack.following import Follower
 from orchestrator.cli.progress.flags import WaitFlags
+from orchestrator.cli.progress.tracker import Tracker
 from orchestrator.client.caller import Caller
 from orchestrator.controllers import ControlCore
 from orchestrator.store import SetTaskStatus, Update, copy_of, features, kinds
-from orchestrator.store.states import is_ended, is_wanted
+from orchestrator.store.states import is_ended, is_serving, is_wanted
 from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
 
 COMPOSE = """\
@@ -65,9 +69,14 @@ class Swarm:
     def history(self) -> list[str]:
         return self.run("stack history --format {{.Release}}|{{.Outcome}}|{{.Changes}} s").splitlines()
 
-    def set_level(self, level: int) -> None:
+    def images(self) -> set[str]:
+        snapshot = self.api.snapshot
+        specs = (snapshot.revisions[task.revision_id].spec for task in snapshot.tasks if is_serving(task))
+        return {spec.task.container.image for spec in specs}
+
+    def set_level(self, level: int, *, safe_updates: bool = True) -> None:
         cluster = copy_of(self.api.snapshot.cluster)
-        cluster.feature_level, cluster.spec.safe_updates = level, True
+        cluster.feature_level, cluster.spec.safe_updates = level, safe_updates
         self.served.commit([Update(cluster)])
 
     async def start(self) -> asyncio.Task[None]:
@@ -109,23 +118,81 @@ def swarm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Swarm]
 def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> None:
     swarm.deploy(COMPOSE)
     printed = swarm.deploy(SECOND.replace("web:1", "bad"), code=7)
-    assert printed.count("Error:") == 1 and "s_web.1: it is bad" in printed and "runs release 1 again" in printed
+    assert printed.count("Error:") == 1 and "back: s_web.1: it is bad" in printed and "runs release 1 again" in printed
     for line in ("service rollback -q s_web", "service rollback -q s_worker", "stack rollback -q s"):
         assert "already; --to chooses" in swarm.run(line)
     assert swarm.deploy(COMPOSE).splitlines() == ["Service s_worker is up to date", "Service s_web is up to date"]
     assert swarm.history()[:2] == ["3|current|back to 1", "2|rolled back|web, worker, config site"]
     assert f"app:2@{DIGEST[7:14]}" in swarm.run("stack history s")
+    assert "app:1@" in swarm.run("stack history s").splitlines()[1]
+    assert len(swarm.run("stack rollback s").splitlines()) == 1
     assert "has not served" in swarm.run("stack rollback --to 2 s", 10)
     assert "has no release 9" in swarm.run("stack rollback --to 9 s", 3)
 
 
-def test_a_paused_release_fails_again_until_it_is_rolled_back(swarm: Swarm) -> None:
-    pausing = COMPOSE.replace("monitor: 1ms", "monitor: 1ms, failure_action: pause", 1)
-    swarm.deploy(pausing)
+def acting(action: str) -> str:
+    return COMPOSE.replace("monitor: 1ms", f"monitor: 1ms, failure_action: {action}", 1) if action else COMPOSE
+
+
+@pytest.mark.parametrize("safe_updates", [True, False])
+@pytest.mark.parametrize(("action", "code"), [("", 0), ("pause", 0), ("rollback", 10)])
+def test_a_script_that_rolls_back_keeps_its_exit_codes(
+    swarm: Swarm, action: str, code: int, safe_updates: bool
+) -> None:
+    swarm.set_level(features.SUPPORTED, safe_updates=safe_updates)
+    good = acting(action)
+    swarm.deploy(good.replace(":1'", ":0'"))
+    swarm.deploy(good)
+    swarm.deploy(good.replace("web:1", "bad").replace("app:1", "app:2"), code=7)
+    swarm.run("service rollback -q s_web", code)
+    swarm.run("service rollback -q s_worker")
+    assert swarm.images() == {"web:1", "app:1"}
+
+
+def test_a_repeated_deployment_fails_again_while_its_update_is_paused(swarm: Swarm) -> None:
+    swarm.deploy(acting("pause"))
     for _ in range(2):
-        assert swarm.deploy(pausing.replace("web:1", "bad"), code=7).count("s_web is paused") == 1
+        assert "s_web is paused" in swarm.deploy(acting("pause").replace("web:1", "bad"), code=7)
+
+
+def test_a_deployment_that_scales_a_paused_service_succeeds_but_never_counts_as_served(swarm: Swarm) -> None:
+    good = acting("pause")
+    swarm.deploy(good)
+    bad = good.replace("web:1", "bad")
+    assert swarm.deploy(bad, code=7).count("s_web is paused") == 1
+    swarm.run("service scale -d s_web=2")
+    printed = swarm.deploy(bad.replace("site", "other"), "-q --prune")
+    assert "s_web is still paused" in printed and "Removing config s_site" in printed
     assert "to release 1" in swarm.run("stack rollback s")
-    assert swarm.history()[:2] == ["4|current|back to 1", "3|failed|web"]
+    assert [line.split("|")[1] for line in swarm.history()] == ["current", "paused", "failed", "served"]
+
+
+def test_the_history_of_a_service_says_which_revisions_served(swarm: Swarm) -> None:
+    for image, code in (("web:1", 0), ("bad", 7), ("web:3", 0), ("web:4", 0)):
+        swarm.deploy(COMPOSE.replace("web:1", image), code=code)
+    swarm.run("service rollback -q s_web")
+    swarm.deploy(COMPOSE.replace("web:1", "slow"), "-d")
+    outcomes = swarm.run("service history --format {{.Outcome}} s_web").splitlines()
+    assert outcomes == ["not served", "served", "served", "not served", "served"]
+    assert f" {DIGEST[7:14]} " in swarm.run("service history s_web")
+
+
+def test_a_stack_that_is_too_large_for_releases_is_deployed_with_a_warning(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    variables = {f"V{number}": "x" * 20_000 for number in range(4)}
+    large = {"services": {name: {"image": "x", "environment": variables} for name in "abcd"}}
+    assert "more than 300 KiB of specs" in swarm.deploy(json.dumps(large), "-d")
+    assert "more than 300 KiB of specs" in swarm.run("stack rollback s", ResourceExhausted.exit_code)
+
+
+def test_each_tag_of_a_pushed_build_has_its_own_digest(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    digests = {f"{name}.test/app": f"sha256:{name * 64}" for name in "bc"}
+    result = BuildResult(digest=digests["b.test/app"], digests=digests.values())
+    monkeypatch.setattr(stack_images, "build_image", lambda *_, **__: result)
+    build = "build: {dockerfile_inline: FROM x, tags: [c.test/app]}"
+    swarm.deploy(f"services: {{b: {{image: b.test/app, {build}}}, c: {{image: c.test/app}}}}", "-d")
+    containers = (service.spec.task.container for service in swarm.api.snapshot.services)
+    assert {each.image: each.image_digest for each in containers} == digests
 
 
 @pytest.mark.parametrize("flags", ["-q --prune", "-d --prune"])
@@ -189,7 +256,7 @@ def test_more_services_need_no_more_calls(swarm: Swarm, monkeypatch: pytest.Monk
     for name in ("call", "call_all", "stream"):
         real = getattr(Caller, name)
         monkeypatch.setattr(Caller, name, lambda *given, real=real, **more: calls.append(given) or real(*given, **more))
-    assert swarm.deploy(text, "").count("converged") == 10 and len(calls) <= 3
+    assert len(swarm.deploy(text, "").splitlines()) == 10 and len(calls) <= 3
 
 
 @pytest.mark.slow
@@ -251,3 +318,31 @@ def test_a_rollback_takes_no_volume_from_its_path(swarm: Swarm, earlier: str) ->
     container = swarm.api.snapshot.services.named("s_web")[0].spec.task.container
     assert (container.image, [mount.source for mount in container.mounts]) == ("web:1", ["s_new"])
     assert not container.configs and not container.secrets
+
+
+def test_a_restart_is_no_drift_and_no_release_to_return_from(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    swarm.deploy(SECOND)
+    swarm.run("service restart -q s_web")
+    assert swarm.run(f"stack diff -c {swarm.file} s") == "No difference\n"
+    assert "to release 1" in swarm.run("stack rollback -q s")
+
+
+def test_a_name_from_the_compose_file_leads_to_the_full_name(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE, "-d")
+    for line, name in (("service restart web", "s_web"), ("service logs web", "s_web"), ("config rm site", "s_site")):
+        assert f"did you mean {name}?" in swarm.run(line, 3)
+
+
+def test_an_interrupted_client_says_that_the_release_continues(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Tracker, "feed", Mock(side_effect=KeyboardInterrupt))
+    printed = swarm.deploy(COMPOSE.replace("web:1", "slow"), code=130)
+    assert printed.count("Stopped waiting") == 1 and "release 1 of stack s continues" in printed
+
+
+def test_a_domain_that_no_service_keeps_is_a_warning(swarm: Swarm) -> None:
+    domain = ", x-domains: ['shop.test,port=80']"
+    swarm.deploy(COMPOSE.replace("'web:1'", f"'web:1'{domain}"), "-d")
+    for text, is_lost in ((COMPOSE.replace("'app:1'", f"'app:1'{domain}"), False), (COMPOSE, True)):
+        swarm.file.write_text(text)
+        assert ("s_web no longer has the domain shop.test" in swarm.run(f"stack diff -c {swarm.file} s")) == is_lost
