@@ -111,7 +111,6 @@ def counting(sent: list[int]):
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.images.peers.assembly.MIN_SHARING_BYTES", 0)
     monkeypatch.setattr("agent.images.peers.sending.BATCH_BYTES", 10_000)
 
 
@@ -139,7 +138,7 @@ async def test_a_rebuilt_layer_equals_the_original_also_after_a_broken_transfer(
         assert b"".join(layer_archives.read_layer(await b.storage.intact_layers(), digest_of(archive))) == archive
         assert described(await files_of(b, archive)) == described(await files_of(a, archive))
     first, last = await files_of(b, archives[0]), await files_of(b, archives[-1])
-    assert (last / "app/twin").samefile(first / "app/big") and (last / "etc/job").stat().st_nlink == 1
+    assert not (last / "app/twin").samefile(first / "app/big") and (last / "etc/job").stat().st_nlink == 1
 
 
 @dataclass

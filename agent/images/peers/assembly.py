@@ -3,12 +3,13 @@
 The peer sends the entries of the layer's archive in batches, and after each batch the contents that `choose` asks for. All
 bytes of the archive pass through SHA-256 in their order, those of stored files too. The digest does not cover where the peer
 cuts the archive into entries, so each entry must also be exactly one member.
+
+Stored files are copied. Hard links would be faster, but containers see them, and cron and gzip refuse such files.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import tarfile
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, contextmanager
@@ -26,11 +27,6 @@ from agent.images.peers.earlier import EarlierFiles, StoredFile
 from agent.images.peers.tree import Tree, name_of, parse
 from agent.images.storage import tar_split
 from agent.images.storage.placing import UnpackedLayer
-
-# Containers see that a shared file has several hard links, and cron, logrotate, gzip and xz refuse it then.
-# So their usual files are copied, and so are all files of a small layer.
-MIN_SHARING_BYTES = 16 << 20
-_NEVER_SHARED = re.compile(rb"(^|/)(etc|var/(spool|log))/|crontab|\.(gz|tgz|xz|bz2)$")
 
 _Steps = Generator[None, None, None]  # pauses if it needs the next piece
 
@@ -113,26 +109,19 @@ class Assembly:
     def _member(self, entry: LayerEntry, header: bytes) -> Generator[None, None, bytes]:
         """Returns its name."""
         stored = self._earlier.with_content(entry)  # as in `choose`
-        if stored and (same := self._earlier.identical(entry)) and self._may_share(same):
-            place = self._earlier.locate(same)
-            self._tree.share(same.name, *place)
-            self._read(*place, same.size)
-            return same.name
         member = parse(header, entry.size)
         if not entry.size:
             self._tree.add(member)
         else:
             with self._tree.file(member) as file:
                 if stored:
-                    self._read(*self._earlier.locate(stored), stored.size, copy=file)
+                    self._copy(stored, file)
                 else:
                     yield from self._receive(entry, file)
         return name_of(member)
 
-    def _may_share(self, file: StoredFile) -> bool:
-        return self._layer.size >= MIN_SHARING_BYTES and not _NEVER_SHARED.search(file.name)
-
-    def _read(self, directory: int, name: bytes, size: int, copy: IO[bytes] | None = None) -> None:
+    def _copy(self, stored: StoredFile, copy: IO[bytes]) -> None:
+        (directory, name), size = self._earlier.locate(stored), stored.size
         descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NOATIME, dir_fd=directory)
         try:
             while size:
@@ -140,8 +129,7 @@ class Assembly:
                     raise ValueError(f"the stored file {name!r} is too short")
                 size -= len(data)
                 self._hash(data)
-                if copy is not None:
-                    copy.write(data)
+                copy.write(data)
         finally:
             os.close(descriptor)
 

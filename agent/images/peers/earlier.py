@@ -7,10 +7,8 @@ from __future__ import annotations
 
 import os
 import stat
-import tarfile
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from hashlib import blake2b
 from typing import NamedTuple
 
 from swarm.v1.image_peers_pb2 import LayerEntry
@@ -45,19 +43,15 @@ class EarlierFiles:
 
     def __init__(self, layers: Layers, ids: Sequence[str]) -> None:
         self._layers = layers
-        self._by_entry: dict[bytes, StoredFile] = {}
         self._by_content: dict[int, StoredFile] = {}
         self._opened: dict[tuple[str, bytes], int] = {}  # the last directory; files mostly follow their neighbours
         for layer in ids:
             with suppress(*layer_archives.READ_ERRORS):
                 self._index(layer)
 
-    def identical(self, entry: LayerEntry) -> StoredFile | None:
-        """A file with the same name, attributes and content."""
-        return _of_size(self._by_entry.get(_key(entry.header, entry.crc)), entry.size)
-
     def with_content(self, entry: LayerEntry) -> StoredFile | None:
-        return _of_size(self._by_content.get(entry.crc), entry.size)
+        file = self._by_content.get(entry.crc)
+        return file if file is not None and file.size == entry.size else None
 
     def locate(self, file: StoredFile) -> tuple[int, bytes]:
         """Returns a directory inside the file's layer, open until the next call, and the name of a regular file in it.
@@ -83,19 +77,10 @@ class EarlierFiles:
 
     def _index(self, layer: str) -> None:
         found = {}  # by name, because a later entry of an archive replaces an earlier one
-        for header, member in layer_archives.headers(self._layers.tar_split(layer)):
-            found[member.name] = _key(header, member.crc), member
-            if len(found) + len(self._by_entry) > MAX_FILES:
+        for _, member in layer_archives.headers(self._layers.tar_split(layer)):
+            found[member.name] = member
+            if len(found) + len(self._by_content) > MAX_FILES:
                 return
-        for key, member in found.values():
+        for member in found.values():
             if member.size:
-                self._by_entry[key] = self._by_content[member.crc] = StoredFile(layer, member.name, member.size)
-
-
-def _key(header: bytes, crc: int) -> bytes:
-    """Leaves out the padding of the file before the header."""
-    return blake2b(header[len(header) % tarfile.BLOCKSIZE :] + crc.to_bytes(8), digest_size=16).digest()
-
-
-def _of_size(file: StoredFile | None, size: int) -> StoredFile | None:
-    return file if file is not None and file.size == size else None
+                self._by_content[member.crc] = StoredFile(layer, member.name, member.size)

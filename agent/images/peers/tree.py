@@ -1,7 +1,7 @@
 """Creates the members of a layer's archive in a new directory, as buildah's overlay driver would.
 
 The members are not verified yet. Two rules keep them inside the directory: each parent of a path is a directory that this
-module has made, and nothing is ever replaced. So no path leads through a link, and no shared file is changed.
+module has made, and nothing is ever replaced. So no path leads through a link.
 The few archives that need more raise ValueError or OSError, and are left to buildah.
 
 Paths are bytes, because `Path` would double the time for many small files.
@@ -64,10 +64,6 @@ class Tree:
         self._directories: dict[bytes, int | None] = {self._root: None}  # with their times in nanoseconds
         self._directory_bytes = 0
 
-    def share(self, name: bytes, directory: int, existing: bytes) -> None:
-        """Makes a hard link to a file of another layer."""
-        os.link(existing, self._path(name), src_dir_fd=directory, follow_symlinks=False)
-
     @contextmanager
     def file(self, member: tarfile.TarInfo) -> Iterator[IO[bytes]]:
         """Creates a regular file, for the caller to fill."""
@@ -118,7 +114,7 @@ class Tree:
             raise ValueError(f"{member.name!r} has an unusual type")
 
     def _link(self, path: bytes, member: tarfile.TarInfo) -> None:
-        """buildah would give the file the link's attributes, but another layer may share it."""
+        """A link with other attributes than its file is left to buildah, which applies them to both."""
         os.link(self._path(_encoded(member.linkname)), path, follow_symlinks=False)
         status = os.lstat(path)
         has = (status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode), int(status.st_mtime))
