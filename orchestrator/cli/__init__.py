@@ -5,7 +5,7 @@
     invocation, generic, objects               what most commands need: the session, arguments, paging, CRUD commands
     formatting/, progress/, task_table         output
     container_host, attach, exec_client        standalone containers, and terminals in containers
-    dashboard/, watching/                      `swarmctl dashboard` and `swarmctl watch`
+    watching/                                  `swarmctl watch`
     report/                                    the archive of `swarmctl doctor --report`
 
 The other modules hold what the commands of one subject share. The CLI reaches the daemons only through `orchestrator.client`.

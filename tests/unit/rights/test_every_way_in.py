@@ -20,11 +20,11 @@ from swarm.names import MANAGER_TLS_NAME, NODE_METADATA_KEY
 from swarm.rpc.channels import open_channel
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.cli.dashboard.inventory import KNOWN
-from orchestrator.cli.dashboard.reading import Managers
-from orchestrator.cli.dashboard.site import Shared, page_at
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
+from orchestrator.console.inventory import KNOWN
+from orchestrator.console.reading import Managers
+from orchestrator.console.site import Shared, page_at
 from orchestrator.store import Update, copy_of
 from tests import ROOT
 from tests.unit.orchestrator.api.support import CONTEXT

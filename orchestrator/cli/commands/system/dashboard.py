@@ -21,10 +21,10 @@ from swarm.http.messages import Limits
 from swarm.http.server import HttpServer
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.cli.dashboard.guard import Guard
-from orchestrator.cli.dashboard.site import Site
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import new_session
+from orchestrator.console.guard import Guard
+from orchestrator.console.site import Site
 
 RESPONSE_TIMEOUT = 60.0  # seconds; a manager may ask a registry, and look for a leader
 MAX_CONNECTIONS = 64

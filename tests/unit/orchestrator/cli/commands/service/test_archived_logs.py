@@ -15,8 +15,8 @@ from swarm.v1.node_pb2_grpc import add_NodeAgentServicer_to_server
 from agent.host.layout import Owner
 from agent.services.logs import NodeAgentService
 from orchestrator.cli import main
-from orchestrator.cli.dashboard.line_page import log_lines
 from orchestrator.cli.progress import last_lines
+from orchestrator.console.line_page import log_lines
 from orchestrator.store import Create, Remove, SetTaskStatus, features, kinds
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of

@@ -15,21 +15,21 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 from swarm.errors import NotFound, SwarmError
 from swarm.http.messages import Document, Request, plain
 
-from orchestrator.cli.dashboard import layout
-from orchestrator.cli.dashboard.cache import BackgroundCache
-from orchestrator.cli.dashboard.change_page import error_page, question_page
-from orchestrator.cli.dashboard.changes import Effect, effect_of
-from orchestrator.cli.dashboard.compression import compressed
-from orchestrator.cli.dashboard.guard import HEADERS, Guard
-from orchestrator.cli.dashboard.inventory import DISK_PERIOD, KNOWN, VOLUMES_PERIOD, read_disk, read_volumes
-from orchestrator.cli.dashboard.inventory_page import images_page, items_page
-from orchestrator.cli.dashboard.line_page import event_lines, line_page, log_lines
-from orchestrator.cli.dashboard.live import line_events, notice, page_events
-from orchestrator.cli.dashboard.markup import Page
-from orchestrator.cli.dashboard.node_page import node_page
-from orchestrator.cli.dashboard.overview import findings_page, overview
-from orchestrator.cli.dashboard.paths import FRONT
-from orchestrator.cli.dashboard.reading import (
+from orchestrator.console import layout
+from orchestrator.console.cache import BackgroundCache
+from orchestrator.console.change_page import error_page, question_page
+from orchestrator.console.changes import Effect, effect_of
+from orchestrator.console.compression import compressed
+from orchestrator.console.guard import HEADERS, Guard
+from orchestrator.console.inventory import DISK_PERIOD, KNOWN, VOLUMES_PERIOD, read_disk, read_volumes
+from orchestrator.console.inventory_page import images_page, items_page
+from orchestrator.console.line_page import event_lines, line_page, log_lines
+from orchestrator.console.live import line_events, notice, page_events
+from orchestrator.console.markup import Page
+from orchestrator.console.node_page import node_page
+from orchestrator.console.overview import findings_page, overview
+from orchestrator.console.paths import FRONT
+from orchestrator.console.reading import (
     CurveReader,
     Managers,
     read_cluster,
@@ -38,11 +38,11 @@ from orchestrator.cli.dashboard.reading import (
     read_service,
     state_index,
 )
-from orchestrator.cli.dashboard.service_page import service_page
-from orchestrator.cli.dashboard.traffic import PERIOD as TRAFFIC_PERIOD
-from orchestrator.cli.dashboard.traffic import read_traffic
-from orchestrator.cli.dashboard.usage import PERIOD as USAGE_PERIOD
-from orchestrator.cli.dashboard.usage import Usage, measure
+from orchestrator.console.service_page import service_page
+from orchestrator.console.traffic import PERIOD as TRAFFIC_PERIOD
+from orchestrator.console.traffic import read_traffic
+from orchestrator.console.usage import PERIOD as USAGE_PERIOD
+from orchestrator.console.usage import Usage, measure
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session

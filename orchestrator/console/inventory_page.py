@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 
 from swarm.names import and_more
 
-from orchestrator.cli.dashboard.inventory import Disk, Item
-from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, tag, titled
-from orchestrator.cli.dashboard.paths import service_path
+from orchestrator.console.inventory import Disk, Item
+from orchestrator.console.markup import Markup, Page, Region, breakable, tag, titled
+from orchestrator.console.paths import service_path
 
 MAX_SERVICES = 20  # that one row names
 _NONE = {

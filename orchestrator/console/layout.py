@@ -6,8 +6,8 @@ from pathlib import Path
 
 from swarm.http.messages import Document
 
-from orchestrator.cli.dashboard.markup import Page, tag
-from orchestrator.cli.dashboard.paths import FRONT
+from orchestrator.console.markup import Page, tag
+from orchestrator.console.paths import FRONT
 
 PAGES = ("stacks", "volumes", "secrets", "configs", "images", "events")
 HTML = "text/html; charset=utf-8"

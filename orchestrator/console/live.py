@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from swarm.errors import SwarmError, Unavailable
 
-from orchestrator.cli.dashboard.markup import Markup, Page, tag
+from orchestrator.console.markup import Markup, Page, tag
 
 POLL_INTERVAL = 0.5  # seconds
 LOAD_FACTOR = 4  # waits this many times the duration of a read, which limits the load if the state keeps changing

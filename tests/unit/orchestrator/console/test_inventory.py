@@ -8,11 +8,11 @@ from swarm.names import STACK_LABEL
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.dashboard.inventory import disk, read_files, read_stacks
-from orchestrator.cli.dashboard.inventory_page import images_page, items_page
+from orchestrator.console.inventory import disk, read_files, read_stacks
+from orchestrator.console.inventory_page import images_page, items_page
 from orchestrator.store import Create
 from tests.unit.orchestrator.api.support import ServedApi, web
-from tests.unit.orchestrator.cli.dashboard.test_pages import words_in
+from tests.unit.orchestrator.console.test_pages import words_in
 
 
 def test_stacks_volumes_secrets_and_configs_name_their_services(tmp_path: Path) -> None:

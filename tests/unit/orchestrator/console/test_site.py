@@ -15,11 +15,11 @@ import pytest
 from swarm.http.messages import Document, Pairs, Request, sent
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.cli.dashboard.guard import Guard
-from orchestrator.cli.dashboard.layout import PAGES
-from orchestrator.cli.dashboard.site import Site
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoints, Target
+from orchestrator.console.guard import Guard
+from orchestrator.console.layout import PAGES
+from orchestrator.console.site import Site
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 HOST = "127.0.0.1:8080"

@@ -13,14 +13,14 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic
 
-from orchestrator.cli.dashboard import curve
-from orchestrator.cli.dashboard.health import badge_of
-from orchestrator.cli.dashboard.live import changes, page_events
-from orchestrator.cli.dashboard.markup import Page, breakable, join, tag
-from orchestrator.cli.dashboard.node_page import node_page
-from orchestrator.cli.dashboard.overview import findings_page, overview
-from orchestrator.cli.dashboard.reading import Cluster, NamedTask, NodeDetails, ServiceDetails, without_past_runs
-from orchestrator.cli.dashboard.service_page import service_page
+from orchestrator.console import curve
+from orchestrator.console.health import badge_of
+from orchestrator.console.live import changes, page_events
+from orchestrator.console.markup import Page, breakable, join, tag
+from orchestrator.console.node_page import node_page
+from orchestrator.console.overview import findings_page, overview
+from orchestrator.console.reading import Cluster, NamedTask, NodeDetails, ServiceDetails, without_past_runs
+from orchestrator.console.service_page import service_page
 
 NOW = 1_700_000_000.0
 

@@ -8,13 +8,13 @@ from swarm.errors import Unavailable
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.dashboard.cache import BackgroundCache
-from orchestrator.cli.dashboard.node_page import node_page
-from orchestrator.cli.dashboard.overview import overview
-from orchestrator.cli.dashboard.reading import NodeDetails, ServiceDetails
-from orchestrator.cli.dashboard.service_page import service_page
-from orchestrator.cli.dashboard.usage import Usage, between
-from tests.unit.orchestrator.cli.dashboard.test_pages import NOW, cluster, summary, task, words_in
+from orchestrator.console.cache import BackgroundCache
+from orchestrator.console.node_page import node_page
+from orchestrator.console.overview import overview
+from orchestrator.console.reading import NodeDetails, ServiceDetails
+from orchestrator.console.service_page import service_page
+from orchestrator.console.usage import Usage, between
+from tests.unit.orchestrator.console.test_pages import NOW, cluster, summary, task, words_in
 
 GB = 10**9
 

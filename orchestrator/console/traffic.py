@@ -13,7 +13,7 @@ from swarm.traffic import are_mostly_errors, count, errors, summary, total
 from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequest
 
-from orchestrator.cli.dashboard.markup import Markup, breakable, tag
+from orchestrator.console.markup import Markup, breakable, tag
 
 if TYPE_CHECKING:
     from swarm.v1.overview_pb2_grpc import OverviewStub

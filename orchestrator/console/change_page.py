@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from orchestrator.cli.dashboard.changes import Effect, Form
-from orchestrator.cli.dashboard.markup import Page, tag, titled
+from orchestrator.console.changes import Effect, Form
+from orchestrator.console.markup import Page, tag, titled
 
 
 def question_page(effect: Effect, form: Form) -> Page:
