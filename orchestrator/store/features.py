@@ -26,6 +26,7 @@ IMAGES = OWN_IMAGES  # objects of the kind `image`
 ROUTES = 5  # objects of the kind `site_certificate`
 ENCRYPTION = 5  # `Network.encrypted` and `Cluster.mesh`: an older manager would send encrypted networks as plain ones
 RESTORE_STOPS = 6  # `Service.restore_stop`: an older manager would keep it when a user stops the service
+TEAMS = 6  # objects of the kind `team`
 BUILD_INPUTS = 6  # `ImageName.last_build` and `Image.bases`
 RELEASES = STACK_RELEASES  # objects of the kinds `stack`, `release` and `release_file`, and `JobRun.skipped`
 LOG_ARCHIVES = 6  # of nodes: older agents keep no logs of removed tasks

@@ -15,6 +15,7 @@ from swarm.specs.secret_variables import secrets_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Release, ReleaseFile, Stack
+from swarm.v1.teams_pb2 import Team
 
 from orchestrator.store import features, rules, tables
 from orchestrator.store.objects import ObjectT, StoreObject
@@ -137,6 +138,8 @@ IMAGE = declare(Kind("image", types.Image, tables.ImageTable, rules.allow_all, s
 SITE_CERTIFICATE = declare(
     Kind("site_certificate", SiteCertificate, hidden=("private_key_pem",), since=features.ROUTES, on_disk=False)
 )
+
+TEAM = declare(Kind("team", Team, since=features.TEAMS))
 
 STACK = declare(Kind("stack", Stack, since=features.RELEASES))
 RELEASE = declare(
