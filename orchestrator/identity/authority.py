@@ -54,6 +54,7 @@ class Subject:
     name: str
     role: Role
     addresses: tuple[str, ...] = ()
+    session: str = ""  # for `Role.USER`: `Peer.session`, a dot, and `Peer.session_index`
 
     @classmethod
     def node(cls, node_id: str, role: types_pb2.NodeRole.ValueType) -> Subject:
@@ -77,7 +78,7 @@ def tls_names(subject: Subject) -> tuple[str, ...]:
             raise InvalidArgument(f"{field}: {name!r} is how a node proves itself; choose another")
     if subject.role is Role.SERVER and not subject.addresses:
         raise InvalidArgument("addresses: a server's certificate needs at least one host name or IP address")
-    if subject.role not in (Role.ADMIN, Role.VIEWER, Role.SERVER):
+    if subject.role not in (Role.ADMIN, Role.VIEWER, Role.USER, Role.SERVER):
         raise InvalidArgument(f"role: no certificate can carry {subject.role.value!r}")
     return subject.addresses
 
@@ -203,6 +204,7 @@ class RootAuthority:
                 x509.NameAttribute(NameOID.COMMON_NAME, name),
                 x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, subject.role.value),
                 x509.NameAttribute(NameOID.ORGANIZATION_NAME, self.cluster_id),
+                *([x509.NameAttribute(NameOID.USER_ID, subject.session)] if subject.session else []),
             ]
         )
         until = min(now + validity, self._certificate.not_valid_after_utc.timestamp())

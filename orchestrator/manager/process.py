@@ -58,6 +58,7 @@ from orchestrator.identity.certificates import UnlistedCertificates
 from orchestrator.identity.enrolment import CertificatesService, EnrolmentService
 from orchestrator.identity.revocation import check_history, is_demoted, is_revoked
 from orchestrator.identity.rotation import RotationKeeper
+from orchestrator.identity.users.rights import with_rights
 from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, is_bootstrapping
@@ -236,6 +237,7 @@ class Manager:
         """The servers of the cluster port, the enrolment port and the local socket, with their services."""
         cluster = RpcServer(
             is_revoked=self._is_revoked,
+            with_rights=lambda peer: with_rights(self.store.snapshot(), peer, self._clock.wall()),
             is_demoted=lambda peer: is_demoted(
                 self.store.snapshot(), peer, self._informed_until(), leading=self.consensus.leadership().ready
             ),

@@ -16,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Release, ReleaseFile, Stack
 from swarm.v1.teams_pb2 import Team
+from swarm.v1.users_pb2 import Credential, IdentityProvider, User
 
 from orchestrator.store import features, rules, tables
 from orchestrator.store.objects import ObjectT, StoreObject
@@ -156,6 +157,12 @@ RELEASE = declare(
 RELEASE_FILE = declare(
     Kind("release_file", ReleaseFile, ReleaseFileTable, rules.allow_all, hidden=("data",), since=features.RELEASES)
 )
+
+USER = declare(Kind("user", User, since=features.USERS))
+CREDENTIAL = declare(
+    Kind("credential", Credential, tables.UnnamedTable, rules.allow_all, hidden=("secret_hash",), since=features.USERS)
+)
+PROVIDER = declare(Kind("provider", IdentityProvider, hidden=("spec.client_secret",), since=features.USERS))
 
 
 def kind_of(obj: StoreObject) -> Kind[Any]:

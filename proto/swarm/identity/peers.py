@@ -1,8 +1,8 @@
 """Identifies peers, and keeps the files that prove a node's own identity.
 
 The subject of a certificate identifies a peer: CN is the node's id (or a user's name), OU the role, O the cluster's
-id. Nothing else in a request is trusted. The local socket needs no certificate: root and the group `swarm` can open it,
-and act as `Role.LOCAL`.
+id, and UID the session of a user who logged in. Nothing else in a request is trusted. The local socket needs no certificate:
+root and the group `swarm` can open it, and act as `Role.LOCAL`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, ResourceExhausted, Unauthenticated, is_disk_full
+from swarm.errors import FailedPrecondition, PermissionDenied, ResourceExhausted, Unauthenticated, is_disk_full
 from swarm.host import durable
 
 if TYPE_CHECKING:
@@ -35,6 +35,7 @@ class Role(enum.Enum):
     WORKER = "swarm-worker"
     ADMIN = "swarm-admin"
     VIEWER = "swarm-viewer"
+    USER = "swarm-user"  # logged in; has the rights of `Peer.teams`, or becomes ADMIN if the store says so
     SERVER = "swarm-server"  # a server beside the cluster, for example a registry; it may call nothing
     LOCAL = "local"  # the local socket; never in a certificate
     ANONYMOUS = "anonymous"  # the enrolment port; never in a certificate
@@ -52,10 +53,19 @@ class Peer:
     serial: str = ""  # serial number of the certificate, hexadecimal
     authority: str = ""  # the key that signed the certificate (see `authorities`); empty if it names none
     relayed: bool = False  # a client of Docker's TCP port, for whom that process calls the local sockets
+    session: str = ""  # of a user who logged in: the id of the `Credential`
+    session_index: int = 0  # replicas know the session from this log index on
+    teams: frozenset[str] = frozenset()  # the names of the user's teams; from the store, not from the certificate
+    deploys: frozenset[str] = frozenset()  # those of `teams` in which the user may deploy
+
+    @property
+    def certified_role(self) -> Role:
+        """The role before a manager has looked up the user's rights."""
+        return Role.USER if self.session else self.role
 
     @property
     def is_user(self) -> bool:
-        return self.role in (Role.ADMIN, Role.VIEWER)
+        return self.role in (Role.ADMIN, Role.VIEWER, Role.USER)
 
     @property
     def is_node(self) -> bool:
@@ -79,6 +89,9 @@ def peer_from_certificate(pem: bytes) -> Peer:
             for oid in (NameOID.COMMON_NAME, NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.ORGANIZATION_NAME)
         )
         role = Role(unit)
+        session, index = (
+            _session_of(_only_value(certificate.subject, NameOID.USER_ID)) if role is Role.USER else ("", 0)
+        )
         extensions = [extension.value for extension in certificate.extensions]
     except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
         raise Unauthenticated("the peer's certificate does not name a node, a role and a cluster of a swarm") from error
@@ -92,7 +105,14 @@ def peer_from_certificate(pem: bytes) -> Peer:
     signer = next((each.key_identifier for each in extensions if isinstance(each, x509.AuthorityKeyIdentifier)), b"")
     if signer is None:
         raise Unauthenticated(f"the certificate of {name!r} does not name the key of its CA; have it issued again")
-    return Peer(name, role, cluster_id, expires_at, issued_at, serial, signer.hex())
+    return Peer(
+        name, role, cluster_id, expires_at, issued_at, serial, signer.hex(), session=session, session_index=index
+    )
+
+
+def _session_of(text: str) -> tuple[str, int]:
+    session, index = text.split(".")
+    return session, int(index)
 
 
 def _only_value(subject: x509.Name, oid: x509.ObjectIdentifier) -> str:
@@ -116,12 +136,19 @@ def peer_from_auth_context(auth_context: Mapping[str, Iterable[bytes]]) -> Peer:
 
 def check_not_revoked(cluster: Cluster | None, peer: Peer) -> None:
     """Raises Unauthenticated if `peer` is a user or server whose certificate was revoked."""
-    if cluster is None or peer.is_node or not peer.serial:
+    if cluster is None or peer.is_node or peer.session or not peer.serial:
         return
     listed = [each for each in cluster.certificates if each.serial == peer.serial]
     others = [each for each in cluster.certificates if not each.serial and each.name == peer.name]
     if any(each.HasField("revoked_at") for each in listed or others):
         raise Unauthenticated(f"the certificate of {peer.name!r} was revoked; ask an administrator for a new one")
+
+
+def check_rights_kept(admitted: Peer, current: Peer) -> None:
+    """Raises PermissionDenied if a user has lost a right since a stream began."""
+    kept = admitted.role is current.role and admitted.teams <= current.teams and admitted.deploys <= current.deploys
+    if not kept and current.role is not Role.ADMIN:
+        raise PermissionDenied(f"{current.name!r} has lost rights; `swarmctl user whoami` shows the remaining ones")
 
 
 def check_not_expired(peer: Peer, now: float) -> None:

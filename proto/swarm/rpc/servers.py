@@ -5,7 +5,7 @@ without client certificates, so its callers are anonymous. Callers on the Unix s
 
 An interceptor wraps every handler. It authenticates the caller, asks `swarm.identity.authorization`, hides what the caller may
 not see (`swarm.identity.redaction`), and turns a `SwarmError` into a gRPC status. It also ends a stream when the caller's
-certificate expires or is revoked.
+certificate expires or is revoked, or when a user loses a right.
 
 The interceptor checks callers before it reads their request, which must arrive within REQUEST_TIMEOUT. Each worker, each
 user and each anonymous address has a limited number of concurrent calls. So a caller that leaves thousands of calls
@@ -51,6 +51,7 @@ from swarm.identity.peers import (
     Role,
     TlsMaterial,
     check_not_expired,
+    check_rights_kept,
     peer_from_auth_context,
 )
 from swarm.identity.redaction import redacted
@@ -70,6 +71,7 @@ REVOCATION_CHECK_PERIOD = 1.0  # seconds between checks whether a stream's calle
 FORWARDED_PEER_KEY = "swarm-forwarded-peer"
 FORWARDED_SERIAL_KEY = "swarm-forwarded-serial"
 FORWARDED_TIMES_KEY = "swarm-forwarded-times"
+FORWARDED_SESSION_KEY = "swarm-forwarded-session"
 
 HANDSHAKE_TIMEOUT = 20.0  # seconds for TLS
 REQUEST_TIMEOUT = 20.0  # seconds for the one request of a call to arrive
@@ -119,9 +121,10 @@ def forwarded_peer_metadata(peer: Peer) -> tuple[tuple[str, str], ...]:
     """The metadata that names the original caller of a forwarded call. Metadata is ASCII, so the name is
     percent-encoded."""
     return (
-        (FORWARDED_PEER_KEY, f"{peer.role.value} {quote(peer.name)}"),
+        (FORWARDED_PEER_KEY, f"{peer.certified_role.value} {quote(peer.name)}"),
         (FORWARDED_SERIAL_KEY, peer.serial),
         (FORWARDED_TIMES_KEY, f"{peer.issued_at} {peer.expires_at}"),
+        (FORWARDED_SESSION_KEY, peer.session),
     )
 
 
@@ -139,8 +142,8 @@ class RpcServer:
     """A gRPC server. Add services and listeners, then start it.
 
     `is_revoked` returns whether a peer with a valid certificate is no longer a member. `is_demoted` returns whether a peer
-    with a manager certificate is only a worker now. Unary calls register with `call_priority`.
-    `server` is for the generated `add_…Servicer_to_server` functions.
+    with a manager certificate is only a worker now. `with_rights` adds a user's current rights, or raises.
+    Unary calls register with `call_priority`. `server` is for the generated `add_…Servicer_to_server` functions.
     """
 
     def __init__(
@@ -149,13 +152,20 @@ class RpcServer:
         anonymous: bool = False,
         is_revoked: Callable[[Peer], bool] = lambda _: False,
         is_demoted: Callable[[Peer], bool] = lambda _: False,
+        with_rights: Callable[[Peer], Peer] = lambda peer: peer,
         call_priority: CallPriority | None = None,
         check_period: float = REVOCATION_CHECK_PERIOD,
         handshake_timeout: float = HANDSHAKE_TIMEOUT,
         request_timeout: float = REQUEST_TIMEOUT,
     ) -> None:
         self._interceptor = _Interceptor(
-            anonymous, is_revoked, is_demoted, call_priority or CallPriority(), check_period, request_timeout
+            anonymous,
+            is_revoked,
+            is_demoted,
+            with_rights,
+            call_priority or CallPriority(),
+            check_period,
+            request_timeout,
         )
         options = dict(_ANONYMOUS_OPTIONS if anonymous else _OPTIONS)
         options["grpc.server_handshake_timeout_ms"] = round(1000 * handshake_timeout)
@@ -221,6 +231,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
     anonymous: bool
     is_revoked: Callable[[Peer], bool]
     is_demoted: Callable[[Peer], bool]
+    with_rights: Callable[[Peer], Peer]
     call_priority: CallPriority
     check_period: float
     request_timeout: float
@@ -254,7 +265,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         comes the direct caller, then the original caller if a manager forwarded the call."""
         caller = self._with_current_role(self._identify(context))
         forwarded = self._forwarded_peer(caller, context)
-        peers = (caller,) if forwarded is None else (caller, forwarded)
+        peers = (self.with_rights(caller),) if forwarded is None else (caller, self.with_rights(forwarded))
         self._check_members(peers)
         authorize(peers[-1], method)
         _peer.set(peers[-1])
@@ -289,7 +300,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         metadata = {
             key: value.decode() if isinstance(value, bytes) else value
             for key, value in context.invocation_metadata() or ()
-            if key in (FORWARDED_PEER_KEY, FORWARDED_SERIAL_KEY, FORWARDED_TIMES_KEY)
+            if key in (FORWARDED_PEER_KEY, FORWARDED_SERIAL_KEY, FORWARDED_TIMES_KEY, FORWARDED_SESSION_KEY)
         }
         if FORWARDED_PEER_KEY not in metadata:
             return None
@@ -306,6 +317,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
             name=unquote(name),
             role=known,
             serial=metadata.get(FORWARDED_SERIAL_KEY, ""),
+            session=metadata.get(FORWARDED_SESSION_KEY, ""),
             issued_at=float(issued_at),
             expires_at=float(expires_at),
         )
@@ -381,6 +393,8 @@ class _Interceptor(grpc.aio.ServerInterceptor):
 
     def _check_allowed(self, method: str, peers: tuple[Peer, ...]) -> None:
         self._check_members(peers)
+        if peers[-1].session:
+            check_rights_kept(peers[-1], self.with_rights(peers[-1]))
         caller = self._with_current_role(peers[0])
         if caller is not peers[0]:
             if len(peers) > 1:
