@@ -125,6 +125,8 @@ ALLOWED: dict[str, frozenset[Role]] = {
     },
     **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "GetTraffic", "ExplainService", "ListEvents")},
     "/swarm.v1.Overview/RecordEvent": _MANAGER,
+    "/swarm.v1.Overview/ListAudit": _WRITE,
+    "/swarm.v1.Overview/ReportAudit": _NODE | _LOCAL,
     "/swarm.v1.Overview/Notify": _WRITE,
     "/swarm.v1.ManagerLock/Unlock": _LOCAL,
     "/swarm.v1.Dispatcher/Session": _NODE,

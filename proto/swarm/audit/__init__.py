@@ -1,0 +1,1 @@
+"""Makes the records of the audit log. `orchestrator.store.audit` keeps them."""

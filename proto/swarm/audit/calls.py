@@ -1,0 +1,97 @@
+"""Follows a user's call, so that it is recorded once.
+
+The gRPC server wraps each call in an `AuditedCall`. A transaction within the call carries its actor, and the store records the
+changes together with them. The server records the other calls: those that were refused, and those that had their effect
+outside the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any
+
+from swarm.audit.methods import LOGIN, REFUSAL, describe, type_of
+from swarm.errors import PermissionDenied, Unauthenticated
+from swarm.identity.peers import Peer, Role
+from swarm.v1.audit_pb2 import Actor, AuditRecord
+
+Record = Callable[[AuditRecord], None]
+
+
+@dataclass(eq=False)
+class AuditedCall:
+    """A context manager around one call. The calls of nodes have no actor, and leave no record."""
+
+    actor: Actor | None = None
+    method: str = ""
+    record: Record = lambda _: None
+    request: Any = None  # the first one
+    is_recorded: bool = False
+    is_forwarded: bool = False  # to the leader, which records it
+
+    def __enter__(self) -> AuditedCall:
+        _current.set(self)
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, PermissionDenied | Unauthenticated):
+            self._refused(error)
+        elif not isinstance(error, Exception):  # a call that its client cancelled may have had its effect
+            self.succeeded()
+        self.actor = None  # tasks that the call started inherit it, but work for the swarm
+
+    async def noting_first(self, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        async for request in requests:
+            if self.request is None:
+                self.request = request
+            yield request
+
+    def succeeded(self) -> None:
+        """Records the call. A stream does so at its first response, because it may last for days."""
+        if self.actor is None or self.is_recorded or self.is_forwarded or self.request is None:
+            return
+        self.is_recorded = True
+        if type_of(self.method) and self.actor.role != Role.ANONYMOUS.value:
+            record = describe(self.method, self.request)
+            record.actor.CopyFrom(self.actor)
+            if record.type:
+                self.record(record)
+
+    def _refused(self, error: Exception) -> None:
+        if self.actor is not None and not self.is_forwarded:
+            record = describe(self.method, self.request)
+            record.MergeFrom(AuditRecord(type=REFUSAL, actor=self.actor, detail=str(error)))
+            self.record(record)
+
+
+_current: ContextVar[AuditedCall] = ContextVar("audited_call")
+
+
+def current_call() -> AuditedCall:
+    """Outside a call, this one has no actor."""
+    return _current.get(None) or AuditedCall()
+
+
+def actor_of(peer: Peer, origin: str) -> Actor:
+    return Actor(user=peer.name, role=peer.role.name.lower(), origin=origin)
+
+
+@contextmanager
+def acting_for(actor: Actor) -> Iterator[None]:
+    """Records the transactions in the block as those of `actor`. For work that the leader continues after a call."""
+    token = _current.set(AuditedCall(actor if actor.user else None))
+    try:
+        yield
+    finally:
+        _current.reset(token)
+
+
+def record_login(user: str, role: Role, how: str) -> None:
+    """Records that the current call has logged `user` in. `how` is, for example, `invitation`."""
+    call = current_call()
+    if call.actor is not None:
+        call.actor, call.is_recorded = actor_of(Peer(user, role, ""), call.actor.origin), True
+        call.record(AuditRecord(type=LOGIN, actor=call.actor, action="login", detail=how))

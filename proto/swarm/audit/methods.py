@@ -1,0 +1,88 @@
+"""Describes a gRPC call for the audit log. Pure.
+
+A method counts as a change unless it is known to read, so a new method needs no code here. Of a request, only the fields in
+`_NAMING` reach the log.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from typing import Any
+
+from google.protobuf import descriptor_pool, message_factory
+from google.protobuf.message import DecodeError, Message
+
+from swarm.identity.authorization import RELAYED, allowed
+from swarm.identity.peers import Peer, Role
+from swarm.identity.redaction import program_of
+from swarm.v1.audit_pb2 import AuditRecord
+
+CHANGE, ACCESS, LOGIN, REFUSAL = TYPES = ("change", "access", "login", "refusal")
+
+_VIEWER = Peer("", Role.VIEWER, "", relayed=True)
+_READS = ("Get", "List", "Check", "Find", "Resolve", "Verify", "Try", "Exchange", "Stage", "Report")
+# These hand out credentials, or the data of containers.
+_ACCESSES = (
+    "Inside/Connect", "/Attach", "/Export", "/ReadFiles", "/Save", "/Transfer", "/TransferVolume",
+    "/GetJoinTokens", "/GetUnlockKey", "/SaveSnapshot", "/GetReport",
+)  # fmt: skip
+_NOUNS = {"NodeContainers": "container", "Images": "image", "NodeVolumes": "volume", "LocalNode": "swarm"}
+_NAMING = ("reference", "references", "name", "names", "target", "tags", "volume", "domain", "stack")
+_PARTS = ("opening", "options", "start", "spec")  # the messages in a request that may name its target
+_OPENINGS = {"copy": "cp", "forward": "port-forward"}  # the others have the names of their commands
+
+
+@cache
+def type_of(method: str) -> str:
+    """The type of the record that a successful call leaves. Empty if it leaves none."""
+    method = RELAYED.get(method, method)
+    if method.endswith(_ACCESSES):
+        return ACCESS
+    return "" if allowed(_VIEWER, method) or method.rpartition("/")[2].startswith(_READS) else CHANGE
+
+
+def describe(method: str, request: Message | bytes | None) -> AuditRecord:
+    """The record of a call with this first request. It has no type if the call has no effect."""
+    method = RELAYED.get(method, method)
+    message: Any = _parsed(method, request) if isinstance(request, bytes) else request
+    record = AuditRecord(type=type_of(method), action=_action(method, message), target=_target(message))
+    opening = getattr(message, "opening", None)
+    if opening is not None and (what := opening.WhichOneof("what")):
+        record.action = _OPENINGS.get(what, what)
+        command = " ".join(opening.exec.arguments or opening.debug.arguments)
+        record.detail = program_of(command) or opening.copy.path or str(opening.forward.port or "")
+    if getattr(message, "dry_run", False) or getattr(opening, "resume", False) or not getattr(message, "fix", True):
+        record.type = ""
+    return record
+
+
+def _action(method: str, request: Any) -> str:
+    """`service create` for `CreateService`, in the order of the commands' words."""
+    service, _, name = method.rpartition(".")[2].partition("/")
+    if service.endswith("Inside") and name == "Connect":
+        return "exec"
+    verb, *nouns = (word.lower() for word in re.findall("[A-Z][a-z]*", name.replace("RollBack", "Rollback")))
+    noun = getattr(request, "kind", "") or "-".join(nouns) or _NOUNS.get(service, "system")
+    return f"{noun} {verb}"
+
+
+def _target(request: Any) -> str:
+    if not isinstance(request, Message):
+        return ""
+    fields = {field.name: (field, value) for field, value in request.ListFields()}
+    for field, value in (fields[name] for name in _NAMING if name in fields):
+        if field.type == field.TYPE_STRING:
+            return ", ".join(value) if field.is_repeated else str(value)
+    return next((_target(fields[name][1]) for name in _PARTS if name in fields), "")
+
+
+def _parsed(method: str, data: bytes) -> Message | None:
+    """Managers forward and relay requests as bytes."""
+    import swarm.v1.container_calls_pb2  # noqa: F401 – managers relay these calls without their stubs
+
+    descriptor = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", ".")).input_type
+    try:
+        return message_factory.GetMessageClass(descriptor).FromString(data)
+    except DecodeError:
+        return None
