@@ -2,7 +2,7 @@
 
     main, lazy, imports, shells, completion    the command table, late loading of commands, shell completion
     commands/                                  the commands
-    invocation, generic, objects               what most commands need: the session, arguments, paging, CRUD commands
+    invocation, generic                        what most commands need: the session, arguments, CRUD commands
     formatting/, progress/, task_table         output
     container_host, attach, exec_client        standalone containers, and terminals in containers
     watching/                                  `swarmctl watch`

@@ -5,8 +5,8 @@ from __future__ import annotations
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.invocation import Managers
-from orchestrator.cli.objects import Changed, network_names
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.client.objects import Changed, network_names
 
 DRY_RUN = "Show what would change and which tasks would be replaced, and change nothing"
 

@@ -21,22 +21,14 @@ from swarm.specs.fields import labels
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli import completion
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import (
-    FilterFlag,
-    Managers,
-    filters,
-    for_each,
-    inspect_each,
-    listed,
-    reading,
-    retry_conflicts,
-    session,
-)
+from orchestrator.cli.invocation import FilterFlag, Managers, filters, for_each, inspect_each, reading, session
 from orchestrator.cli.lazy import takes
+from orchestrator.client.calls import listed, retry_conflicts
+from orchestrator.wording import words
 
 Command = Callable[..., None]
 CommandT = TypeVar("CommandT", bound=Command)

@@ -20,9 +20,9 @@ from typing import Annotated, Any
 import typer
 
 from orchestrator.cli import completion, shells, streams
-from orchestrator.cli.formatting.words import visible
 from orchestrator.cli.lazy import CONTEXT_SETTINGS, REST_IS_COMMAND, Entry, Group, LazyGroup, lazy_group, object_group
 from orchestrator.client.target import Target
+from orchestrator.wording.words import visible
 
 # Keeps gRPC from writing its own messages to stderr. gRPC reads this variable when it is imported.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")

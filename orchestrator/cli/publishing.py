@@ -14,7 +14,8 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1.types_pb2 import Cluster
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import Managers, listed
+from orchestrator.cli.invocation import Managers
+from orchestrator.client.calls import listed
 from orchestrator.client.session import Session
 
 CALL_TIMEOUT = 60.0  # seconds

@@ -18,9 +18,10 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.acme_flags import AcmeFlags
 from orchestrator.cli.encryption_flags import EncryptionFlags
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import Managers, retry_conflicts
+from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.proxy_flags import ProxyFlags
+from orchestrator.client.calls import retry_conflicts
 from orchestrator.client.session import Session
 
 _MAX_UINT32 = 2**32 - 1

@@ -14,12 +14,14 @@ from swarm.specs import ports
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
-from orchestrator.cli.formatting.rows import problem_of
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import Managers, read_ahead, task_pages
+from orchestrator.cli.invocation import Managers
+from orchestrator.client.calls import read_ahead, task_pages
+from orchestrator.wording import words
+from orchestrator.wording.objects import problem_of
 
 COLUMNS = ("ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS")
 MAX_ERROR = 240  # characters of an error in a table; --no-trunc shows the whole error

@@ -9,7 +9,8 @@ from swarm.names import is_superseded_volume
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, Managers, pages
+from orchestrator.cli.invocation import Managers
+from orchestrator.client.calls import ALL_NODES_TIMEOUT, pages
 
 SIZES_TIMEOUT = 300.0
 

@@ -4,6 +4,7 @@
     ssh, tunnels                   logins, and the shared connections that forward the sockets of a host
     failover                       the retry policy: which errors are retried, where, and for how long (pure)
     caller, session                runs that policy on blocking gRPC, for the CLI
+    calls, objects                 lists with pages; reading and changing nodes and services
     aio                            runs it on grpc.aio, for Docker's API
     exec_session, detach_keys      the client's state of an exec or attach session, which survives reconnects (pure)
     aio_exec                       runs such a session on asyncio; `cli/exec_client.py` runs it on a terminal

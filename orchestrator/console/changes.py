@@ -12,10 +12,10 @@ from swarm.specs.quantities import count
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting.rows import name_of
-from orchestrator.cli.formatting.spec_diff import differences, effects
-from orchestrator.cli.objects import Changed, change_node, change_service, roll_back
+from orchestrator.client.objects import Changed, change_node, change_service, roll_back
 from orchestrator.console.paths import node_path, service_path
+from orchestrator.wording.objects import name_of
+from orchestrator.wording.spec_diff import differences, effects
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

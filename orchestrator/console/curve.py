@@ -13,8 +13,8 @@ from typing import NamedTuple
 from swarm.clock import seconds_of
 from swarm.v1.control_pb2 import HealthPoint
 
-from orchestrator.cli.formatting import words
 from orchestrator.console.markup import Markup, tag
+from orchestrator.wording import words
 
 SPANS = (900, 3600, 3 * 3600, 6 * 3600)  # seconds that a curve may show
 STEPS = 120  # a curve moves on after this part of its span, so that a page rarely changes by time alone

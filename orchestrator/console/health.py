@@ -7,7 +7,7 @@ from typing import NamedTuple
 from swarm.specs.wording import enum_word
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting.rows import problem_of
+from orchestrator.wording.objects import problem_of
 
 GOOD, WAIT, BAD, DONE = "good", "wait", "bad", "done"  # classes in page.css
 

@@ -14,11 +14,11 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import words
-from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, listed, pages
+from orchestrator.client.calls import ALL_NODES_TIMEOUT, listed, pages
 from orchestrator.console.health import BAD
 from orchestrator.console.overview import service_badge
 from orchestrator.console.reading import read_services
+from orchestrator.wording import words
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

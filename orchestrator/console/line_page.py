@@ -11,10 +11,10 @@ from swarm.log_lines import Line as LogLine
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
 
-from orchestrator.cli.formatting.rows import short_line
-from orchestrator.cli.objects import resumed_logs
+from orchestrator.client.objects import resumed_logs
 from orchestrator.console.live import Line
 from orchestrator.console.markup import Markup, Page, tag, titled
+from orchestrator.wording.objects import short_line
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.rows import name_of
 from orchestrator.console.markup import Markup, Page, Region, tag, titled
 from orchestrator.console.overview import cells, node_words
 from orchestrator.console.reading import NodeDetails
 from orchestrator.console.service_page import READ_ONLY, form
 from orchestrator.console.usage import meters
+from orchestrator.wording import words
+from orchestrator.wording.objects import name_of
 
 
 def node_page(details: NodeDetails) -> Page:

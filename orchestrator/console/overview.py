@@ -13,9 +13,6 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.traffic_pb2 import Traffic
 
-from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.encryption import coverage
-from orchestrator.cli.formatting.rows import name_of, problem_of
 from orchestrator.console.curve import Curves
 from orchestrator.console.health import BAD, DONE, GOOD, WAIT, Badge, badge_of
 from orchestrator.console.markup import Markup, Page, Region, breakable, join, tag, titled
@@ -23,6 +20,9 @@ from orchestrator.console.paths import node_path, service_path
 from orchestrator.console.reading import Cluster, NamedTask
 from orchestrator.console.traffic import mostly_fails, routes_line
 from orchestrator.console.usage import TaskUsage, meters
+from orchestrator.wording import words
+from orchestrator.wording.encryption import coverage
+from orchestrator.wording.objects import name_of, problem_of
 
 MAX_LABELLED = 16  # nodes with at most this many tasks show their names; the others only their signs
 MAX_FINDINGS = 6

@@ -17,11 +17,11 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting.rows import manager_statuses
-from orchestrator.cli.invocation import listed, task_pages
-from orchestrator.cli.objects import network_names
+from orchestrator.client.calls import listed, task_pages
+from orchestrator.client.objects import network_names
 from orchestrator.console.curve import SPANS, Curves, draw_all
 from orchestrator.console.usage import Usage
+from orchestrator.wording.objects import manager_statuses
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

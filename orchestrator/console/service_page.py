@@ -11,8 +11,6 @@ from swarm.specs.modes import MAX_REPLICAS, replicas_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import Traffic
 
-from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.rows import problem_of
 from orchestrator.console import curve
 from orchestrator.console.health import DONE, GOOD, badge_of
 from orchestrator.console.markup import Markup, Page, Region, breakable, join, tag, titled
@@ -20,6 +18,8 @@ from orchestrator.console.overview import counted, service_badge, service_proble
 from orchestrator.console.paths import event_path, log_path, service_path
 from orchestrator.console.reading import NamedTask, ServiceDetails, without_past_runs
 from orchestrator.console.traffic import route_rows, routes_line
+from orchestrator.wording import words
+from orchestrator.wording.objects import problem_of
 
 MAX_ENDED = 20  # exited tasks that are listed, the newest first
 MAX_UPDATES = 10

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.v1 import inside_pb2 as inside
 
-from orchestrator.cli.formatting import words
-from orchestrator.cli.invocation import ALL_NODES_TIMEOUT
+from orchestrator.client.calls import ALL_NODES_TIMEOUT
 from orchestrator.console.health import BAD, GOOD, WAIT
 from orchestrator.console.markup import Markup, tag
+from orchestrator.wording import words
 
 if TYPE_CHECKING:
     from swarm.v1.inside_pb2_grpc import InsideStub

@@ -14,8 +14,8 @@ from swarm.v1.builds_pb2 import BuildOutput, BuildResult
 from orchestrator.cli.builds.inputs import ImageBuild, prepared
 from orchestrator.cli.builds.progress import Progress
 from orchestrator.cli.formatting import output
-from orchestrator.cli.formatting.words import size
 from orchestrator.client.builds.solving import NodeTooOld, Transferred, solve
+from orchestrator.wording.words import size
 
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import ImagesStub

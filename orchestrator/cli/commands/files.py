@@ -29,10 +29,10 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.generic import ChangeFlags, Command, NewFlags, ObjectCommands, change_labels
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import change_service, list_services
-from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.text_files import read_content
+from orchestrator.client.objects import change_service, list_services
 
 
 @dataclass
@@ -166,6 +166,7 @@ class FileCommands(ObjectCommands):
 
         def roll_one(name: str) -> None:
             changed = change_service(managers, behind[name].id, take_newest, no_resolve_image=True)
+            show_warnings(changed.response.warnings)
             if self._replaces_tasks(behind[name]):
                 finish(managers, name, changed, options, dry_run=False)
             else:

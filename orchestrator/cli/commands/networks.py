@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import bridges, completion
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.pretty import network_lines
@@ -38,9 +38,10 @@ from orchestrator.cli.invocation import (
     session,
 )
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import list_networks
 from orchestrator.cli.progress.flags import show_warnings
+from orchestrator.client.objects import list_networks
 from orchestrator.client.session import Session
+from orchestrator.wording import words
 
 T = TypeVar("T")
 Network = Annotated[

@@ -19,7 +19,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.pretty import node_lines
-from orchestrator.cli.formatting.rows import manager_statuses, name_of, node_row
+from orchestrator.cli.formatting.rows import node_row
 from orchestrator.cli.invocation import (
     FilterFlag,
     Managers,
@@ -28,15 +28,16 @@ from orchestrator.cli.invocation import (
     filters,
     for_each,
     inspect_each,
-    listed,
     one_of,
     reading,
     session,
 )
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import AVAILABILITIES, SELF, change_node, get_node, resolve_self, self_id
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
+from orchestrator.client.calls import listed
+from orchestrator.client.objects import AVAILABILITIES, SELF, change_node, get_node, resolve_self, self_id
+from orchestrator.wording.objects import manager_statuses, name_of
 
 COLUMNS = ("ID", "HOSTNAME", "STATUS", "AVAILABILITY", "MANAGER STATUS", "ENGINE VERSION", "ADDRESS")
 DEMOTION_TIMEOUT = 30.0  # seconds to wait until a demoted manager is a worker

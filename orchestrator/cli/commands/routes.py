@@ -8,12 +8,14 @@ import typer
 from swarm.specs.routes import show_route
 from swarm.v1.control_pb2 import RouteSummary
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import FilterFlag, filters, listed, reading
+from orchestrator.cli.invocation import FilterFlag, filters, reading
 from orchestrator.cli.lazy import takes
+from orchestrator.client.calls import listed
+from orchestrator.wording import words
 
 COLUMNS = ("NAME", "SERVICE", "TARGET", "CERTIFICATE", "STATE", "EXPIRES")
 _STYLES = {"valid": "green", "pending": "yellow", "expiring": "yellow"}

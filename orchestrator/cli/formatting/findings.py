@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from swarm.v1 import overview_pb2 as overview
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.formatting.words import about, wrapped
+from orchestrator.wording.words import about, wrapped
 
 EXIT_PROBLEMS = 1
 

@@ -18,7 +18,7 @@ from typing import Any
 from google.protobuf.message import Message
 from swarm.clock import rfc3339
 
-from orchestrator.cli.formatting import words
+from orchestrator.wording import words
 
 
 class UserKeys(dict[str, Any]):

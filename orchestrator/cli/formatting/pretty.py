@@ -12,8 +12,8 @@ from swarm.specs.setting import Section
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.encryption import connection_fields
+from orchestrator.wording import words
+from orchestrator.wording.encryption import connection_fields
 
 _WIDTH = 20
 

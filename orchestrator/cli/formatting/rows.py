@@ -1,28 +1,18 @@
-"""Nodes, services and events as table rows and lines. Commands, `swarmctl watch` and the dashboard share them."""
+"""Nodes and services as table rows. Commands and `swarmctl watch` share them."""
 
 from __future__ import annotations
-
-from datetime import datetime
 
 from swarm.specs import ports
 from swarm.specs.modes import is_job, mode_name
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.tables import Cell
+from orchestrator.wording import words
+from orchestrator.wording.objects import name_of
 
 _STATUS_STYLES = {types.NODE_STATE_READY: "green", types.NODE_STATE_DOWN: "red"}
 _PAUSED = {types.UPDATE_STATE_PAUSED: "update", types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback"}
-
-
-def manager_statuses(response: control.ListNodesResponse) -> dict[str, str]:
-    """By node id: Leader, Reachable or Unreachable."""
-    found = {member.node_id: "Reachable" if member.reachable else "Unreachable" for member in response.members}
-    found.update({member.node_id: "Leader" for member in response.members if member.leader})
-    if response.leader_id:
-        found[response.leader_id] = "Leader"
-    return found
 
 
 def node_row(node: types.Node, manager_status: str, here: str) -> list[str | Cell]:
@@ -39,10 +29,6 @@ def node_row(node: types.Node, manager_status: str, here: str) -> list[str | Cel
         node.description.engine_version,
         Cell("behind NAT", value=node.description.address) if node.behind_nat else node.description.address,
     ]
-
-
-def name_of(node: types.Node) -> str:
-    return node.spec.name or node.description.hostname
 
 
 def service_row(summary: control.ServiceSummary, whole: bool) -> list[str | Cell]:
@@ -99,47 +85,3 @@ def _ports(service: types.Service) -> list[types.PortConfig]:
     """With the numbers that the swarm chose, once it has; ports in host mode are shown with the tasks."""
     found = service.published_ports or service.spec.ports
     return [port for port in found if port.mode != types.PUBLISH_MODE_HOST]
-
-
-def short_line(event: types.Event) -> str:
-    """The short form: `12-17 12:00:00  service web update (replicas 1 → 3)`."""
-    attributes = dict(event.attributes)
-    name = attributes.pop("name", event.id)
-    local = datetime.fromtimestamp(event.at.seconds)
-    if event.type == "task":
-        attributes.pop("service", None)
-        name = f"{name} on {attributes.pop('node')}" if attributes.get("node") else name
-    details = [attributes.pop(name) for name in ("error", "reason") if name in attributes]
-    if details:
-        attributes.pop("exitCode", None)  # the error mentions it
-    for key, value in sorted(attributes.items()):
-        what, _, age = key.rpartition(".")
-        if age == "new":
-            old = attributes.get(f"{what}.old")
-            details.append(f"{what} {old} → {value}" if old else f"{what} {value}")
-        elif age != "old" or f"{what}.new" not in attributes:
-            details.append(f"{key} {value}")
-    return f"{local:%m-%d %H:%M:%S}  {event.type} {name}: {event.action}" + (
-        f" ({', '.join(details)})" if details else ""
-    )
-
-
-def task_label(task: types.Task) -> str:
-    return f"{task.service_name}.{task.slot or task.node_id[:12]}"
-
-
-def problem_of(task: types.Task) -> str:
-    """Why a task failed, or why it gets no address or no node; empty if it has no problem."""
-    status = task.status
-    if status.error:
-        output_line = status.container.last_output
-        if output_line and output_line not in status.error:
-            return f"{status.error} (last output: {words.shorten(output_line, 120)})"
-        return status.error
-    if status.state == types.TASK_STATE_NEW:
-        return status.message  # the allocator sets a message only if something is missing
-    if status.state == types.TASK_STATE_PENDING and status.message.startswith("no suitable node"):
-        return status.message
-    if status.state == types.TASK_STATE_RUNNING:  # settings that its host could not apply
-        return status.message.removeprefix("running").removeprefix("; ")
-    return ""

@@ -17,7 +17,7 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from orchestrator.cli.formatting.words import wrapped
+from orchestrator.wording.words import wrapped
 
 GAP = 3  # spaces between the columns of a table
 EXPLANATIONS = ("ERROR", "WHY NOT")  # a table has at most one of these columns

@@ -6,7 +6,7 @@ from swarm import traffic
 from swarm.v1.control_pb2 import Comparison
 from swarm.v1.traffic_pb2 import Responses
 
-from orchestrator.cli.formatting import words
+from orchestrator.wording import words
 
 WIDTH = 80  # columns
 _ROW = "{:<12}{:>15}{:>17}{:>8}{:>8}  "

@@ -9,10 +9,11 @@ from typing import Any
 from swarm import traffic
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import output, words
-from orchestrator.cli.formatting.rows import task_label
+from orchestrator.cli.formatting import output
 from orchestrator.cli.progress.comparison import comparison_lines
 from orchestrator.cli.progress.tracker import Tracker
+from orchestrator.wording import words
+from orchestrator.wording.objects import task_label
 
 COMPARE_INTERVAL = 10.0  # seconds between two tables of responses in a pipe
 

@@ -11,8 +11,6 @@ from swarm.clock import seconds_of
 
 from orchestrator.cli.formatting import output
 
-# Seconds for a call in which the manager may ask a registry for the image's digest.
-RESOLVE_TIMEOUT = 30.0
 CHECK_TIMEOUT = 30.0  # seconds for the managers to ask a registry whether it accepts credentials
 Text = str | None
 

@@ -15,8 +15,9 @@ from swarm.log_lines import lines_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import output, words
-from orchestrator.cli.invocation import task_pages
+from orchestrator.cli.formatting import output
+from orchestrator.client.calls import task_pages
+from orchestrator.wording import words
 
 if TYPE_CHECKING:
     from orchestrator.cli.invocation import Managers

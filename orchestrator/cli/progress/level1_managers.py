@@ -13,7 +13,7 @@ from swarm.clock import seconds_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting.rows import problem_of, task_label
+from orchestrator.wording.objects import problem_of, task_label
 
 _IN_PROGRESS = (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
 _FAILURES = {

@@ -10,8 +10,8 @@ from swarm.specs.modes import is_job
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.rows import problem_of, task_label
+from orchestrator.wording import words
+from orchestrator.wording.objects import problem_of, task_label
 
 
 @dataclass

@@ -20,14 +20,15 @@ from swarm.specs.modes import is_job
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import output, words
-from orchestrator.cli.invocation import task_pages
+from orchestrator.cli.formatting import output
 from orchestrator.cli.progress import last_lines
 from orchestrator.cli.progress.display import display
 from orchestrator.cli.progress.level1_managers import with_outcome
 from orchestrator.cli.progress.tracker import Tracker
 from orchestrator.client.caller import Caller
+from orchestrator.client.calls import task_pages
 from orchestrator.client.failover import Outage
+from orchestrator.wording import words
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

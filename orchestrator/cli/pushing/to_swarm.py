@@ -17,12 +17,12 @@ from swarm.v1.types_pb2 import Platform
 from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
 from orchestrator.cli.image_hosts import hosts_running, image_hosts, platforms_of, ready_host, tag_on_nodes
-from orchestrator.cli.invocation import listed
 from orchestrator.cli.publishing import publish_sources
 from orchestrator.cli.pushing import docker
 from orchestrator.cli.pushing.archive import Archive, SavedImage, open_archive
 from orchestrator.cli.pushing.choosing import chosen_platforms, named, variant_for
 from orchestrator.cli.pushing.upload import upload
+from orchestrator.client.calls import listed
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session

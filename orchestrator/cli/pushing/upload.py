@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING
 from swarm.rpc.frames import compressed
 from swarm.v1.image_uploads_pb2 import FindLayersRequest, UploadRequest
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.images import TRANSFER_TIMEOUT
 from orchestrator.cli.pushing.archive import Archive, SavedImage
+from orchestrator.wording import words
 
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import ImagesStub

@@ -28,8 +28,8 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1.system_pb2_grpc import NodeSystemStub
 from swarm.version import VERSION
 
-from orchestrator.cli.invocation import listed, task_pages
 from orchestrator.cli.report.fields import Censor
+from orchestrator.client.calls import listed, task_pages
 from orchestrator.client.session import Session
 
 T = TypeVar("T")

@@ -14,9 +14,9 @@ from textual.binding import Binding, BindingType
 from textual.widgets import DataTable, Footer, Input, Static
 
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.formatting.words import plural, shorten, visible
 from orchestrator.cli.watching.logs import LogScreen
 from orchestrator.cli.watching.source import COLUMNS, MAX_ROWS, Query, Row, ViewData, summary
+from orchestrator.wording.words import plural, shorten, visible
 
 VIEWS = tuple(COLUMNS)
 MAX_CELL, MAX_LAST_CELL = 30, 200  # characters; the line below the table shows a problem in full

@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
 
-from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.rows import manager_statuses, name_of, node_row, service_row
+from orchestrator.cli.formatting.rows import node_row, service_row
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.task_table import in_order, task_row
 from orchestrator.client.session import Session
+from orchestrator.wording import words
+from orchestrator.wording.objects import manager_statuses, name_of
 
 MAX_ROWS = 1000  # one page of the managers' lists
 TIMEOUT = 5.0  # seconds for a response

@@ -15,7 +15,7 @@ from swarm.specs.setting import Given
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import (
     DETACH_KEYS,
     Container,
@@ -29,6 +29,7 @@ from orchestrator.cli.invocation import (
 from orchestrator.cli.lazy import takes
 from orchestrator.docker.containers import is_up
 from orchestrator.docker.run_settings import changed_limits, limit_flags
+from orchestrator.wording import words
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -15,7 +15,7 @@ from swarm.errors import InvalidArgument, NotFound, SwarmError
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import (
@@ -28,10 +28,11 @@ from orchestrator.cli.invocation import (
     inspect_each,
     session,
 )
-from orchestrator.cli.invocation import listed as listed_objects
 from orchestrator.cli.lazy import takes
+from orchestrator.client.calls import listed as listed_objects
 from orchestrator.client.session import Session
 from orchestrator.docker.containers import FILTERS, chosen, inspected, listed
+from orchestrator.wording import words
 
 COLUMNS = ("CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES")
 MAX_CONCURRENT_NODES = 16

@@ -14,13 +14,15 @@ from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.cli import completion
 from orchestrator.cli.container_host import ContainerHost, check_running, container_named
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.templates import Record
-from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, ContainerOrTask, OnNode, session
+from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
 from orchestrator.cli.lazy import takes
+from orchestrator.client.calls import ALL_NODES_TIMEOUT
 from orchestrator.client.target import THIS_HOST
 from orchestrator.docker.containers import is_up
+from orchestrator.wording import words
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session

@@ -21,7 +21,7 @@ from swarm.v1 import node_pb2 as node
 from orchestrator.cli import completion
 from orchestrator.cli.commands.image.published import list_published, unpublish
 from orchestrator.cli.container_host import ContainerHost
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
@@ -29,6 +29,7 @@ from orchestrator.cli.images import TRANSFER_TIMEOUT, Push, chunks, registry_aut
 from orchestrator.cli.invocation import JsonFormat, NoConfirmation, for_each, inspect_each, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.publishing import lost_by_pruning, publish_new, reachable_cluster
+from orchestrator.wording import words
 
 PRUNE_TIMEOUT = 600.0
 NO_NAME = "<none>"

@@ -17,23 +17,16 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.cli import completion
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.generic import ObjectCommands
-from orchestrator.cli.invocation import (
-    FilterFlag,
-    Managers,
-    filters,
-    for_each,
-    listed,
-    reading,
-    retry_conflicts,
-    session,
-)
+from orchestrator.cli.invocation import FilterFlag, Managers, filters, for_each, reading, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress.flags import CHECK_TIMEOUT
+from orchestrator.client.calls import listed, retry_conflicts
+from orchestrator.wording import words
 
 LOGINS = ObjectCommands("login")
 

@@ -10,13 +10,14 @@ from swarm.feature_levels import FINISH_UPGRADE, OWN_IMAGES
 from swarm.specs.references import is_bare_id, swarm_name
 from swarm.v1 import image_catalog_pb2 as catalog
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import listed
 from orchestrator.cli.publishing import CALL_TIMEOUT, cluster_of, takes_images
+from orchestrator.client.calls import listed
 from orchestrator.client.session import Session
+from orchestrator.wording import words
 
 COLUMNS = ("NAME", "IMAGE ID", "PLATFORMS", "SIZE", "HOLDERS", "SERVICES")
 

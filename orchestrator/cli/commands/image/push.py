@@ -19,9 +19,10 @@ from orchestrator.cli.commands.image.images import Credentials, Quiet, opened, p
 from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images import TRANSFER_TIMEOUT, registry_auth, show
-from orchestrator.cli.invocation import for_each, listed, one_of, session
+from orchestrator.cli.invocation import for_each, one_of, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.publishing import can_publish
+from orchestrator.client.calls import listed
 from orchestrator.client.session import Session
 
 if TYPE_CHECKING:

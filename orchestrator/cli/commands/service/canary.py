@@ -13,9 +13,9 @@ from orchestrator.cli.finish import DRY_RUN, finish
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Service, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import Changed, get_service
 from orchestrator.cli.progress.comparison import comparison_lines
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.client.objects import promote_canary
 
 
 @dataclass
@@ -28,9 +28,7 @@ def promote(context: typer.Context, service: Service, *, options: PromoteFlags) 
     """Update all tasks of a service to the revision of its canary, as its --update-… settings say."""
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers = session(context).control()
-    read = get_service(managers, service)
-    request = control.UpdateServiceRequest(reference=read.id, promote=True, dry_run=options.dry_run)
-    changed = Changed(read, managers.call(lambda stub: stub.UpdateService, request))
+    changed = promote_canary(managers, service, dry_run=options.dry_run)
     finish(managers, service, changed, options, dry_run=options.dry_run)
 
 

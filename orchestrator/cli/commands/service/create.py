@@ -16,10 +16,10 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import list_services
-from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, ChangeFlags, show_warnings, wait_seconds
+from orchestrator.cli.progress.flags import ChangeFlags, show_warnings, wait_seconds
 from orchestrator.cli.setting_context import user_context
 from orchestrator.cli.user_credentials import service_login
+from orchestrator.client.objects import RESOLVE_TIMEOUT, list_services
 
 
 @takes(ChangeFlags, flags(new=True))

@@ -8,7 +8,7 @@ import typer
 from swarm.errors import NotFound
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.rows import service_row
@@ -20,14 +20,15 @@ from orchestrator.cli.invocation import (
     filters,
     for_each,
     inspect_each,
-    listed,
     reading,
     session,
 )
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import get_service, network_names, wait_until_gone
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.task_table import MAX_ERROR, TaskListOptions, print_tasks
+from orchestrator.client.calls import listed
+from orchestrator.client.objects import get_service, network_names, wait_until_gone
+from orchestrator.wording import words
 
 COLUMNS = ("ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS")
 

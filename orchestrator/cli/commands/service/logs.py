@@ -22,8 +22,8 @@ from orchestrator.cli.container_host import container_named
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import resumed_logs
 from orchestrator.cli.times import moment
+from orchestrator.client.objects import resumed_logs
 
 _COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours; each task gets the next one
 

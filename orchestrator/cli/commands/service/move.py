@@ -18,14 +18,15 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.generic import ObjectCommands
 from orchestrator.cli.invocation import Managers, Node, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import change_node, get_node, get_service
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.volumes import all_volumes, summary_of
+from orchestrator.client.objects import change_node, get_node, get_service
+from orchestrator.wording import words
 
 POLL_INTERVAL = 0.5  # seconds
 MIN_RATE = 64 << 10  # bytes per second

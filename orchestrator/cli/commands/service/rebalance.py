@@ -15,9 +15,9 @@ from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import get_service
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.client.objects import get_service
 
 STALL_TIMEOUT = 60  # seconds to wait if no further task can move yet
 

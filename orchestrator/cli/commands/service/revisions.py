@@ -9,14 +9,16 @@ from swarm.errors import NotFound
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
-from orchestrator.cli.formatting.spec_diff import differences, print_differences
+from orchestrator.cli.formatting.spec_diff import print_differences
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Service, reading, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import network_names
+from orchestrator.client.objects import network_names
+from orchestrator.wording import words
+from orchestrator.wording.spec_diff import differences
 
 COLUMNS = ("REVISION", "CREATED", "OUTCOME", "STATE", "IMAGE", "DIGEST", "CHANGES")
 OUTCOMES = {True: "served", False: "not served", None: ""}

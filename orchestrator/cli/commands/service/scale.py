@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.errors import InvalidArgument
 from swarm.specs.modes import set_mode, set_replicas
 from swarm.specs.quantities import count
 from swarm.v1 import control_pb2 as control
@@ -17,9 +17,9 @@ from orchestrator.cli.finish import DRY_RUN, finish
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, Service, Services, for_each, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import change_service, get_service, roll_back
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
+from orchestrator.client.objects import restart_service, roll_back
 
 
 @takes(WaitFlags)
@@ -67,6 +67,7 @@ def rollback(context: typer.Context, service: Service, *, options: RollbackFlags
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers = session(context).control()
     changed = roll_back(managers, service, revision=options.to or 0, dry_run=options.dry_run)
+    show_warnings(changed.response.warnings)
     finish(managers, service, changed, options, dry_run=options.dry_run)
 
 
@@ -92,20 +93,10 @@ def restart(context: typer.Context, services: Services, *, options: WaitFlags) -
     managers = session(context).control()
     changed: dict[str, types.Service] = {}
 
-    def forced(spec: types.ServiceSpec) -> types.ServiceSpec:
-        spec.task.force_update += 1
-        return spec
-
     def restart_one(name: str) -> None:
-        service = get_service(managers, name)
-        if service.HasField("canary"):
-            raise FailedPrecondition(f'service "{name}" has a canary; promote it or roll it back first')
-        if volume := service.restore_stop.volume:
-            raise FailedPrecondition(f'service "{name}" waits for the restore of volume "{volume}"; finish that first')
-        changed[name] = change_service(managers, service.id, forced, no_resolve_image=True).response.service
-        if changed[name].stopped:
-            request = control.SetServiceStoppedRequest(reference=service.id)
-            changed[name] = managers.call(lambda stub: stub.SetServiceStopped, request).service
+        response = restart_service(managers, name).response
+        changed[name] = response.service
+        show_warnings(response.warnings)
         output.line(name)
 
     _change_each(managers, services, restart_one, changed, options)

@@ -18,9 +18,9 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.cli.finish import DRY_RUN, finish
 from orchestrator.cli.invocation import Service, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import change_service, get_service, roll_back, spec_to_change
-from orchestrator.cli.progress.flags import ChangeFlags, wait_seconds
+from orchestrator.cli.progress.flags import ChangeFlags, show_warnings, wait_seconds
 from orchestrator.cli.user_credentials import service_login
+from orchestrator.client.objects import change_service, get_service, roll_back, spec_to_change
 
 
 def _percent(text: str) -> int:
@@ -93,4 +93,5 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
             canary_tasks=options.canary or 0,
             canary_percent=options.canary_share,
         )
+    show_warnings(changed.response.warnings)
     finish(managers, service, changed, options, dry_run=options.dry_run, canary=bool(options.canary))

@@ -20,11 +20,12 @@ from orchestrator.cli.commands.stack.submitting import submit, takes_release
 from orchestrator.cli.commands.stack.target import RemoteTarget
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.routes import note_routes
-from orchestrator.cli.invocation import for_each, retry_conflicts, session
+from orchestrator.cli.invocation import for_each, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.user_credentials import service_login
+from orchestrator.client.calls import retry_conflicts
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import plan

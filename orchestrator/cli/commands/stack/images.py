@@ -21,8 +21,8 @@ from orchestrator.cli.builds.running import build_image
 from orchestrator.cli.commands.stack.building import image_build
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
-from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
 from orchestrator.cli.publishing import cluster_of, publish, takes_images
+from orchestrator.client.objects import RESOLVE_TIMEOUT
 from orchestrator.client.session import Session
 from orchestrator.stacks.execution import NOTHING_DEPLOYED
 from orchestrator.stacks.model import Present, Stack

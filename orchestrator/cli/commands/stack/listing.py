@@ -27,8 +27,8 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.invocation import FilterFlag, Managers, filters, reading
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import list_services
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
+from orchestrator.client.objects import list_services
 from orchestrator.stacks.compose.nodes import plain
 
 

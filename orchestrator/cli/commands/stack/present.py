@@ -12,7 +12,8 @@ from swarm.packing import unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import Cluster
 
-from orchestrator.cli.invocation import PAGE_SIZE, Managers, listed
+from orchestrator.cli.invocation import Managers
+from orchestrator.client.calls import PAGE_SIZE, listed
 from orchestrator.stacks.messages import check_request
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import Plan

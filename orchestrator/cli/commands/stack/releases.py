@@ -18,7 +18,7 @@ from orchestrator.cli.commands.stack.files import StackName
 from orchestrator.cli.commands.stack.following import DATA_STAYS, Follower
 from orchestrator.cli.commands.stack.present import feature_level
 from orchestrator.cli.commands.stack.submitting import SUBMIT_TIMEOUT
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
@@ -26,6 +26,7 @@ from orchestrator.cli.invocation import Managers, reading, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.stacks.states import has_failed, has_served
+from orchestrator.wording import words
 
 COLUMNS = ("RELEASE", "CREATED", "OUTCOME", "COMMIT", "IMAGES", "CHANGES")
 MAX_NAMED = 10  # objects with drift

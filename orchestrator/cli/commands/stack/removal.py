@@ -13,7 +13,7 @@ from orchestrator.cli.commands.stack.present import feature_level, of_stack, rea
 from orchestrator.cli.commands.stack.target import RemoteTarget
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, for_each, session
-from orchestrator.cli.objects import list_services, wait_until_gone
+from orchestrator.client.objects import list_services, wait_until_gone
 from orchestrator.stacks.execution import execute, remove_objects, service_removals
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import Remove, removals

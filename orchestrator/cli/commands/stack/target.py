@@ -14,8 +14,8 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.invocation import Managers
-from orchestrator.cli.objects import change_service
-from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, show_warnings
+from orchestrator.cli.progress.flags import show_warnings
+from orchestrator.client.objects import RESOLVE_TIMEOUT, change_service
 from orchestrator.stacks.plan import Create, Remove, Update, merged
 
 RETRY_DELAY = 0.25  # seconds between attempts to remove a network
@@ -55,7 +55,7 @@ class RemoteTarget:
 
     def edit_service(self, name: str, edit: Callable[[types.ServiceSpec], types.ServiceSpec]) -> None:
         with suppress(NotFound):
-            change_service(self.managers, name, edit, no_resolve_image=True)
+            show_warnings(change_service(self.managers, name, edit, no_resolve_image=True).response.warnings)
 
     def remove(self, step: Remove) -> None:
         request = control.RemoveRequest(reference=step.stored.id)
@@ -88,6 +88,7 @@ class RemoteTarget:
             return merged(step.spec, stored, keep_digest=self.resolving[step.spec.name] != "always")
 
         before, response = change_service(self.managers, step.stored.id, change, **self._options(step))
+        show_warnings(response.warnings)
         is_changed = response.service.meta.version != before.meta.version
         if not is_changed and response.service.update_status.state == types.UPDATE_STATE_PAUSED:
             # The tasks do not run what the files say. Without this, waiting would take the pause for that of an earlier change.

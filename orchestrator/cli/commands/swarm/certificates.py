@@ -18,11 +18,12 @@ from swarm.names import CLUSTER_PORT
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
+from orchestrator.wording import words
 
 ROLES = ("admin", "viewer", "server")
 COLUMNS = ("SERIAL", "NAME", "ROLE", "ISSUED", "EXPIRES", "STATUS")

@@ -13,10 +13,11 @@ from swarm.names import VXLAN_PORT, WIREGUARD_PORTS, some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.findings import text_width
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.swarm_settings import edit_cluster
+from orchestrator.wording import words
 
 POLL_INTERVAL = 0.5  # seconds
 PROGRESS_DELAY = 2.0  # seconds without progress before the awaited nodes are named

@@ -19,7 +19,6 @@ from orchestrator.cli.commands.swarm.init_flags import Availability, InitFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import one_of, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import AVAILABILITIES
 from orchestrator.cli.swarm_settings import (
     Advertise,
     ClusterFlags,
@@ -29,6 +28,7 @@ from orchestrator.cli.swarm_settings import (
     change_cluster,
     show_unlock_key,
 )
+from orchestrator.client.objects import AVAILABILITIES
 from orchestrator.client.reminders import Reminders
 from orchestrator.client.session import Session
 

@@ -23,11 +23,12 @@ from orchestrator.cli.commands.contexts import warn_of_overrides
 from orchestrator.cli.commands.swarm.encryption import announce_ports
 from orchestrator.cli.commands.swarm.init_flags import Availability, DryRun, InitFlags, PackageFiles
 from orchestrator.cli.commands.system.doctor import doctor
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.host_progress import HostProgress
-from orchestrator.cli.invocation import Managers, listed, session
+from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.swarm_settings import ClusterFlags, DataPath, change_cluster, show_unlock_key
 from orchestrator.client import contexts
+from orchestrator.client.calls import listed
 from orchestrator.client.contexts import Context
 from orchestrator.client.target import Target
 from orchestrator.servers import hosts
@@ -40,6 +41,7 @@ from orchestrator.servers.setup.plan import Plan, first_manager, plan
 from orchestrator.servers.setup.probes import peers_of, probe
 from orchestrator.servers.setup.wishes import MANAGER, Wish, parse_wish
 from orchestrator.validation.clusters import check_cluster_spec
+from orchestrator.wording import words
 
 REFUSED = "these hosts cannot take part, so no host was changed:"
 UNFINISHED = "the setup is not complete; run the same command again to continue:"

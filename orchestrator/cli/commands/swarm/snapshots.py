@@ -20,11 +20,12 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1.types_pb2 import ClusterSpec
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.swarm_settings import Advertise, DataPath, Listen, ask_for_key, edit_cluster
 from orchestrator.client.session import Session
 from orchestrator.servers.upgrade.snapshots import ENCRYPTED, decryption
+from orchestrator.wording import words
 
 TRANSFER_TIMEOUT = 600.0  # seconds
 IMAGES_TIMEOUT = 24 * 3600.0

@@ -27,13 +27,13 @@ from swarm.v1.overview_pb2 import GetStatusRequest
 from swarm.version import VERSION
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.formatting.rows import name_of
 from orchestrator.cli.host_progress import HostProgress
-from orchestrator.cli.invocation import listed, new_session, session
+from orchestrator.cli.invocation import new_session, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.publishing import cluster_of
 from orchestrator.cli.swarm_settings import edit_cluster
 from orchestrator.client import contexts
+from orchestrator.client.calls import listed
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.servers.hosts import install
@@ -41,6 +41,7 @@ from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, each, fail
 from orchestrator.servers.upgrade import host, plan, settings, snapshots
 from orchestrator.servers.upgrade.rollout import POLL_INTERVAL, Reached, Rollout, reach
+from orchestrator.wording.objects import name_of
 
 MAX_PARALLELISM = 100  # each host costs this machine two processes
 

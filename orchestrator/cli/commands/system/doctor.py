@@ -10,12 +10,13 @@ import typer
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, text_width
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
 from orchestrator.cli.invocation import NodesOrAll, session
 from orchestrator.cli.lazy import OPTIONAL_FILE
+from orchestrator.wording import words
 
 TIMEOUT = 90.0  # seconds
 COLUMNS = ("NODE", "CHECK", "PROBLEM", "ADVICE")

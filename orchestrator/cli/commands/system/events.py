@@ -14,10 +14,10 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import UserKeys
-from orchestrator.cli.formatting.rows import short_line
 from orchestrator.cli.invocation import filters, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.times import moment
+from orchestrator.wording.objects import short_line
 
 
 @dataclass

@@ -11,12 +11,14 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
-from orchestrator.cli.formatting import output, words
-from orchestrator.cli.formatting.encryption import coverage
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.rows import name_of
-from orchestrator.cli.invocation import listed, session
+from orchestrator.cli.invocation import session
+from orchestrator.client.calls import listed
 from orchestrator.client.session import Session
+from orchestrator.wording import words
+from orchestrator.wording.encryption import coverage
+from orchestrator.wording.objects import name_of
 
 Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json|TEMPLATE", help="Output format")]
 

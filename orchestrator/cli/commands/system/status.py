@@ -12,14 +12,14 @@ from swarm.errors import Unavailable
 from swarm.v1 import overview_pb2 as overview
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.formatting.encryption import coverage
 from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, text_width
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.formatting.words import plural
 from orchestrator.cli.invocation import Service, session
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
+from orchestrator.wording.encryption import coverage
+from orchestrator.wording.words import plural
 
 LEADER_TIMEOUT = 1.0  # seconds to find a leader after a manager said that there is none
 Format = Annotated[str, typer.Option("--format", "-f", metavar="text|json|TEMPLATE", help="Output format")]

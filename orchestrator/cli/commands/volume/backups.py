@@ -23,15 +23,16 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.commands.volume.copies import confirm_off, promoted
 from orchestrator.cli.commands.volume.stopping import VolumeUsers, to_restart
 from orchestrator.cli.commands.volume.volumes import Name, Node
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.generic import ObjectCommands
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import get_node, get_service
 from orchestrator.cli.times import moment
 from orchestrator.cli.volumes import summary_of
+from orchestrator.client.objects import get_node, get_service
+from orchestrator.wording import words
 
 TRANSFER_TIMEOUT = 7 * 86400.0  # seconds
 LIST_TIMEOUT = 150.0

@@ -26,7 +26,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.generic import ChangeFlags, ObjectCommands, change_labels
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import get_node
+from orchestrator.client.objects import get_node
 
 NONE = "none"  # as a value of --failover
 POLL_INTERVAL = 0.5  # seconds

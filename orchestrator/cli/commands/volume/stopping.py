@@ -13,8 +13,8 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
-from orchestrator.cli.objects import get_service
 from orchestrator.cli.progress import wait
+from orchestrator.client.objects import get_service
 
 LEASE = 15  # seconds
 RENEWAL_PERIOD = 4.0

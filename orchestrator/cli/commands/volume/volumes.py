@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import completion
 from orchestrator.cli.backup_flags import BackupFlags
 from orchestrator.cli.commands.volume.copies import CopyFlags, set_copies
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
@@ -32,6 +32,7 @@ from orchestrator.cli.invocation import (
 )
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.volumes import all_volumes, remove_copy, remove_everywhere, unused, unused_copies
+from orchestrator.wording import words
 
 COLUMNS = ("DRIVER", "VOLUME NAME", "NODES", "USED BY")
 

@@ -6,7 +6,7 @@ import pytest
 from swarm.errors import Unavailable
 from swarm.v1.control_pb2 import ListTasksResponse
 
-from orchestrator.cli.invocation import pages, read_ahead
+from orchestrator.client.calls import pages, read_ahead
 
 
 def test_pages_that_are_fetched_ahead_come_in_order() -> None:

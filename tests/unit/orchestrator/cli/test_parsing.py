@@ -10,8 +10,9 @@ from swarm.specs import fields, ports, quantities
 from swarm.specs.services import preference
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.tables import Cell
+from orchestrator.wording import words
 
 TCP, UDP = types.PORT_PROTOCOL_TCP, types.PORT_PROTOCOL_UDP
 INGRESS, HOST = types.PUBLISH_MODE_INGRESS, types.PUBLISH_MODE_HOST

@@ -10,8 +10,8 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
-from orchestrator.cli.formatting.rows import short_line
 from orchestrator.store import Create, Update, copy_of
+from orchestrator.wording.objects import short_line
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 

@@ -1,4 +1,4 @@
-"""Reads and changes nodes and services, and streams their logs. Several commands and the dashboard share these calls."""
+"""Reads and changes nodes and services, and streams their logs. Several commands and the console share these calls."""
 
 from __future__ import annotations
 
@@ -7,19 +7,20 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from swarm.errors import NotFound
+from swarm.errors import FailedPrecondition, NotFound
 from swarm.log_lines import Line, lines_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.invocation import Managers, listed, retry_conflicts
-from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, show_warnings
+from orchestrator.client.calls import listed, retry_conflicts
 
 if TYPE_CHECKING:
     from swarm.v1 import node_pb2
+    from swarm.v1.control_pb2_grpc import ControlStub
 
     from orchestrator.client.caller import Caller
 
+RESOLVE_TIMEOUT = 30.0  # seconds for a call in which a manager may ask a registry
 SELF = "self"
 AVAILABILITIES = {
     "active": types.AVAILABILITY_ACTIVE,
@@ -28,38 +29,38 @@ AVAILABILITIES = {
 }
 
 
-def get_node(managers: Managers, reference: str) -> types.Node:
+def get_node(managers: Caller[ControlStub], reference: str) -> types.Node:
     return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
 
 
-def get_service(managers: Managers, reference: str) -> types.Service:
+def get_service(managers: Caller[ControlStub], reference: str) -> types.Service:
     return managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference)).summary.service
 
 
-def list_services(managers: Managers, wanted: Iterable[control.Filter] = ()) -> list[types.Service]:
+def list_services(managers: Caller[ControlStub], wanted: Iterable[control.Filter] = ()) -> list[types.Service]:
     pages = listed(managers, lambda stub: stub.ListServices, wanted)
     return [summary.service for page in pages for summary in page.services]
 
 
-def list_networks(managers: Managers, wanted: Iterable[control.Filter] = ()) -> list[types.Network]:
+def list_networks(managers: Caller[ControlStub], wanted: Iterable[control.Filter] = ()) -> list[types.Network]:
     return [network for page in listed(managers, lambda stub: stub.ListNetworks, wanted) for network in page.networks]
 
 
-def network_names(managers: Managers) -> dict[str, str]:
+def network_names(managers: Caller[ControlStub]) -> dict[str, str]:
     """The networks' names by their ids."""
     return {network.id: network.spec.name for network in list_networks(managers)}
 
 
-def self_id(managers: Managers) -> str:
+def self_id(managers: Caller[ControlStub]) -> str:
     """The node that serves our requests."""
     return managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest()).node_id
 
 
-def resolve_self(managers: Managers, reference: str) -> str:
+def resolve_self(managers: Caller[ControlStub], reference: str) -> str:
     return self_id(managers) if reference == SELF else reference
 
 
-def change_node(managers: Managers, reference: str, change: Callable[[types.NodeSpec], None]) -> types.Node:
+def change_node(managers: Caller[ControlStub], reference: str, change: Callable[[types.NodeSpec], None]) -> types.Node:
     """Reads a node, changes its spec and writes it with the version read."""
     reference = resolve_self(managers, reference)
 
@@ -80,7 +81,7 @@ class Changed(NamedTuple):
 
 
 def change_service(
-    managers: Managers,
+    managers: Caller[ControlStub],
     reference: str,
     change: Callable[[types.ServiceSpec], types.ServiceSpec],
     *,
@@ -109,12 +110,10 @@ def change_service(
         )
         return Changed(read, managers.call(lambda stub: stub.UpdateService, request, timeout=RESOLVE_TIMEOUT))
 
-    changed = retry_conflicts(attempt)
-    show_warnings(changed.response.warnings)
-    return changed
+    return retry_conflicts(attempt)
 
 
-def spec_to_change(managers: Managers, service: types.Service, *, canary: bool) -> types.ServiceSpec:
+def spec_to_change(managers: Caller[ControlStub], service: types.Service, *, canary: bool) -> types.ServiceSpec:
     """The service's spec. With `canary` it has the task spec of the service's canary, if there is one."""
     spec = deepcopy(service.spec)
     if canary and service.HasField("canary"):
@@ -125,16 +124,40 @@ def spec_to_change(managers: Managers, service: types.Service, *, canary: bool) 
     return spec
 
 
-def roll_back(managers: Managers, reference: str, *, revision: int = 0, dry_run: bool = False) -> Changed:
+def roll_back(managers: Caller[ControlStub], reference: str, *, revision: int = 0, dry_run: bool = False) -> Changed:
     """Returns a service to its previous revision, or to the given one."""
     read = get_service(managers, reference) if dry_run else types.Service()
     request = control.UpdateServiceRequest(reference=reference, rollback=True, revision=revision, dry_run=dry_run)
-    response = managers.call(lambda stub: stub.UpdateService, request)
-    show_warnings(response.warnings)
-    return Changed(read, response)
+    return Changed(read, managers.call(lambda stub: stub.UpdateService, request))
 
 
-def wait_until_gone(managers: Managers, service_id: str) -> None:
+def promote_canary(managers: Caller[ControlStub], reference: str, *, dry_run: bool = False) -> Changed:
+    """Updates all tasks to the revision of the canary."""
+    read = get_service(managers, reference)
+    request = control.UpdateServiceRequest(reference=read.id, promote=True, dry_run=dry_run)
+    return Changed(read, managers.call(lambda stub: stub.UpdateService, request))
+
+
+def restart_service(managers: Caller[ControlStub], name: str, *, dry_run: bool = False) -> Changed:
+    """Replaces the tasks and keeps their image. A stopped service starts."""
+
+    def forced(spec: types.ServiceSpec) -> types.ServiceSpec:
+        spec.task.force_update += 1
+        return spec
+
+    service = get_service(managers, name)
+    if service.HasField("canary"):
+        raise FailedPrecondition(f'service "{name}" has a canary; promote it or roll it back first')
+    if volume := service.restore_stop.volume:
+        raise FailedPrecondition(f'service "{name}" waits for the restore of volume "{volume}"; finish that first')
+    changed = change_service(managers, service.id, forced, no_resolve_image=True, dry_run=dry_run)
+    if changed.response.service.stopped and not dry_run:
+        request = control.SetServiceStoppedRequest(reference=service.id)
+        changed.response.service.CopyFrom(managers.call(lambda stub: stub.SetServiceStopped, request).service)
+    return changed
+
+
+def wait_until_gone(managers: Caller[ControlStub], service_id: str) -> None:
     """Returns when a service that is being removed has no tasks any more."""
     request = control.WatchServiceRequest(reference=service_id)
     with suppress(NotFound):

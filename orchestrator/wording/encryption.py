@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from swarm.names import some_of
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.formatting.rows import name_of
-from orchestrator.cli.formatting.words import plural
+from orchestrator.wording.objects import name_of
+from orchestrator.wording.words import plural
 
 
 def coverage(summary: types.EncryptionSummary) -> str:
