@@ -1,4 +1,4 @@
-"""Decides who may send requests to the dashboard. Pure, except for the tokens and the event.
+"""Decides who may send requests to the dashboard.
 
 The dashboard acts with the rights of the user who started it, so no other user may use it:
 
@@ -6,8 +6,8 @@ The dashboard acts with the rights of the user who started it, so no other user 
   has used it. This browser gets a cookie.
 * Other users can serve pages on other ports, and browsers send a cookie to all ports of a host. So all pages are below a
   random path, and the cookie is only for this path.
-* Other web sites can make the browser send requests. Their forms have another `Origin`, and names that they point to this
-  machine show in `Host`.
+* Other web sites can make the browser send requests. Their forms and WebSockets have another `Origin`, and names that they
+  point to this machine show in `Host`.
 """
 
 from __future__ import annotations
@@ -19,19 +19,11 @@ from http.cookies import CookieError, SimpleCookie
 
 from swarm.http.messages import Document, Request, plain
 
+from orchestrator.console.layout import finished
+from orchestrator.console.site import Site
+
 HOSTS = ("127.0.0.1", "localhost", "[::1]")
 OPEN = "open"
-HEADERS = {
-    "Content-Security-Policy": (
-        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
-        "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
-    ),
-    "Cross-Origin-Opener-Policy": "same-origin",
-    "Cross-Origin-Resource-Policy": "same-origin",
-    "Referrer-Policy": "same-origin",
-    "X-Content-Type-Options": "nosniff",
-    "Cache-Control": "no-store",
-}
 
 
 class Guard:
@@ -47,11 +39,12 @@ class Guard:
         """Opens the dashboard, once."""
         return f"http://127.0.0.1:{port}{self._front}{OPEN}?token={self._link_token}"
 
-    def path(self, request: Request) -> str:
-        """The path of a page, as its links name it. The front page has none."""
-        return request.path.removeprefix(self._front)
+    async def handle(self, site: Site, request: Request) -> Document:
+        """Passes the request to the site, if it is allowed."""
+        response = self._refusal(request) or await site.handle(request, request.path.removeprefix(self._front))
+        return finished(response, request)
 
-    def refusal(self, request: Request) -> Document | None:
+    def _refusal(self, request: Request) -> Document | None:
         """The response to a request that is not allowed, or that opens the dashboard. None if the request is allowed."""
         host = request.headers.get("host", "")
         if host.rpartition(":")[0] not in HOSTS:
@@ -67,7 +60,8 @@ class Guard:
                 "401 Unauthorized",
                 "the link that `swarmctl dashboard` prints opens this page in one browser; run the command again",
             )
-        if request.method not in ("GET", "HEAD") and request.headers.get("origin") != f"http://{host}":
+        acts = request.method not in ("GET", "HEAD") or "sec-websocket-key" in request.headers
+        if acts and request.headers.get("origin") != f"http://{host}":
             return plain("403 Forbidden", "this request comes from another site")
         return None
 

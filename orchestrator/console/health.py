@@ -1,12 +1,16 @@
-"""The badge of a task: a colour, a symbol for colour-blind users, and a label. Pure."""
+"""The badge of a task or service: a colour, a symbol for colour-blind users, and a label. Pure."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
+from swarm.specs.modes import is_job
 from swarm.specs.wording import enum_word
+from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.traffic_pb2 import Traffic
 
+from orchestrator.console.traffic import mostly_fails
 from orchestrator.wording.objects import problem_of
 
 GOOD, WAIT, BAD, DONE = "good", "wait", "bad", "done"  # classes in page.css
@@ -50,3 +54,36 @@ def _running(health: types.HealthState.ValueType) -> Badge:
     if health == types.HEALTH_STATE_STARTING:
         return Badge(WAIT, "…", "running, not healthy yet")
     return Badge(GOOD, "✓", "healthy" if health == types.HEALTH_STATE_HEALTHY else "running")
+
+
+UPDATES = {
+    types.UPDATE_STATE_UPDATING: "updating",
+    types.UPDATE_STATE_PAUSED: "update paused",
+    types.UPDATE_STATE_ROLLBACK_STARTED: "rolling back",
+    types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback paused",
+}
+
+
+def service_problem(summary: control.ServiceSummary) -> str:
+    """Why tasks are missing, or why an update is paused. Empty if the service is healthy, or if tasks are just starting."""
+    service = summary.service
+    if service.removing or service.stopped:
+        return ""
+    paused = service.update_status.state in (types.UPDATE_STATE_PAUSED, types.UPDATE_STATE_ROLLBACK_PAUSED)
+    return summary.problem or (service.update_status.message if paused else "")
+
+
+def service_badge(summary: control.ServiceSummary, traffic: Traffic | None = None) -> Badge:
+    service = summary.service
+    if service.removing or service.stopped:
+        return Badge(DONE, "■", "being removed" if service.removing else "stopped")
+    if service_problem(summary):
+        return Badge(BAD, "✕", "failing" if summary.problem else UPDATES[service.update_status.state])
+    if summary.completed >= summary.desired > 0:
+        return Badge(DONE, "■", "completed")
+    if is_job(service.spec):
+        return Badge(DONE, "■", "job")
+    if mostly_fails(service, traffic):
+        return Badge(BAD, "✕", "failing")
+    is_whole = summary.healthy + summary.completed >= summary.desired
+    return Badge(GOOD, "✓", "healthy") if is_whole else Badge(WAIT, "…", "starting")

@@ -15,8 +15,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.client.calls import ALL_NODES_TIMEOUT, listed, pages
-from orchestrator.console.health import BAD
-from orchestrator.console.overview import service_badge
+from orchestrator.console.health import BAD, service_badge
 from orchestrator.console.reading import read_services
 from orchestrator.wording import words
 

@@ -2,15 +2,28 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
-from swarm.http.messages import Document
+from swarm.http.messages import Document, Request
 
+from orchestrator.console.compression import compressed
 from orchestrator.console.markup import Page, tag
 from orchestrator.console.paths import FRONT
 
 PAGES = ("stacks", "volumes", "secrets", "configs", "images", "events")
 HTML = "text/html; charset=utf-8"
+HEADERS = {
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
+        "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+    ),
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "same-origin",
+    "X-Content-Type-Options": "nosniff",
+    "Cache-Control": "no-store",
+}
 _FILES = Path(__file__).parent / "static"
 _TYPES = {
     "page.css": "text/css; charset=utf-8",
@@ -54,3 +67,8 @@ def file(path: str) -> Document | None:
     """A file that pages load. None if there is none at this path."""
     kind = _TYPES.get(path)
     return None if kind is None else Document((_FILES / path).read_bytes(), kind)
+
+
+def finished(response: Document, request: Request) -> Document:
+    """The response with the headers that protect every page, compressed if the browser accepts that."""
+    return compressed(replace(response, headers={**HEADERS, **response.headers}), request)

@@ -8,7 +8,6 @@ import time
 from collections.abc import AsyncGenerator, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
@@ -17,17 +16,16 @@ from swarm.http.messages import Document, Request, plain
 
 from orchestrator.console import layout
 from orchestrator.console.cache import BackgroundCache
-from orchestrator.console.change_page import error_page, question_page
 from orchestrator.console.changes import Effect, effect_of
-from orchestrator.console.compression import compressed
-from orchestrator.console.guard import HEADERS, Guard
 from orchestrator.console.inventory import DISK_PERIOD, KNOWN, VOLUMES_PERIOD, read_disk, read_volumes
-from orchestrator.console.inventory_page import images_page, items_page
-from orchestrator.console.line_page import event_lines, line_page, log_lines
 from orchestrator.console.live import line_events, notice, page_events
 from orchestrator.console.markup import Page
-from orchestrator.console.node_page import node_page
-from orchestrator.console.overview import findings_page, overview
+from orchestrator.console.pages.change import error_page, question_page
+from orchestrator.console.pages.inventory import images_page, items_page
+from orchestrator.console.pages.lines import event_lines, line_page, log_lines
+from orchestrator.console.pages.node import node_page
+from orchestrator.console.pages.overview import findings_page, overview
+from orchestrator.console.pages.service import service_page
 from orchestrator.console.paths import FRONT
 from orchestrator.console.reading import (
     CurveReader,
@@ -38,7 +36,6 @@ from orchestrator.console.reading import (
     read_service,
     state_index,
 )
-from orchestrator.console.service_page import service_page
 from orchestrator.console.traffic import PERIOD as TRAFFIC_PERIOD
 from orchestrator.console.traffic import read_traffic
 from orchestrator.console.usage import PERIOD as USAGE_PERIOD
@@ -104,10 +101,12 @@ def page_at(path: str, query: Mapping[str, str], managers: Managers, shared: Sha
 
 
 class Site:
-    """`connect` opens a session with the managers."""
+    """The pages of one user. It caches what this user may see, so two users must never share one.
 
-    def __init__(self, guard: Guard, connect: Callable[[], Session], now: Callable[[], float] = time.time) -> None:
-        self._guard = guard
+    `connect` opens a session with the user's certificate, in any thread. `user` is the name of a user who can log out."""
+
+    def __init__(self, connect: Callable[[], Session], *, user: str = "", now: Callable[[], float] = time.time) -> None:
+        self._user = user
         self._connect = connect
         self._now = now
         # Not the event loop's own threads: the process could not exit while one of those is blocked.
@@ -116,17 +115,15 @@ class Site:
         self._numbers = itertools.count()
         self._shared = Shared(connect, self._threads.submit)
 
-    async def handle(self, request: Request) -> Document:
-        found = self._guard.refusal(request)
-        if found is None:
-            try:
-                found = await self._route(request, self._guard.path(request))
-            except SwarmError as error:
-                status = "404 Not Found" if isinstance(error, NotFound) else "502 Bad Gateway"
-                before = urlsplit(request.headers.get("referer", ""))
-                back = f"{FRONT}{before.path.rpartition('/')[2]}?{before.query}".rstrip("?")
-                found = layout.document(error_page("That did not work", str(error), back), status=status)
-        return compressed(replace(found, headers={**HEADERS, **found.headers}), request)
+    async def handle(self, request: Request, path: str) -> Document:
+        """Answers a request whose user and origin were checked. `path` is relative to the front page."""
+        try:
+            return await self._route(request, path)
+        except SwarmError as error:
+            status = "404 Not Found" if isinstance(error, NotFound) else "502 Bad Gateway"
+            before = urlsplit(request.headers.get("referer", ""))
+            back = f"{FRONT}{before.path.rpartition('/')[2]}?{before.query}".rstrip("?")
+            return layout.document(error_page("That did not work", str(error), back), status=status)
 
     async def _route(self, request: Request, path: str) -> Document:
         query = request.query

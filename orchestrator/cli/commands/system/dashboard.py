@@ -11,6 +11,7 @@ import tempfile
 import webbrowser
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from html import escape
 from pathlib import Path
 from typing import Annotated
@@ -49,11 +50,11 @@ def dashboard(
         session.control(stale=True).call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     gc.enable()  # unlike other commands, this one runs for hours
     guard = Guard(lambda: secrets.token_urlsafe(TOKEN_BYTES))
-    asyncio.run(_serve(guard, Site(guard, lambda: new_session(context)), port, browser))
+    asyncio.run(_serve(guard, Site(lambda: new_session(context)), port, browser))
 
 
 async def _serve(guard: Guard, site: Site, port: int, browser: bool) -> None:
-    server = HttpServer(site.handle, Limits(connections=MAX_CONNECTIONS, response=RESPONSE_TIMEOUT))
+    server = HttpServer(partial(guard.handle, site), Limits(connections=MAX_CONNECTIONS, response=RESPONSE_TIMEOUT))
     try:
         await server.start("127.0.0.1", port)
     except OSError as error:

@@ -9,7 +9,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.console.inventory import disk, read_files, read_stacks
-from orchestrator.console.inventory_page import images_page, items_page
+from orchestrator.console.pages.inventory import images_page, items_page
 from orchestrator.store import Create
 from tests.unit.orchestrator.api.support import ServedApi, web
 from tests.unit.orchestrator.console.test_pages import words_in

@@ -17,10 +17,10 @@ from orchestrator.console import curve
 from orchestrator.console.health import badge_of
 from orchestrator.console.live import changes, page_events
 from orchestrator.console.markup import Page, breakable, join, tag
-from orchestrator.console.node_page import node_page
-from orchestrator.console.overview import findings_page, overview
+from orchestrator.console.pages.node import node_page
+from orchestrator.console.pages.overview import findings_page, overview
+from orchestrator.console.pages.service import service_page
 from orchestrator.console.reading import Cluster, NamedTask, NodeDetails, ServiceDetails, without_past_runs
-from orchestrator.console.service_page import service_page
 
 NOW = 1_700_000_000.0
 

@@ -8,6 +8,7 @@ import re
 import zlib
 from collections.abc import Iterator
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from urllib.parse import urlencode, urlsplit
 
@@ -29,8 +30,8 @@ FRONT = "/place/"
 class Browser:
     """Sends requests to the site, with the cookie that it got."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, guard: Guard, site: Site) -> None:
+        self.handle = partial(guard.handle, site)
         self.headers = {"host": HOST}
 
     async def open(self, link: str) -> Document:
@@ -41,13 +42,11 @@ class Browser:
         return answer
 
     async def get(self, path: str, **query: str) -> Document:
-        return await self._site.handle(Request("GET", FRONT + path, Pairs(query), Pairs(self.headers)))
+        return await self.handle(Request("GET", FRONT + path, Pairs(query), Pairs(self.headers)))
 
     async def post(self, path: str, origin: str = f"http://{HOST}", **form: str) -> Document:
         headers = {**self.headers, "origin": origin}
-        return await self._site.handle(
-            Request("POST", FRONT + path, Pairs(), Pairs(headers), sent(urlencode(form).encode()))
-        )
+        return await self.handle(Request("POST", FRONT + path, Pairs(), Pairs(headers), sent(urlencode(form).encode())))
 
 
 @pytest.fixture
@@ -65,7 +64,7 @@ def guard() -> Guard:
 
 @pytest.fixture
 def browser(served: ServedApi, guard: Guard) -> Browser:
-    return Browser(Site(guard, lambda: Session(Target(host=served.host).find()), served.api.clock.wall))
+    return Browser(guard, Site(lambda: Session(Target(host=served.host).find()), now=served.api.clock.wall))
 
 
 def text(document: Document) -> str:
@@ -95,7 +94,7 @@ async def test_the_cookie_is_for_this_dashboard_only(browser: Browser, guard: Gu
     """Browsers send cookies to all ports of a host. Another user may listen at one of them."""
     opened = await browser.open(guard.link(8080))
     assert opened.headers["Set-Cookie"] == "swarm-8080=session; Path=/place/; HttpOnly; SameSite=Strict"
-    outside = await browser._site.handle(Request("GET", "/", Pairs(), Pairs(browser.headers)))
+    outside = await browser.handle(Request("GET", "/", Pairs(), Pairs(browser.headers)))
     assert outside.status.startswith("401")
 
 
@@ -170,7 +169,7 @@ async def test_lines_resume_after_a_lost_connection(browser: Browser, guard: Gua
 
 
 async def test_an_open_page_says_that_no_manager_runs(guard: Guard) -> None:
-    browser = Browser(Site(guard, lambda: Session(Endpoints((), ()))))
+    browser = Browser(guard, Site(lambda: Session(Endpoints((), ()))))
     await browser.open(guard.link(8080))
     events = (await browser.get("live/")).body
     assert not isinstance(events, bytes)

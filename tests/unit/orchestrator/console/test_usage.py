@@ -9,10 +9,10 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.console.cache import BackgroundCache
-from orchestrator.console.node_page import node_page
-from orchestrator.console.overview import overview
+from orchestrator.console.pages.node import node_page
+from orchestrator.console.pages.overview import overview
+from orchestrator.console.pages.service import service_page
 from orchestrator.console.reading import NodeDetails, ServiceDetails
-from orchestrator.console.service_page import service_page
 from orchestrator.console.usage import Usage, between
 from tests.unit.orchestrator.console.test_pages import NOW, cluster, summary, task, words_in
 

@@ -16,7 +16,7 @@ from agent.host.layout import Owner
 from agent.services.logs import NodeAgentService
 from orchestrator.cli import main
 from orchestrator.cli.progress import last_lines
-from orchestrator.console.line_page import log_lines
+from orchestrator.console.pages.lines import log_lines
 from orchestrator.store import Create, Remove, SetTaskStatus, features, kinds
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of

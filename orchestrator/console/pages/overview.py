@@ -14,11 +14,11 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.console.curve import Curves
-from orchestrator.console.health import BAD, DONE, GOOD, WAIT, Badge, badge_of
+from orchestrator.console.health import BAD, DONE, GOOD, UPDATES, WAIT, Badge, badge_of, service_badge, service_problem
 from orchestrator.console.markup import Markup, Page, Region, breakable, join, tag, titled
 from orchestrator.console.paths import node_path, service_path
 from orchestrator.console.reading import Cluster, NamedTask
-from orchestrator.console.traffic import mostly_fails, routes_line
+from orchestrator.console.traffic import routes_line
 from orchestrator.console.usage import TaskUsage, meters
 from orchestrator.wording import words
 from orchestrator.wording.encryption import coverage
@@ -26,12 +26,6 @@ from orchestrator.wording.objects import name_of, problem_of
 
 MAX_LABELLED = 16  # nodes with at most this many tasks show their names; the others only their signs
 MAX_FINDINGS = 6
-_UPDATES = {
-    types.UPDATE_STATE_UPDATING: "updating",
-    types.UPDATE_STATE_PAUSED: "update paused",
-    types.UPDATE_STATE_ROLLBACK_STARTED: "rolling back",
-    types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback paused",
-}
 
 
 def overview(cluster: Cluster, wanted: str = "", traffic: Traffic | None = None) -> Page:
@@ -232,31 +226,6 @@ def sign_of(seen: Badge) -> Markup:
 # ------------------------------------------------------------------------------------------------------------- services
 
 
-def service_problem(summary: control.ServiceSummary) -> str:
-    """Why tasks are missing, or why an update is paused. Empty if the service is healthy, or if tasks are just starting."""
-    service = summary.service
-    if service.removing or service.stopped:
-        return ""
-    paused = service.update_status.state in (types.UPDATE_STATE_PAUSED, types.UPDATE_STATE_ROLLBACK_PAUSED)
-    return summary.problem or (service.update_status.message if paused else "")
-
-
-def service_badge(summary: control.ServiceSummary, traffic: Traffic | None = None) -> Badge:
-    service = summary.service
-    if service.removing or service.stopped:
-        return Badge(DONE, "■", "being removed" if service.removing else "stopped")
-    if service_problem(summary):
-        return Badge(BAD, "✕", "failing" if summary.problem else _UPDATES[service.update_status.state])
-    if summary.completed >= summary.desired > 0:
-        return Badge(DONE, "■", "completed")
-    if is_job(service.spec):
-        return Badge(DONE, "■", "job")
-    if mostly_fails(service, traffic):
-        return Badge(BAD, "✕", "failing")
-    is_whole = summary.healthy + summary.completed >= summary.desired
-    return Badge(GOOD, "✓", "healthy") if is_whole else Badge(WAIT, "…", "starting")
-
-
 def usage_of_services(cluster: Cluster) -> dict[str, TaskUsage]:
     """What the tasks of each service use together, by its id."""
     tasks: dict[str, list[str]] = {}
@@ -272,7 +241,7 @@ def service_row(
     seen = service_badge(summary, traffic)
     stack = service.spec.labels.get(STACK_LABEL, "")
     problem = service_problem(summary)
-    under_way = "" if problem else _UPDATES.get(service.update_status.state, "")
+    under_way = "" if problem else UPDATES.get(service.update_status.state, "")
     return tag(
         "li",
         tag(

@@ -12,9 +12,9 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.console import curve
-from orchestrator.console.health import DONE, GOOD, badge_of
+from orchestrator.console.health import DONE, GOOD, badge_of, service_badge, service_problem
 from orchestrator.console.markup import Markup, Page, Region, breakable, join, tag, titled
-from orchestrator.console.overview import counted, service_badge, service_problem, short_name, sign_of
+from orchestrator.console.pages.overview import counted, short_name, sign_of
 from orchestrator.console.paths import event_path, log_path, service_path
 from orchestrator.console.reading import NamedTask, ServiceDetails, without_past_runs
 from orchestrator.console.traffic import route_rows, routes_line

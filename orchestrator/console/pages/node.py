@@ -5,9 +5,9 @@ from __future__ import annotations
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.console.markup import Markup, Page, Region, tag, titled
-from orchestrator.console.overview import cells, node_words
+from orchestrator.console.pages.overview import cells, node_words
+from orchestrator.console.pages.service import READ_ONLY, form
 from orchestrator.console.reading import NodeDetails
-from orchestrator.console.service_page import READ_ONLY, form
 from orchestrator.console.usage import meters
 from orchestrator.wording import words
 from orchestrator.wording.objects import name_of
