@@ -1,4 +1,4 @@
-"""Warns if a change removes `basic-auth` or `allow`, or if containers can get past them. Pure.
+"""Warns if a change removes a guard of a route, or if containers can get past one. Pure.
 
 A warning comes once, with the change that causes it.
 """

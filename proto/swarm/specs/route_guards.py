@@ -1,4 +1,4 @@
-"""Which guards a request meets at the proxy. Guards are the options `basic-auth` and `allow` of a route. Pure.
+"""Which guards a request meets at the proxy. Guards are the options `basic-auth`, `login` and `allow` of a route. Pure.
 
 A guard can vanish although nobody changes it. If its route is gone, the requests match a shorter route or a wildcard. A new
 and longer route takes requests away from it. So code that protects guards compares requests, and not routes.
@@ -31,7 +31,7 @@ def prefix_of(route: Route) -> Prefix:
 
 def guards_of(route: Route) -> Mapping[str, object]:
     """The values of the route's guards, by option."""
-    guards = {"basic-auth": route.basic_auth.name, "allow": frozenset(route.allow)}
+    guards = {"basic-auth": route.basic_auth.name, "login": route.login, "allow": frozenset(route.allow)}
     return {option: value for option, value in guards.items() if value}
 
 
@@ -45,6 +45,8 @@ def with_guards_of(route: Route, other: Route) -> Route:
     if other.basic_auth.name:
         made.basic_auth.CopyFrom(other.basic_auth)
         made.strip_auth = other.strip_auth
+    if other.login:
+        made.login = other.login
     if other.allow:
         made.allow[:] = other.allow
     return made

@@ -31,6 +31,7 @@ from swarm.v1.routes_pb2 import Route, RouteSecret
 from swarm.v1.types_pb2 import ServiceSpec
 
 LABEL = "swarm.domain"
+ADMINS = "@admins"  # in the option `login`, in place of a team
 MAX_TEXT = 16 << 10  # characters of one route
 MAX_PATH = 255  # characters
 MAX_RATE = 1_000_000  # requests a second
@@ -78,6 +79,12 @@ def _parse_target(text: str) -> str:
     if path or domain.startswith(WILDCARD):
         raise InvalidArgument(f"a redirect leads to one domain and keeps the path, so it cannot lead to {text!r}")
     return domain
+
+
+def _parse_team(text: str) -> str:
+    if text != ADMINS and not re.fullmatch(r"[a-z0-9][a-z0-9-]{0,62}", text):
+        raise InvalidArgument(f"login takes the name of a team, or {ADMINS} for administrators only")
+    return text
 
 
 def _parse_name(text: str) -> tuple[str, str]:
@@ -171,6 +178,7 @@ _OPTIONS = {
     "certificate": _Option("certificate", _Secret(""), needs_tasks=False),
     "basic-auth": _Option("basic_auth", _Secret("")),
     "strip-auth": _Option("strip_auth", _Truth("")),
+    "login": _Option("login", _Stored(_parse_team)),
     "allow": _Option("allow", _Stored(parse_subnet)),
     "sticky": _Option("sticky", _Truth("")),
     "max-body": _Option("max_body_bytes", _Size()),
