@@ -1,0 +1,23 @@
+"""The words for a record of the audit log."""
+
+from __future__ import annotations
+
+from swarm.v1.audit_pb2 import AuditRecord
+
+
+def is_refusal(record: AuditRecord) -> bool:
+    return record.type == "refusal"
+
+
+def who(record: AuditRecord) -> str:
+    """A caller who has not logged in has only an address."""
+    return record.actor.origin if record.actor.role == "anonymous" else record.actor.user
+
+
+def action(record: AuditRecord) -> str:
+    return "refused: " * is_refusal(record) + record.action
+
+
+def details(record: AuditRecord) -> str:
+    parts = (f"{record.count} times" * (record.count > 1), record.node and f"on {record.node}", record.detail)
+    return "; ".join(filter(None, parts))
