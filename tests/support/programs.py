@@ -44,6 +44,7 @@ PINNED = {
         "npm",
         "nodejs==22.22.3 --before=2026-12-28 @devcontainers/cli@0.92.0 dockerode@5.0.1 testcontainers@10.28.0",
     ),
+    "oidc": ("npm", "nodejs==22.22.3 --before=2026-12-28 oidc-provider@9.16.1"),
 }
 
 
