@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from swarm.errors import InUse, SwarmError
-from swarm.names import HOST_GATEWAY, STACK_LABEL
+from swarm.names import HOST_GATEWAY, RAW_SOCKETS, STACK_LABEL
 from swarm.specs import devices
 from swarm.specs.networks import partner_of
 from swarm.specs.ports import port_key
@@ -122,6 +122,8 @@ class TaskLaunch(Launch):
         }
         environment = (*common.environment, *devices.environment(task.resources))
         stdin = self.spec.one_off.stdin
+        if task.no_raw_sockets:
+            common = replace(common, capabilities_drop=(*common.capabilities_drop, RAW_SOCKETS))
         return replace(common, environment=environment, labels=common.labels | labels, stdin=stdin, stdin_once=stdin)
 
     async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:

@@ -38,6 +38,7 @@ nav:
       - Operate:
           - guides/production.md
           - guides/security.md
+          - guides/teams.md
           - guides/access.md
           - guides/encryption.md
           - guides/observing.md
@@ -64,6 +65,7 @@ nav:
       - reference/hosts.md
       - reference/firewalls.md
       - reference/upgrades.md
+      - reference/teams.md
       - reference/identity.md
       - reference/observing.md
       - reference/performance.md

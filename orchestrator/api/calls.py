@@ -17,9 +17,11 @@ from typing import Any, TypeVar
 import grpc
 from swarm.clock import Clock
 from swarm.errors import Conflict, InvalidArgument, Unavailable
+from swarm.identity.authorization import is_member
 from swarm.ids import IdSource
 from swarm.names import ENROLMENT_PORT
 from swarm.rpc.retry import Backoff, retry
+from swarm.rpc.servers import current_peer
 from swarm.v1 import control_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer
 from swarm.v1.node_pb2 import ResolveImageResponse
@@ -32,6 +34,8 @@ from orchestrator.api.volumes.on_nodes import NodeVolumes
 from orchestrator.consensus import Consensus
 from orchestrator.store import Change, Snapshot, Store, StoreObject, Transactions
 from orchestrator.store.threads import in_thread
+from orchestrator.teams.admission import check_changes
+from orchestrator.teams.sight import seen_by
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 WRITE_TIMEOUT = 10.0  # seconds to commit
@@ -96,13 +100,19 @@ class Calls(ControlServicer):
     async def _shown(self, request: _Read, show: Callable[[Snapshot], ShownT]) -> ShownT:
         """Serves a read: calls `show` with the newest snapshot. Raises Unavailable.
 
-        If the request accepts a stale response, `show` gets the snapshot of this manager's replica."""
+        If the request accepts a stale response, `show` gets the snapshot of this manager's replica. It has only
+        the objects that the caller sees."""
+        caller = current_peer()
+
+        def scan(snapshot: Snapshot) -> ShownT:
+            return show(seen_by(snapshot, caller))
+
         if not request.stale:
-            return await in_thread(await self._read(), show)
+            return await in_thread(await self._read(), scan)
         snapshot = self.store.snapshot()
         if snapshot.cluster is None:
             raise Unavailable("this manager has not received the cluster's state yet; ask another one")
-        response = await in_thread(snapshot, show)
+        response = await in_thread(snapshot, scan)
         leader_id = self.consensus.leadership().leader_id
         response.replica.CopyFrom(control_pb2.Replica(node_id=self.node_id, index=snapshot.index, leader_id=leader_id))
         return response
@@ -117,6 +127,7 @@ class Calls(ControlServicer):
             changes = decide(self.store.snapshot())
             if not changes:
                 return ()
+            self._admit(changes)
             return (await self.transactions.commit(changes, request_id=request_id, timeout=WRITE_TIMEOUT)).objects
 
         async with self._writing:
@@ -125,6 +136,15 @@ class Calls(ControlServicer):
                 return known[0]
             objects = await retry(attempt, backoff=CONFLICTS, rng=self.rng, on=(Conflict,))
         return next((obj for obj in objects if isinstance(obj, kind)), None)
+
+    def _admit(self, changes: Sequence[Change]) -> None:
+        """Raises PermissionDenied if the caller is a member who may not make these changes."""
+        if is_member(caller := current_peer()):
+            check_changes(self.store.snapshot(), changes, caller.deploys)
+
+    def _seen(self) -> Snapshot:
+        """The objects that the caller sees, for reading."""
+        return seen_by(self.store.snapshot(), current_peer())
 
     def _replayed(self, kind: type[ObjectT], request_id: str) -> tuple[ObjectT | None] | None:
         """The object that an earlier request with this id wrote. Returns None if there was no such request.

@@ -32,6 +32,7 @@ from orchestrator.identity.membership import manager_addresses, require_cluster,
 from orchestrator.identity.signing import new_authority, sign
 from orchestrator.images import catalog
 from orchestrator.store import Change, Snapshot, Update, copy_of
+from orchestrator.teams.sight import hide_private
 from orchestrator.validation.clusters import check_cluster_spec
 
 _CERTIFICATE_ROLES = {"admin": Role.ADMIN, "viewer": Role.VIEWER, "server": Role.SERVER}
@@ -41,16 +42,18 @@ class ClusterCalls(Calls):
     """A part of `ControlService`."""
 
     async def GetInfo(self, request: control_pb2.GetInfoRequest, context: Context) -> control_pb2.GetInfoResponse:
-        return views.info(self.store.snapshot(), self.consensus.status(), self.node_id, self.version)
+        return views.info(self._seen(), self.consensus.status(), self.node_id, self.version)
 
     async def GetCluster(
         self, request: control_pb2.GetClusterRequest, context: Context
     ) -> control_pb2.GetClusterResponse:
         snapshot = await self._read()
         cluster = shown(require_cluster(snapshot))
-        return control_pb2.GetClusterResponse(
+        response = control_pb2.GetClusterResponse(
             cluster=cluster, rotation=rotation.progress(snapshot), mesh_progress=mesh_progress(snapshot)
         )
+        hide_private([response.cluster], current_peer())
+        return response
 
     async def UpdateCluster(
         self, request: control_pb2.UpdateClusterRequest, context: Context

@@ -11,7 +11,7 @@ from contextlib import aclosing
 
 from swarm.errors import NotLeader
 from swarm.packing import packed
-from swarm.rpc.servers import RpcServer
+from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import add_ControlServicer_to_server
 
@@ -23,11 +23,13 @@ from orchestrator.api.forwarding.forwarder import Route
 from orchestrator.api.hidden import shown
 from orchestrator.api.images.calls import ImageCalls
 from orchestrator.api.lookup import find, find_network, find_node, find_task
+from orchestrator.api.members import with_member_checks
 from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.site_calls import SiteCalls
 from orchestrator.api.stacks.calls import StackCalls
 from orchestrator.api.volumes import backups, moves
 from orchestrator.store import Change, Snapshot, kinds
+from orchestrator.teams.sight import hide_private
 from orchestrator.validation.clusters import check_node_spec
 from orchestrator.validation.networks import check_network_spec
 
@@ -45,17 +47,21 @@ class ControlService(ClusterCalls, ImageCalls, StackCalls, SiteCalls):
 
     def register(self, server: RpcServer) -> None:
         """Serves all methods on `server`."""
-        self.forwarder.register(server, add_ControlServicer_to_server, self, _ROUTES)
+        self.forwarder.register(server, add_ControlServicer_to_server, with_member_checks(self, self.store), _ROUTES)
 
     # -------------------------------------------------------------------------------------------------------------- nodes
 
     async def ListNodes(self, request: control_pb2.ListRequest, context: Context) -> control_pb2.ListNodesResponse:
-        return await self._shown(request, lambda snapshot: lists.list_nodes(snapshot, self.consensus.status(), request))
+        found = await self._shown(request, lambda each: lists.list_nodes(each, self.consensus.status(), request))
+        hide_private(found.nodes, current_peer())
+        return found
 
     async def GetNode(self, request: control_pb2.GetRequest, context: Context) -> control_pb2.GetNodeResponse:
-        return await self._shown(
+        found = await self._shown(
             request, lambda snapshot: control_pb2.GetNodeResponse(node=find_node(snapshot, request.reference))
         )
+        hide_private([found.node], current_peer())
+        return found
 
     async def UpdateNode(
         self, request: control_pb2.UpdateNodeRequest, context: Context
@@ -203,7 +209,7 @@ class ControlService(ClusterCalls, ImageCalls, StackCalls, SiteCalls):
     async def ListVolumes(
         self, request: control_pb2.ListVolumesRequest, context: Context
     ) -> control_pb2.ListVolumesResponse:
-        return await self._volumes.listed(await self._read(), request)
+        return await self._volumes.listed(await self._read(), request, current_peer())
 
     async def RemoveVolume(
         self, request: control_pb2.RemoveVolumeRequest, context: Context

@@ -15,7 +15,10 @@ from orchestrator.store.history import History
 
 
 async def list_events(
-    history: History, request: overview_pb2.ListEventsRequest, now: Callable[[], float]
+    history: History,
+    request: overview_pb2.ListEventsRequest,
+    now: Callable[[], float],
+    is_seen: Callable[[Event], bool] = lambda _: True,
 ) -> AsyncGenerator[overview_pb2.ListEventsResponse, None]:
     """The events that match the request. If it has `follow` set, also all later ones, until the time `until`.
 
@@ -28,7 +31,7 @@ async def list_events(
         while True:
             updates.clear()
             found = history.after(position)
-            for response in _responses(found, request, position):
+            for response in _responses(found, request, position, is_seen):
                 position = response.index
                 if response.events or first:
                     yield response
@@ -44,7 +47,7 @@ async def list_events(
 
 
 def _responses(
-    found: Iterable[bytes], request: overview_pb2.ListEventsRequest, position: int
+    found: Iterable[bytes], request: overview_pb2.ListEventsRequest, position: int, is_seen: Callable[[Event], bool]
 ) -> Iterator[overview_pb2.ListEventsResponse]:
     """Splits the events into responses. The events of one entry stay together."""
     response, size = overview_pb2.ListEventsResponse(index=position), 0
@@ -54,7 +57,7 @@ def _responses(
             yield response
             response, size = overview_pb2.ListEventsResponse(), 0
         response.index = event.index
-        if _is_in_time(event, request) and matching((event,), request.filters, _predicates()):
+        if _is_in_time(event, request) and is_seen(event) and matching((event,), request.filters, _predicates()):
             response.events.append(event)
             size += len(data)
     yield response

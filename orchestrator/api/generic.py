@@ -28,6 +28,7 @@ from orchestrator.api.lookup import find
 from orchestrator.api.volumes import backups, declarations
 from orchestrator.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_SECRET_BYTES, check_file_spec
+from orchestrator.validation.teams import check_team_name, check_team_spec
 
 MAX_NAME = 64  # characters; more than in a DNS label, because these names are not used in DNS
 
@@ -70,6 +71,7 @@ PLAIN: dict[Kind[Any], Checks] = {
         update=declarations.check_update,
         removal=declarations.check_removal,
     ),
+    kinds.TEAM: Checks(check_team_name, spec=check_team_spec),
     kinds.LOGIN: Checks(credentials.check_registry, spec=credentials.check_login_spec, creation=credentials.check_room),
 }
 
@@ -86,7 +88,7 @@ def called(method: str, name: str) -> Kind[Any]:
 
 def create_object(snapshot: Snapshot, kind: Kind[Any], spec: Packed, *, ids: IdSource) -> list[Change]:
     """Raises InvalidArgument, AlreadyExists."""
-    created = kind.message(id=ids(), spec=_spec(kind, spec))
+    created = kind.message(id=ids(), spec=spec_of(kind, spec))
     if kind.versioned:
         created.number = 1
     _check_spec(kind, created.spec)
@@ -120,7 +122,7 @@ def update_object(
             f"{request.version}); read it again and repeat"
         )
     changed = copy_of(stored)
-    changed.spec.CopyFrom(_spec(kind, request.spec))
+    changed.spec.CopyFrom(spec_of(kind, request.spec))
     keep_hidden(changed, stored)
     if changed.spec.name != name:
         raise InvalidArgument(f'name: {kind.name} "{name}" cannot be renamed; create another')
@@ -142,7 +144,7 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
     return [Remove(kind, version.id) for version in versions]
 
 
-def _spec(kind: Kind[Any], spec: Packed) -> Any:
+def spec_of(kind: Kind[Any], spec: Packed) -> Any:
     wanted = kind.message.DESCRIPTOR.fields_by_name["spec"].message_type
     if not spec.Is(wanted):
         raise InvalidArgument(f"spec: a {kind.name} needs a {wanted.name}, not {spec.TypeName() or 'nothing'}")

@@ -13,16 +13,19 @@ from typing import Any
 import grpc
 from swarm.clock import Clock
 from swarm.errors import NotLeader, from_rpc
+from swarm.identity.authorization import is_member
+from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.ids import IdSource
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff, retry
-from swarm.rpc.servers import RpcServer
+from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import overview_pb2, traffic_pb2, types_pb2
 from swarm.v1.overview_pb2_grpc import OverviewServicer, OverviewStub, add_OverviewServicer_to_server
 
 from orchestrator.api import views
 from orchestrator.api.events import list_events
 from orchestrator.api.forwarding.forwarder import Forwarder
+from orchestrator.api.lookup import find_service
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.running import ask_what_runs
 from orchestrator.api.services.explain import explain_service
@@ -36,6 +39,7 @@ from orchestrator.findings.observer import Observer
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.store import Snapshot, Store, Transactions
 from orchestrator.store.threads import in_thread
+from orchestrator.teams.sight import Sight, seen_by, seen_service_ids
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 RECORD_TIMEOUT = 5.0  # seconds for one attempt to record an event
@@ -74,10 +78,15 @@ class OverviewService(OverviewServicer):
         observed = self.observer.observed()
         if not observed.consensus.leader_id:
             observed = replace(observed, answers=await ask_what_runs(snapshot, self.agent_channel))
-        return await in_thread(snapshot, partial(status_of, observed=observed, now=self.clock.wall()))
+        return await in_thread(
+            snapshot, partial(status_of, observed=observed, now=self.clock.wall(), caller=current_peer())
+        )
 
     async def GetTraffic(self, request: traffic_pb2.TrafficRequest, context: Context) -> traffic_pb2.Traffic:
-        return await read_traffic(self.store.snapshot(), self.agent_channel, request.seconds, request.service_ids)
+        snapshot = self.store.snapshot()
+        if (wanted := seen_service_ids(snapshot, current_peer(), request.service_ids)) is None:
+            return traffic_pb2.Traffic()
+        return await read_traffic(snapshot, self.agent_channel, request.seconds, wanted)
 
     async def Notify(self, request: overview_pb2.NotifyRequest, context: Context) -> overview_pb2.NotifyResponse:
         if request.off:
@@ -88,13 +97,21 @@ class OverviewService(OverviewServicer):
     async def ExplainService(
         self, request: overview_pb2.ExplainServiceRequest, context: Context
     ) -> overview_pb2.ExplainServiceResponse:
-        return explain_service(await self._read(), request.reference, self.clock.wall())
+        snapshot = await self._read()
+        service = find_service(seen_by(snapshot, current_peer()), request.reference)
+        return explain_service(snapshot, service.id, self.clock.wall())
 
     async def ListEvents(
         self, request: overview_pb2.ListEventsRequest, context: Context
     ) -> AsyncIterator[overview_pb2.ListEventsResponse]:
         await self._read()
-        async with aclosing(list_events(self.store.history, request, self.clock.wall)) as responses:
+        caller = current_peer()
+
+        def is_seen(event: types_pb2.Event) -> bool:
+            name = event.attributes.get("name", "")
+            return not is_member(caller) or Sight(self.store.snapshot(), caller).sees(event.type, name)
+
+        async with aclosing(list_events(self.store.history, request, self.clock.wall, is_seen)) as responses:
             async for response in responses:
                 yield response
 
@@ -149,13 +166,17 @@ class EventRecorder:
             raise from_rpc(error, f"manager {leader.node_id}") from error
 
 
-def status_of(snapshot: Snapshot, observed: Observed, now: float) -> overview_pb2.GetStatusResponse:
+def status_of(
+    snapshot: Snapshot, observed: Observed, now: float, caller: Peer = LOCAL_PEER
+) -> overview_pb2.GetStatusResponse:
     """`now` is the wall-clock time."""
     counts = TaskCounts(snapshot)
-    services = [service for service in snapshot.services if not service.removing]
+    sight = Sight(snapshot, caller)
+    findings = [each for each in all_findings(snapshot, observed, now) if sight.sees(each.type, each.name)]
+    services = [service for service in seen_by(snapshot, caller).services if not service.removing]
     missing = Counter(task.service_id for task in missing_tasks(snapshot, observed.answers))
     return overview_pb2.GetStatusResponse(
-        findings=all_findings(snapshot, observed, now)[:MAX_FINDINGS],
+        findings=findings[:MAX_FINDINGS],
         leader=snapshot.nodes.name_of(observed.consensus.leader_id),
         managers=len(voters(observed.consensus)),
         nodes=len(snapshot.nodes),

@@ -62,11 +62,18 @@ ChangesT = TypeVar("ChangesT", bound=ChangeFlags)
 
 class ObjectCommands:
     """Builds the commands for objects of one kind. `columns` are the additional columns of `ls`: heading → function
-    that returns the cell's text."""
+    that returns the cell's text. `details` are further lines of `inspect --pretty`."""
 
-    def __init__(self, kind: str, columns: Mapping[str, Callable[[Any], str | Cell]] | None = None) -> None:
+    def __init__(
+        self,
+        kind: str,
+        columns: Mapping[str, Callable[[Any], str | Cell]] | None = None,
+        *,
+        details: Mapping[str, Callable[[Any], str]] | None = None,
+    ) -> None:
         self._kind = kind
         self._columns = dict(columns or {})
+        self._details = dict(details or {})
 
     # ------------------------------------------------------------------------------------------------------- commands
 
@@ -188,7 +195,7 @@ class ObjectCommands:
         yield field_line("ID", obj.id)
         yield field_line("Name", obj.spec.name)
         yield from label_lines(obj.spec.labels)
-        for heading, column in self._columns.items():
+        for heading, column in {**self._columns, **self._details}.items():
             cell = column(obj)
             yield field_line(heading.capitalize(), cell.text if isinstance(cell, Cell) else cell)
         yield field_line("Created", moment(obj.meta.created_at))

@@ -145,6 +145,7 @@ GROUPS: dict[str, Group] = {
             "disconnect": Entry(".networks:disconnect", "Disconnect a container from a network"),
         },
     ),
+    "team": object_group("Manage teams: what they own, and their quotas", ".teams", "team"),
     "secret": _files("secret"),
     "config": _files("config"),
     "volume": Group(

@@ -23,6 +23,7 @@ from orchestrator.store.objects import ObjectT, StoreObject
 from orchestrator.store.releases import ReleaseFileTable, ReleaseTable
 from orchestrator.store.tables import Table
 from orchestrator.store.task_table import TaskTable
+from orchestrator.store.teams import TeamTable, check_team
 
 
 class Reference(Protocol):
@@ -140,7 +141,7 @@ SITE_CERTIFICATE = declare(
     Kind("site_certificate", SiteCertificate, hidden=("private_key_pem",), since=features.ROUTES, on_disk=False)
 )
 
-TEAM = declare(Kind("team", Team, since=features.TEAMS))
+TEAM = declare(Kind("team", Team, TeamTable, check_team, since=features.TEAMS))
 
 STACK = declare(Kind("stack", Stack, since=features.RELEASES))
 RELEASE = declare(

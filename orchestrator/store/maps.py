@@ -8,7 +8,7 @@ The order of a map differs between managers, and that of a trie is random. Sort 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
@@ -43,6 +43,27 @@ class TrieDraft(Generic[K, V]):
 
     def finish(self) -> HashTrieMap[K, V]:
         return _updated(self._trie, self._written)
+
+
+class Filtered(Mapping[K, V]):
+    """The entries of a map whose values pass a test. It copies nothing."""
+
+    def __init__(self, entries: Mapping[K, V], keep: Callable[[V], object]) -> None:
+        self._entries, self._keep = entries, keep
+
+    def __getitem__(self, key: K) -> V:
+        if self._keep(value := self._entries[key]):
+            return value
+        raise KeyError(key)
+
+    def __iter__(self) -> Iterator[K]:
+        return (key for key, value in self._entries.items() if self._keep(value))
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+    def values(self) -> Any:
+        return filter(self._keep, self._entries.values())
 
 
 Draft = dict[K, V] | TrieDraft[K, V]

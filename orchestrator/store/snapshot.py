@@ -35,6 +35,7 @@ from orchestrator.store.releases import ReleaseTable
 from orchestrator.store.states import is_final
 from orchestrator.store.tables import Editor, NetworkTable, NodeTable, RevisionTable, ServiceTable, Table
 from orchestrator.store.task_table import TaskTable
+from orchestrator.store.teams import TeamTable
 
 
 class Snapshot:
@@ -57,6 +58,10 @@ class Snapshot:
     @property
     def releases(self) -> ReleaseTable:
         return cast(ReleaseTable, self.table(kinds.RELEASE))
+
+    @property
+    def teams(self) -> TeamTable:
+        return cast(TeamTable, self.table(kinds.TEAM))
 
     def table(self, kind: Kind[ObjectT]) -> Table[ObjectT]:
         """The objects of one kind."""

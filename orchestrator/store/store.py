@@ -26,6 +26,7 @@ from orchestrator.store.events import events_of
 from orchestrator.store.history import History
 from orchestrator.store.kinds import Key, Kind, key_of
 from orchestrator.store.persistence import Request
+from orchestrator.store.quotas import check_quotas
 from orchestrator.store.snapshot import ObjectChange, Snapshot, Stamp, apply_changes
 from orchestrator.store.watch import DEFAULT_WATCH_LIMIT, Watch
 
@@ -95,6 +96,7 @@ class Store:
         try:
             changes = [from_action(action) for action in entry.actions]
             snapshot, effects = apply_changes(self._snapshot, changes, Stamp(index, entry.at))
+            check_quotas(self._snapshot, snapshot, changes)
             features.check_cluster(snapshot.cluster)
         except SwarmError as error:
             if isinstance(error, InternalError):

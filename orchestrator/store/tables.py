@@ -8,7 +8,8 @@ An index maps a key to a short tuple of ids. Tasks have a table of their own kin
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from copy import copy
 from typing import Any, Generic, TypeVar
 
 from swarm.specs.ports import PortKey, port_key
@@ -24,7 +25,7 @@ from swarm.v1.types_pb2 import (
     ServiceRevision,
 )
 
-from orchestrator.store.maps import EMPTY, Draft, closed, interruptible, opened
+from orchestrator.store.maps import EMPTY, Draft, Filtered, closed, interruptible, opened
 from orchestrator.store.objects import StoreObject
 
 T = TypeVar("T", bound=StoreObject)
@@ -97,12 +98,18 @@ class Table(Generic[T]):
         return next(iter(self.named(name)), None)
 
     def _find(self, index: str, key: Hashable) -> tuple[T, ...]:
-        return tuple(self._objects[id_] for id_ in self._index.get((index, key), ()))
+        return tuple(filter(None, map(self._objects.get, self._index.get((index, key), ()))))
 
     @staticmethod
     def index_keys(obj: Any) -> Iterable[IndexKey]:
         """The keys under which the indexes list `obj`."""
         return [("name", obj.spec.name)]
+
+    def only(self, keep: Callable[[T], object]) -> Table[T]:
+        """A table for reading, which returns only these objects. Its indexes still count the others."""
+        table = copy(self)
+        table._objects = Filtered(self._objects, keep)
+        return table
 
     def edit(self) -> Editor[T]:
         return Editor(self)

@@ -8,7 +8,7 @@ to which tallies, and the editor applies the difference between the old and the 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any
 
@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import (
     TaskState,
 )
 
-from orchestrator.store.maps import EMPTY, LARGEST_DICT, Draft, closed, interruptible, opened
+from orchestrator.store.maps import EMPTY, LARGEST_DICT, Draft, Filtered, closed, interruptible, opened
 from orchestrator.store.states import is_confirmed_stopped, is_healthy, is_wanted
 from orchestrator.store.tables import Editor, Table, bare_address
 
@@ -98,7 +98,7 @@ class TaskTable(Table[Task]):
         return self._tallies.get((name, owner), EMPTY)
 
     def _with_ids(self, ids: Iterable[str]) -> Iterator[Task]:
-        return interruptible(map(self._objects.__getitem__, ids))
+        return interruptible(filter(None, map(self._objects.get, ids)))
 
     def of_service(self, service_id: str) -> Iterator[Task]:
         objects = self._objects
@@ -195,6 +195,11 @@ class TaskTable(Table[Task]):
     def addresses(self, network_id: str) -> Mapping[str, str]:
         """Maps each address (without prefix length) to the task that holds it. Tasks hold theirs until confirmed stopped."""
         return self._by_network.get(network_id, EMPTY)
+
+    def only(self, keep: Callable[[Task], object]) -> TaskTable:
+        """`keep` must decide the same for all tasks of a service."""
+        by_service = Filtered(self._by_service, lambda slots: keep(self._objects[next(iter(slots.values()))[0]]))
+        return TaskTable(Filtered(self._objects, keep), by_service, self._by_network, self._tallies)
 
     def edit(self) -> TaskEditor:
         return TaskEditor(self)

@@ -6,6 +6,7 @@
 `./dev bench --scale --join [--hosts N]` measures how long hosts take to join: see `tests.bench.scale.joins`.
 `./dev bench --images [--megabytes N]` measures how fast an image spreads: see `tests.bench.images`.
 `./dev bench --loop [--vs-docker]` measures how soon a changed line is served: see `tests.bench.loop`.
+`./dev bench --teams` measures a member's list beside an administrator's: see `tests.bench.teams`.
 `./dev bench --https` measures the proxy beside HAProxy and Traefik: see `tests.bench.https`.
 `./dev bench --dashboard SERVICES` measures whether the web page stays smooth: see `tests.bench.dashboard`."""
 
@@ -20,7 +21,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
-from tests.bench import builds, dashboard, engine, failover, https, images, loop, raft, stack, uploads, volumes
+from tests.bench import builds, dashboard, engine, failover, https, images, loop, raft, stack, teams, uploads, volumes
 from tests.bench.docker_swarm import DockerSwarm
 from tests.bench.ours import Ours, Released, usable
 from tests.bench.reporting import report, say
@@ -69,6 +70,7 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, help="with --images (500) or --loop (300)")
     parser.add_argument("--https", action="store_true", help="only the proxy, beside HAProxy and Traefik")
     parser.add_argument("--uploads", action="store_true", help="only the first part of --https: a distant upload")
+    parser.add_argument("--teams", action="store_true", help="only a member's list of 500 services")
     options = parser.parse_args()
     if options.loop:
         loop.main(
@@ -77,6 +79,8 @@ def main() -> None:
         )  # fmt: skip
     elif options.uploads:
         uploads.main(options.runs)
+    elif options.teams:
+        teams.main(options.runs)
     elif options.https:
         https.main(options.runs)
     elif options.images:

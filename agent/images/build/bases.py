@@ -59,6 +59,7 @@ class BaseImages:
         user: str,
         pull: bool,
         named: Collection[str],
+        is_of_member: bool,
     ) -> None:
         self._store = store
         self._client = client
@@ -67,6 +68,7 @@ class BaseImages:
         self._user = user
         self._pull = pull
         self._named = named
+        self._is_of_member = is_of_member  # who must not learn the names of stored images
         self.ids: set[str] = set()  # of the images that were resolved
 
     async def resolve(self, image: BaseImage, stages: Collection[str]) -> Snapshot:
@@ -120,7 +122,8 @@ class BaseImages:
             async for line in self._store.pull(written, auth):
                 await report.status(line)
         except SwarmError as error:
-            raise kind_named(error.kind)(f"{error}{_advice(layers, image, name, stages, error)}") from error
+            advice = "" if self._is_of_member else _advice(layers, image, name, stages, error)
+            raise kind_named(error.kind)(f"{error}{advice}") from error
         record = lookup.by_reference(layers, wanted)
         if record is not None and (wanted != name or not platforms.matches(image.platform, layers.document(record.id))):
             self._variants[str(name), image.platform] = f"sha256:{record.id}"

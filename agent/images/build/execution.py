@@ -68,7 +68,9 @@ class SourceDigests:
 
 
 class Execution:
-    """The steps in `fresh` run although they are cached. The entries in `taken` must be released."""
+    """The steps in `fresh` run although they are cached. The entries in `taken` must be released.
+
+    Only builds with the same `scope` share cached steps, whose keys do not cover the secrets that they read."""
 
     def __init__(
         self,
@@ -80,6 +82,7 @@ class Execution:
         *,
         progress: Progress,
         fresh: Collection[graph.Step],
+        scope: str,
     ) -> None:
         self._cache = cache
         self._digests = digests
@@ -88,6 +91,7 @@ class Execution:
         self._runner = runner
         self._progress = progress
         self._fresh = fresh
+        self._scope = scope
         self._slots = asyncio.Semaphore(MAX_PARALLEL)
         self._group: asyncio.TaskGroup
         self._tasks: dict[graph.Tree, asyncio.Task[None]] = {}
@@ -128,7 +132,7 @@ class Execution:
         async with self._slots:
             digests, mounts = await self._read(step.operation)
         settings = self._runner.settings.in_key if isinstance(step.operation, graph.Run) else None
-        key = keys.step_key(parent.identity, step.operation, digests, settings)
+        key = keys.step_key(self._scope + parent.identity, step.operation, digests, settings)
         # Another build may be running the same step. Its result then serves both.
         async with self._cache.lock(key):
             # Equal steps of two stages share one result even without the cache, because the next build finds only one.

@@ -11,6 +11,7 @@ from pathlib import Path
 from swarm.builds.dockerfile import parsing
 from swarm.builds.dockerfile.instruction import Location
 from swarm.errors import InvalidArgument, SwarmError, kind_named
+from swarm.images.rights import check_image
 from swarm.rpc.cancellation import first_failure
 from swarm.v1.builds_pb2 import BuildOptions, BuildResult
 
@@ -65,7 +66,16 @@ class Solver:
         user = f"build-{workspace.directory.name}"
         resources.push_async_callback(self.store.discard, user)
         named = {tree.reference for tree in trees.values() if isinstance(tree, graph.BaseImage)}
-        bases = BaseImages(self.store, client, progress, self.variants, user=user, pull=options.pull, named=named)
+        bases = BaseImages(
+            self.store,
+            client,
+            progress,
+            self.variants,
+            user=user,
+            pull=options.pull,
+            named=named,
+            is_of_member=options.HasField("limits"),
+        )
 
         dockerfile = await _dockerfile(options, sources)
         plan = await _planned(dockerfile, options, trees, bases, sources)
@@ -78,7 +88,16 @@ class Solver:
         runner = Runner(
             settings, workspace, mounts, containers=self.containers, networks=self.networks, resources=resources
         )
-        execution = Execution(self.cache, self.digests, workspace, sources, runner, progress=progress, fresh=fresh)
+        execution = Execution(
+            self.cache,
+            self.digests,
+            workspace,
+            sources,
+            runner,
+            progress=progress,
+            fresh=fresh,
+            scope=options.limits.cache,
+        )
         # A step is useless without its parent, so the parent counts as used later.
         resources.callback(lambda: self.cache.release(reversed(execution.taken)))
         result = await execution.snapshot_of(plan.result)
@@ -145,6 +164,8 @@ async def _planned(
     async def resolve(image: graph.BaseImage, location: Location) -> None:
         above = [stage.name for stage in dockerfile.stages if stage.name and stage.start.location.line < location.line]
         try:
+            if options.HasField("limits"):
+                check_image(options.limits.images, image.reference)
             async with slots:
                 sources.snapshots[image] = images[image] = await bases.resolve(image, above)
         except SwarmError as error:

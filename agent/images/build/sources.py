@@ -8,7 +8,8 @@ from pathlib import Path
 
 from swarm.builds.patterns import escape
 from swarm.builds.urls import is_git, is_url, without_credentials
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, PermissionDenied
+from swarm.specs.teams import Allowance, who_can
 from swarm.v1.builds_pb2 import BuildOptions
 
 from agent.images.build import graph, keys
@@ -53,6 +54,7 @@ class Sources:
     ) -> None:
         self._contexts = options.contexts
         self._keeps_git = options.build_args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR", "").lower() in ("1", "t", "true")
+        self._limits = options.limits if options.HasField("limits") else None
         self._client = client
         self._workspace = workspace
         self._progress = progress
@@ -74,6 +76,7 @@ class Sources:
             await in_thread(lambda _: copying.write_text(tree, directory))
             return directory
         with self._progress.step(f"[internal] load {without_credentials(tree.url)}"):
+            self._check_may_download()
             if isinstance(tree, graph.Git):
                 return await git.checkout(tree, directory, self._client)
             await remote.download(tree, directory, self._client)
@@ -87,8 +90,17 @@ class Sources:
                 return await self._resources.enter_async_context(context)
             if not place:
                 raise InvalidArgument("the build has no context, but the Dockerfile needs files from it")
+            self._check_may_download()
             directory = self._workspace.new_directory()
             return await remote.context(place, directory, self._client, keep_git_directory=self._keeps_git)
+
+    def _check_may_download(self) -> None:
+        if self._limits is not None and not self._limits.urls:
+            team = self._limits.images.team
+            advice = who_can(team, f"--allow-add {Allowance.BUILD_URL}")
+            raise PermissionDenied(
+                f"team {team} may not use a URL in ADD or as a context; download with RUN, or {advice}"
+            )
 
     @asynccontextmanager
     async def mounted(self, tree: graph.Tree, *, writable: bool = False) -> AsyncIterator[Path]:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import ALL_CAPABILITIES, capability_name, is_capability, is_container_sysctl
+from swarm.names import ALL_CAPABILITIES, DEFAULT_CAPABILITIES, capability_name, is_capability, is_container_sysctl
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
 from agent.runtime.spec.seccomp import profile
@@ -26,13 +26,6 @@ CPU_PERIOD = 100_000  # µs, the kernel's default
 MINIMUM_CPU_QUOTA = 1000  # µs, the kernel's minimum
 MINIMUM_MEMORY = 6 << 20  # bytes, Docker's minimum; a process cannot start with less
 
-DEFAULT_CAPABILITIES = tuple(
-    f"CAP_{name}"
-    for name in (
-        *("AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW"),
-        *("SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT"),
-    )
-)
 
 MASKED_PATHS = (
     *("/proc/asound", "/proc/acpi", "/proc/interrupts", "/proc/kcore", "/proc/keys", "/proc/latency_stats"),

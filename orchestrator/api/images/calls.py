@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from swarm.errors import InvalidArgument
+from swarm.rpc.servers import current_peer
 from swarm.specs.references import swarm_name
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1 import image_catalog_pb2 as messages
@@ -19,6 +20,7 @@ from orchestrator.images import catalog, publishing
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread
+from orchestrator.teams.sight import seen_by
 
 _IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
 _INPUTS = re.compile(r"([0-9a-f]{64})?")
@@ -45,8 +47,8 @@ class ImageCalls(Calls):
             variants.append(variant)
         offered = publishing.image_of(variants)
         offered.bases.extend(publishing.own_bases(self.store.snapshot(), request.bases))
-        warnings = publishing.hiding_warnings(self.store.snapshot(), names)
-        warnings += publishing.unpinned_warnings(self.store.snapshot(), names)
+        warnings = publishing.hiding_warnings(self._seen(), names)
+        warnings += publishing.unpinned_warnings(self._seen(), names)
         written = await self._write(
             types_pb2.Image,
             request.request_id,
@@ -81,7 +83,10 @@ class ImageCalls(Calls):
     async def ListPublishedImages(
         self, request: control_pb2.ListRequest, context: Context
     ) -> messages.ListPublishedImagesResponse:
-        def show(snapshot: Snapshot) -> messages.ListPublishedImagesResponse:
+        caller = current_peer()
+
+        def show(whole: Snapshot) -> messages.ListPublishedImagesResponse:
+            snapshot = seen_by(whole, caller)
             images, token = page(catalog.table(snapshot), _order, request.page_size, request.page_token)
             listed = [_listed(snapshot, image) for image in images]
             return messages.ListPublishedImagesResponse(images=listed, next_page_token=token)

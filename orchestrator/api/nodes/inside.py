@@ -15,6 +15,7 @@ from typing import Any
 
 import grpc
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable, from_rpc
+from swarm.identity.authorization import is_member
 from swarm.identity.redaction import action_without_arguments
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.servers import current_peer, first_request
@@ -31,6 +32,8 @@ from orchestrator.store.events import task_attributes
 from orchestrator.store.states import is_serving
 from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread
+from orchestrator.teams.admission import check_opening
+from orchestrator.teams.sight import seen_by
 
 log = logging.getLogger(__name__)
 
@@ -75,6 +78,8 @@ class InsideService(InsideServicer):
         first = await first_request(requests)
         opening = first.opening
         task = await self._task(opening.reference, any_state=opening.resume or opening.attach.start)
+        if is_member(current_peer()):
+            check_opening(self.store.snapshot(), current_peer().deploys, task, opening)
         node = self.store.snapshot().nodes.get(task.node_id)
         if node is None:
             raise NotFound(f"the node of task {name_of_task(task)} was removed")
@@ -90,6 +95,7 @@ class InsideService(InsideServicer):
 
     async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
         """Asks the nodes of the tasks. Adds a notice for each node that does not answer."""
+        request.hosts &= not is_member(current_peer())
         tasks = await self._running_tasks(request.references)
         if len(tasks) > MAX_INSPECTED and request.hosts:
             tasks = ()
@@ -113,7 +119,8 @@ class InsideService(InsideServicer):
     async def _running_tasks(self, references: Iterable[str]) -> Collection[types_pb2.Task]:
         """The running tasks that the references mean, or all running tasks if there are no references."""
         if not references:
-            return await in_thread(self.store.snapshot(), lambda snapshot: list(filter(_runs, snapshot.tasks)))
+            seen = self._seen().tasks
+            return await in_thread(self.store.snapshot(), lambda _: list(filter(_runs, seen)))
         found: dict[str, types_pb2.Task] = {}
         for reference in references:
             first = await self._task(reference)
@@ -144,10 +151,13 @@ class InsideService(InsideServicer):
             host.node_id = node_id
         return response
 
+    def _seen(self) -> Snapshot:
+        return seen_by(self.store.snapshot(), current_peer())
+
     async def _task(self, reference: str, *, any_state: bool = False) -> types_pb2.Task:
         """The task that a reference means. If `any_state` is set, it need not run."""
         try:
-            return running_task(self.store.snapshot(), reference, any_state=any_state)
+            return running_task(self._seen(), reference, any_state=any_state)
         except (NotFound, FailedPrecondition):
             # This manager's replica may be outdated.
             if self.consensus.leadership().is_leader:
@@ -156,7 +166,7 @@ class InsideService(InsideServicer):
                 raise Unavailable(
                     f'this manager has no leader and knows no running task "{reference}"; try again later'
                 ) from None
-            return running_task(self.store.snapshot(), reference, any_state=any_state)
+            return running_task(self._seen(), reference, any_state=any_state)
 
 
 def running_task(snapshot: Snapshot, reference: str, *, any_state: bool = False) -> types_pb2.Task:

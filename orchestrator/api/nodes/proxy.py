@@ -15,7 +15,7 @@ from typing import Any
 
 import grpc
 from swarm.errors import InvalidArgument
-from swarm.identity.authorization import RELAYED
+from swarm.identity.authorization import RELAYED, is_member
 from swarm.names import NODE_METADATA_KEY, some_of
 from swarm.rpc.servers import current_peer, first_request
 from swarm.rpc.streams import relayed
@@ -27,6 +27,7 @@ from orchestrator.api.nodes.image_hosts import build_host
 from orchestrator.images import catalog
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
+from orchestrator.teams.builds import admitted_request
 
 log = logging.getLogger(__name__)
 
@@ -68,6 +69,8 @@ class NodeCalls(grpc.GenericRpcHandler):
         async def proxy(requests: AsyncIterator[bytes], context: Any) -> AsyncIterator[bytes]:
             first = await first_request(requests)
             node = chosen_node(self._snapshot(), reference, service)
+            if is_member(caller := current_peer()):
+                first = admitted_request(self._snapshot(), caller.deploys, node, called.removeprefix(_IMAGES), first)
             log.info("%s: %s on node %s", current_peer().name, target, node_name(node))
             method: Any = self._agent_channel(node).stream_stream(target)
             needs_permit = called in _FETCHING and node.role != types.NODE_ROLE_MANAGER

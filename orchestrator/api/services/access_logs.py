@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.identity.authorization import is_member
+from swarm.log_lines import Line
 from swarm.v1.node_pb2 import AccessFilter
 
 from orchestrator.api.lookup import find_service
 from orchestrator.api.services.logs import LogStream, NodeLogs
 from orchestrator.findings.proxies import proxy_nodes
 from orchestrator.store import Snapshot
+from orchestrator.teams.sight import seen_by
 
 
 class AccessLogStream(LogStream):
@@ -20,8 +25,14 @@ class AccessLogStream(LogStream):
         self._wanted = _filter(snapshot, self.request.reference)
         self._names: dict[str, str] = {}  # of the services, by id; the readers share it
 
+    async def _lines(self) -> AsyncIterator[list[Line]]:
+        sees_all = not is_member(self.caller)
+        async for batch in super()._lines():
+            yield [line for line in batch if sees_all or line.source.notice or line.source.task_id in self._names]
+
     def _new_readers(self, snapshot: Snapshot) -> list[NodeLogs]:
-        self._names.update((service.id, service.spec.name) for service in snapshot.services.routed())
+        routed = seen_by(snapshot, self.caller).services.routed()
+        self._names.update((service.id, service.spec.name) for service in routed)
         new = [node.id for node in proxy_nodes(snapshot) if node.id not in self._begun]
         self._begun.update(new)
         return [self._reader(node_id, self._names, self._wanted) for node_id in new]

@@ -9,9 +9,11 @@ from functools import partial
 
 from swarm.errors import InvalidArgument, SwarmError
 from swarm.feature_levels import check_managers
+from swarm.rpc.servers import current_peer
 from swarm.specs.registries import registry_of
 from swarm.specs.routes import route_secrets, take_labels
 from swarm.specs.services import check_service_spec
+from swarm.specs.teams import default_network_of
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.traffic_pb2 import Traffic
@@ -22,6 +24,7 @@ from orchestrator.api.credentials import check_service_login, own_auth, with_ser
 from orchestrator.api.images.resolving import Hosts, OwnImage, find_own
 from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find_service
+from orchestrator.api.networks import create_network
 from orchestrator.api.progress import comparison, shown_progress, summarize
 from orchestrator.api.services import changes as services
 from orchestrator.api.services import port_conflicts
@@ -48,6 +51,7 @@ from orchestrator.images.catalog import similar_name, takes_names
 from orchestrator.images.publishing import publish
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.threads import in_thread
+from orchestrator.teams.sight import seen_by, seen_service_ids
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
 WATCH_DELAY_PER_TASK = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
@@ -99,6 +103,7 @@ class ServiceCalls(Calls):
         self._check_spec(request.spec)
         warnings = []
         if self._replayed(types_pb2.Service, request.request_id) is None:  # find errors before asking the registry
+            await self._add_team_network(request.spec)
             snapshot = _released(self.store.snapshot(), request)
             services.create_service(snapshot, request.spec, ids=self.ids)
             await check_ports_free(snapshot, request.spec.ports, self.agent_channel)
@@ -241,6 +246,18 @@ class ServiceCalls(Calls):
     ) -> control_pb2.ListRevisionsResponse:
         return await self._shown(request, lambda snapshot: services.list_revisions(snapshot, request.reference))
 
+    async def _add_team_network(self, spec: types_pb2.ServiceSpec) -> None:
+        """A team's default network is created at its first use."""
+        team = self.store.snapshot().teams.owner_of(spec.name)
+        if team is None or (name := default_network_of(team.spec)) not in (each.network for each in spec.task.networks):
+            return
+
+        def decide(snapshot: Snapshot) -> list[Change]:
+            network = types_pb2.NetworkSpec(name=name, driver="overlay")
+            return [] if snapshot.networks.named(name) else create_network(snapshot, network, ids=self.ids)
+
+        await self._write(types_pb2.Network, "", decide)
+
     def _check_spec(self, spec: types_pb2.ServiceSpec) -> None:
         """Older clients send routes as labels, so the check of the request's feature level has not seen them."""
         take_labels(spec)
@@ -301,7 +318,7 @@ class ServiceCalls(Calls):
             default_registry=default,
             own=self._own_resolver(found),
             similar=self._similar,
-            services=snapshot.services,
+            services=self._seen().services,
             hosts=Hosts(snapshot, self.agent_channel, found),
             has_digest=has_digest,
         )
@@ -328,7 +345,7 @@ class ServiceCalls(Calls):
         return [*warnings, *fits_no_node(task, snapshot.nodes)]
 
     def _similar(self, image: str) -> str:
-        return similar_name(self.store.snapshot(), image)
+        return similar_name(self._seen(), image)
 
     def _own_resolver(self, found: list[OwnImage]) -> OwnResolver | None:
         """None if the swarm takes no images of its own. The resolver adds what it finds to `found`."""
@@ -364,7 +381,7 @@ class ServiceCalls(Calls):
         await self._read()
         snapshot, watch = self.store.watch()
         with watch:
-            service: types_pb2.Service | None = find_service(snapshot, request.reference)
+            service: types_pb2.Service | None = find_service(seen_by(snapshot, current_peer()), request.reference)
             shown: control_pb2.ServiceProgress | None = None
             compares, traffic, read_at = request.compare or request.canary, Traffic(), float("-inf")
             while service is not None:
@@ -390,7 +407,7 @@ class ServiceCalls(Calls):
                         snapshot = await views.next_change_of(watch, service.id)
                 except TimeoutError:  # the monitor period is over, or a task has taken long for a step
                     snapshot = self.store.snapshot()
-                service = snapshot.services.get(service.id)
+                service = seen_by(snapshot, current_peer()).services.get(service.id)
 
     async def ServiceLogs(
         self, request: control_pb2.ServiceLogsRequest, context: Context
@@ -399,10 +416,15 @@ class ServiceCalls(Calls):
         from orchestrator.api.services.logs import LogStream
 
         stream = AccessLogStream if request.access else LogStream
-        async for record in stream(self.store, self.agent_channel, request, rng=self.rng).records():
+        async for record in stream(
+            self.store, self.agent_channel, request, rng=self.rng, caller=current_peer()
+        ).records():
             yield record
 
     async def ListServiceHealth(
         self, request: control_pb2.ListServiceHealthRequest, context: Context
     ) -> control_pb2.ListServiceHealthResponse:
-        return self.health.response(request.service_ids, self.clock.wall())
+        wanted = seen_service_ids(self.store.snapshot(), current_peer(), request.service_ids)
+        if wanted is None:
+            return control_pb2.ListServiceHealthResponse()
+        return self.health.response(wanted, self.clock.wall())

@@ -21,6 +21,7 @@ import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import NotFound, SwarmError, from_rpc
 from swarm.feature_levels import level_of_node
+from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.log_lines import Line, Source, in_order, lines_of, records
 from swarm.names import MAX_LOG_TASKS, some_of
 from swarm.rpc.cancellation import raise_if_cancelled
@@ -37,6 +38,7 @@ from orchestrator.store import Snapshot, Store, features
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread
+from orchestrator.teams.sight import Sight, seen_by
 
 QUEUE_BATCHES = 4
 RECORD_TIMEOUT = 10.0  # seconds to wait for the next record, unless the caller follows the logs
@@ -74,6 +76,7 @@ class LogStream:
     _: KW_ONLY
     rng: random.Random
     limits: Limits = _LIMITS
+    caller: Peer = LOCAL_PEER
 
     def __post_init__(self) -> None:
         self._service_id = self._task_id = ""  # at most one is set; neither with filters
@@ -83,7 +86,7 @@ class LogStream:
 
     async def records(self) -> AsyncIterator[control_pb2.LogRecord]:
         """Yields all records. With `follow`, ends when the services or the task are gone. Raises NotFound, InvalidArgument."""
-        self._find_subject(self.store.snapshot())
+        self._find_subject(seen_by(self.store.snapshot(), self.caller))
         async with Pumped(self._lines()) as batches:
             async for batch in batches:
                 for record in records(batch, in_runs=self.request.in_runs):
@@ -108,6 +111,7 @@ class LogStream:
 
     def _services(self, snapshot: Snapshot) -> list[str]:
         """The ids of the requested services that exist."""
+        snapshot = seen_by(snapshot, self.caller)
         if self.request.filters:
             return [service.id for service in matching(snapshot.services, self.request.filters, SERVICE_FILTERS)]
         return [self._service_id] if self._service_id in snapshot.services else []
@@ -150,12 +154,13 @@ class LogStream:
         responses, _ = await call_agents(nodes.values(), ask)
         found = {node.id: each.task_names for node, each in responses if not isinstance(each, SwarmError)}
         readers, size, stored = [], self.limits.tasks_per_call, self.store.snapshot().tasks
+        sight = Sight(snapshot, self.caller)
         for node_id, names in found.items():
             # The tasks of a removed service may still be in the store, but have no other reader.
             new = [
                 (id_, name)
                 for id_, name in names.items()
-                if id_ not in self._begun and (reference or id_ not in stored)
+                if id_ not in self._begun and (reference or id_ not in stored) and sight.sees("task", name)
             ]
             readers += [self._reader(node_id, dict(new[first : first + size])) for first in range(0, len(new), size)]
         silent = sorted(node_name(nodes[id_]) for id_ in nodes.keys() - found.keys())

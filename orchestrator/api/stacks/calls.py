@@ -9,8 +9,10 @@ from contextlib import suppress
 from functools import partial
 
 from swarm.errors import Conflict, FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
+from swarm.identity.authorization import is_member
 from swarm.names import STACK_LABEL
 from swarm.rpc.retry import retry
+from swarm.rpc.servers import current_peer
 from swarm.specs.checks import check_text
 from swarm.specs.ports import port_key
 from swarm.specs.proxies import PROXY_PORTS
@@ -41,6 +43,7 @@ from orchestrator.stacks.plan import merged, plan
 from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.store import Create, Snapshot, features, kinds
 from orchestrator.store.threads import in_thread
+from orchestrator.teams.admission import owning_team
 
 MAX_NAME = 255  # characters
 MAX_PINNING = 8  # images that are looked up at the same time
@@ -81,7 +84,11 @@ class StackCalls(ServiceCalls, ReleaseLoops):
             with suppress(InUse):  # by a service that the release changes; `CheckStack` has refused the other cases
                 warnings += await self._proxy_warnings(snapshot)
         wanted = stacks.Release(
-            commit=request.commit, logins=request.logins, pruning=request.pruning, warnings=warnings
+            commit=request.commit,
+            logins=request.logins,
+            pruning=request.pruning,
+            warnings=warnings,
+            team=self._acting_team(request.name),
         )
         return await self._submit(request.request_id, partial(submission.deploy, stack=stack, wanted=wanted))
 
@@ -96,7 +103,10 @@ class StackCalls(ServiceCalls, ReleaseLoops):
     async def RollBackStack(self, request: control.RollBackStackRequest, context: Context) -> control.ReleaseProgress:
         await self._read()
         return await self._submit(
-            request.request_id, partial(submission.roll_back, name=request.name, number=request.number)
+            request.request_id,
+            partial(
+                submission.roll_back, name=request.name, number=request.number, team=self._acting_team(request.name)
+            ),
         )
 
     async def GetStack(self, request: control.GetRequest, context: Context) -> control.GetStackResponse:
@@ -123,7 +133,7 @@ class StackCalls(ServiceCalls, ReleaseLoops):
         with self.store.changes(kinds.RELEASE) as watch:
             sent = stacks.Release()
             while True:
-                release = _find(self.store.snapshot(), request.stack, request.number)
+                release = _find(self._seen(), request.stack, request.number)
                 if release.meta.version != sent.meta.version:
                     if sent.state == stacks.RELEASE_STATE_PENDING:
                         await self._until_routes_served(release)
@@ -131,6 +141,11 @@ class StackCalls(ServiceCalls, ReleaseLoops):
                 if is_finished(release):
                     return
                 await watch.next()
+
+    def _acting_team(self, stack: str) -> str:
+        """For `Release.team`."""
+        caller = current_peer()
+        return owning_team(self.store.snapshot(), caller.deploys, "stack", stack).name if is_member(caller) else ""
 
     async def _pin_all(self, request: control.DeployStackRequest, stack: Stack) -> list[str]:
         """Completes the specs of the services. Returns warnings."""

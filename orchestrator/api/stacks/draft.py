@@ -33,6 +33,8 @@ from orchestrator.stacks import plan
 from orchestrator.stacks.execution import execute
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.store.changes import to_action
+from orchestrator.store.quotas import check_quotas
+from orchestrator.teams.admission import check_changes
 
 
 class TransactionFull(Exception):
@@ -60,6 +62,12 @@ class Draft:
 
     def run(self, steps: Sequence[plan.Step]) -> None:
         """Raises SwarmError or TransactionFull. The steps before that one stay in the draft."""
+        try:
+            self._run(steps)
+        finally:  # the store would refuse the transaction again and again
+            check_quotas(self.base, self.snapshot, self.changes)
+
+    def _run(self, steps: Sequence[plan.Step]) -> None:
         reported = {each.name for each in self.release.services}  # by an earlier transaction
         first_service = next(
             (step for step in steps if step.kind == "service" and not isinstance(step, plan.Remove)), None
@@ -169,6 +177,8 @@ class Draft:
         self.release.warnings.extend(each for each in warnings if each not in self.release.warnings)
 
     def _add(self, changes: list[Change]) -> None:
+        if self.release.team:
+            check_changes(self.snapshot, changes, {self.release.team})
         after = self.snapshot.with_changes(changes)
         size = self._size + sum(to_action(change).ByteSize() for change in changes)
         merged = merge_changes([*self.changes, *changes])

@@ -86,7 +86,7 @@ def _fail(history: History, state: stacks.ReleaseState.ValueType, error: SwarmEr
         history.end(stacks.RELEASE_STATE_FAILED, error)
     else:
         history.end(state, error)
-        add_rollback(history, history.served[-1], stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
+        add_rollback(history, history.served[-1], stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK, history.last.team)
 
 
 def _prune(history: History, now: float) -> list[Change]:

@@ -53,7 +53,7 @@ def deploy(snapshot: Snapshot, stack: Stack, wanted: Release, now: float, *, ids
     return Submitted(history.commits(), history.last)
 
 
-def roll_back(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource) -> Submitted:
+def roll_back(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, team: str = "") -> Submitted:
     """Returns to release `number`, or with 0 to the last one that served. Raises SwarmError."""
     check_size(snapshot, Stack(name))
     history = History(snapshot, name, ids)
@@ -64,12 +64,12 @@ def roll_back(snapshot: Snapshot, name: str, number: int, now: float, *, ids: Id
     target = _numbered(history, number) if number else _previous(history)
     if target is None:
         return Submitted([], history.last, is_new=False)
-    add_rollback(history, target, stacks.RELEASE_SOURCE_ROLLBACK)
+    add_rollback(history, target, stacks.RELEASE_SOURCE_ROLLBACK, team)
     _try(snapshot, stack_of(history.snapshot, history.last), history.last, now, ids)
     return Submitted(history.commits(), history.last)
 
 
-def add_rollback(history: History, target: Release, source: stacks.ReleaseSource.ValueType) -> None:
+def add_rollback(history: History, target: Release, source: stacks.ReleaseSource.ValueType, team: str) -> None:
     snapshot, present = history.snapshot, present_of(history.snapshot)
     states = [*(stack_of(snapshot, each) for each in history.releases), captured(snapshot, history.name)]
     stack, guarded = restored_stack(stack_of(snapshot, target), states, present)
@@ -81,6 +81,7 @@ def add_rollback(history: History, target: Release, source: stacks.ReleaseSource
                 reference.id = ""
     release = Release(
         source=source,
+        team=team,
         restores=target.restores or target.number,
         commit=target.commit,
         pruning=stacks.PRUNING_WHEN_SERVED,

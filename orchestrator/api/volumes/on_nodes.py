@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.feature_levels import level_of_node
 from swarm.host.restic import METADATA_TIMEOUT
+from swarm.identity.peers import Peer
 from swarm.names import and_more, is_volume_name, some_of
 from swarm.rpc.streams import first_of, relayed
 from swarm.specs.fields import label_matches
@@ -38,6 +39,7 @@ from orchestrator.scheduler.volumes.contents import candidates, on_node
 from orchestrator.scheduler.volumes.placement import NEEDS, copies_of, is_gone, is_lost, report_of
 from orchestrator.store import Snapshot, features, kinds
 from orchestrator.store.tables import node_name, reported_volumes
+from orchestrator.teams.sight import Sight
 
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import NodeVolumesAsyncStub
@@ -66,10 +68,13 @@ class NodeVolumes:
         return NodeVolumesStub(self._agent_channel(node))
 
     async def listed(
-        self, snapshot: Snapshot, request: control_pb2.ListVolumesRequest
+        self, snapshot: Snapshot, request: control_pb2.ListVolumesRequest, caller: Peer
     ) -> control_pb2.ListVolumesResponse:
         summaries, missing = await self._summaries(snapshot, sizes=request.sizes)
-        found = matching(summaries, request.filters, _FILTERS)
+        sight = Sight(snapshot, caller)
+        found = matching(
+            (each for each in summaries if sight.sees("volume", each.spec.name)), request.filters, _FILTERS
+        )
         shown, token = page(found, lambda one: (one.spec.name, one.id), request.page_size, request.page_token)
         return control_pb2.ListVolumesResponse(volumes=shown, next_page_token=token, missing=missing)
 

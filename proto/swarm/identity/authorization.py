@@ -5,6 +5,8 @@ roles. The handlers check which objects a node may touch (its own session, its o
 
 Users never call a node's agent themselves. A manager relays their calls (`RELAYED`), or Docker's TCP port does
 (`Peer.relayed`). Both ways follow one rule: viewers may call the methods in `_READS_OF_NODES`, and administrators all.
+
+Members of teams may call the methods in `_MEMBERS_VIEW` and `_MEMBERS_DEPLOY`. `orchestrator.teams` decides for which objects.
 """
 
 from __future__ import annotations
@@ -185,14 +187,53 @@ def plain_calls(kind: str) -> dict[tuple[str, str], frozenset[Role]]:
 
 # The generic object methods serve many kinds. A caller needs permission for the method and for (method, kind).
 ALLOWED_KINDS: dict[tuple[str, str], frozenset[Role]] = {
-    row: roles for kind in ("secret", "config", "volume", "login") for row, roles in plain_calls(kind).items()
+    row: roles for kind in ("secret", "config", "volume", "login", "team") for row, roles in plain_calls(kind).items()
 }
+
+
+# Their handlers show only the objects of the caller's teams.
+_MEMBERS_VIEW = frozenset((
+    *(
+        _CONTROL + method
+        for method in (
+            "GetInfo", "GetCluster", "ListNodes", "GetNode", "ListServices", "GetService", "WatchService", "ServiceLogs",
+            "ListTasks", "GetTask", "ListRevisions", "ListNetworks", "GetNetwork", "ListObjects", "GetObject",
+            "ListVolumes", "ListServiceHealth", "ListPublishedImages", "ListImageHosts", "ListRoutes", "GetSiteAuthority",
+            "GetStack", "WatchRelease",
+        )
+    ),
+    *("/swarm.v1.Overview/" + method for method in ("GetStatus", "GetTraffic", "ExplainService", "ListEvents")),
+    "/swarm.v1.Inside/Look",
+))  # fmt: skip
+# Of `Control`. Each needs a check in `orchestrator.api.members`.
+DEPLOYING_CALLS = (
+    "CreateService", "UpdateService", "RemoveService", "SetServiceStopped", "CreateOneOff", "CreateNetwork", "RemoveNetwork",
+    "CreateObject", "UpdateObject", "RemoveObject", "CheckStack", "DeployStack", "StageReleaseFile", "RollBackStack",
+    "ForgetStack", "CheckImages", "PublishImage", "UnpublishImage", "RemoveVolume", "ListBackups", "RequestBackup",
+)  # fmt: skip
+_MEMBERS_DEPLOY = frozenset((
+    *(_CONTROL + method for method in DEPLOYING_CALLS),
+    *(
+        "/swarm.v1.BuildHost/" + method
+        for method in ("Solve", "FindLayers", "Upload", "Inspect", "Tag", "Push", "PushIndex", "Remove")
+    ),
+    "/swarm.v1.Inside/Connect",
+    Action.CHANGE,
+))  # fmt: skip
+_KINDS_OF_TEAMS = ("secret", "config", "volume")
+
+
+def is_member(caller: Peer) -> bool:
+    """Whether the caller's rights end at the objects of their teams."""
+    return caller.role is Role.USER
 
 
 def allowed(caller: Peer, action: str, target: ActionTarget | None = None) -> bool:
     """Whether `caller` may do `action` to `target`. Without a target: to any object at all.
 
     A server asks twice: without the target before it reads the request, and with it if the right depends on the object."""
+    if is_member(caller) and _member_may(caller, action, target):
+        return True
     return caller.role in _roles(action, target, relayed=caller.relayed)
 
 
@@ -202,6 +243,8 @@ def authorize(caller: Peer, action: str, target: ActionTarget | None = None) -> 
         return
     if caller.role is Role.ANONYMOUS:
         raise Unauthenticated(f"{action} needs a certificate of the cluster")
+    if is_member(caller):
+        raise PermissionDenied(_refusal_of_member(caller, action, target))
     is_method = not isinstance(action, Action)
     if caller.role is Role.VIEWER and Role.ADMIN in _roles(action, target, relayed=caller.relayed):
         refused = f"change it ({action.rpartition('/')[2]})" if is_method else action
@@ -210,6 +253,28 @@ def authorize(caller: Peer, action: str, target: ActionTarget | None = None) -> 
             "an administrator's certificate comes from `swarmctl cert issue --role admin`"
         )
     raise PermissionDenied(f"the role {caller.role.value} of {caller.name!r} may not {'call ' * is_method}{action}")
+
+
+def _member_may(caller: Peer, action: str, target: ActionTarget | None) -> bool:
+    if action == Action.SEE_SENSITIVE:  # then all that they see is theirs to change
+        return bool(caller.deploys) and caller.deploys == caller.teams
+    if action in _MEMBERS_VIEW:
+        return bool(caller.teams) and (target is None or target.kind in (*_KINDS_OF_TEAMS, "team"))
+    return bool(caller.deploys) and action in _MEMBERS_DEPLOY and (target is None or target.kind in _KINDS_OF_TEAMS)
+
+
+def _refusal_of_member(caller: Peer, action: str, target: ActionTarget | None) -> str:
+    remedy = "an administrator can change that with `swarmctl user update`"
+    if action == Action.USE_DOCKER_PORT:
+        return (
+            "Docker's port serves a whole host, so it is closed to members; run `swarmctl docker-api` on your machine"
+        )
+    if not caller.teams:
+        return f"{caller.name!r} is in no team; {remedy}"
+    if action in _MEMBERS_DEPLOY and not caller.deploys:
+        return f"{caller.name!r} may view and not deploy; {remedy}"
+    what = action.removeprefix("/swarm.v1.") + (f" for a {target.kind}" if target else "")
+    return f"{caller.name!r} is a member of a team, and this needs an administrator ({what})"
 
 
 def _roles(action: str, target: ActionTarget | None, *, relayed: bool) -> frozenset[Role]:

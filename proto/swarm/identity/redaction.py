@@ -25,6 +25,7 @@ from google.protobuf.message import Message
 from swarm.identity.authorization import Action, allowed
 from swarm.identity.peers import Peer
 
+HIDDEN_PASSWORD = "********"
 # A comma in a password is quoted for mount(8), or doubled for CIFS. A user name may end in %PASSWORD.
 _PASSWORD = re.compile(
     r"""(?<![^,]) (\s*(?: (?:pass\w*|secret|key)= | user(?:name)?=[^,%]*% )) (?: "[^"]*" | ,, | [^,] )*""",
@@ -65,7 +66,7 @@ def action_without_arguments(action: str) -> str:
 
 def _hide_in_options(options: Any) -> Any:
     if "o" in options and isinstance(options["o"], str):
-        options["o"] = _PASSWORD.sub(r"\1********", options["o"])
+        options["o"] = _PASSWORD.sub(rf"\1{HIDDEN_PASSWORD}", options["o"])
     return options
 
 
@@ -110,13 +111,30 @@ _RULES: dict[str, Callable[[Any], object]] = {
 
 
 def _hide(message: Message) -> None:
-    if rule := _RULES.get(message.DESCRIPTOR.full_name):
+    rule, single, repeated, maps = _plan(message.DESCRIPTOR)
+    if rule:
         rule(message)
-    for field, value in message.ListFields():
-        inner = field.message_type
-        if inner is not None and _is_sensitive(inner):
-            for part in value.values() if inner.GetOptions().map_entry else value if field.is_repeated else (value,):
+    for name in single:
+        if message.HasField(name):
+            _hide(getattr(message, name))
+    for name in repeated:
+        if parts := getattr(message, name):
+            for part in parts.values() if name in maps else parts:
                 _hide(part)
+
+
+@cache
+def _plan(descriptor: Descriptor) -> tuple[Callable[[Any], object] | None, list[str], list[str], set[str]]:
+    """The type's rule, and its fields that lead to further rules: single ones, repeated ones, and which are maps."""
+    inner = {
+        each: each.message_type for each in descriptor.fields if each.message_type and _is_sensitive(each.message_type)
+    }
+    return (
+        _RULES.get(descriptor.full_name),
+        [each.name for each in inner if not each.is_repeated],
+        [each.name for each in inner if each.is_repeated],
+        {each.name for each, type_ in inner.items() if type_.GetOptions().map_entry},
+    )
 
 
 @cache

@@ -31,6 +31,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
+from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.api.nodes.inside import InsideService
 from orchestrator.api.nodes.proxy import NodeCalls
@@ -40,6 +41,7 @@ from orchestrator.docker_api.apis import LIMITS, api_of_node
 from orchestrator.docker_api.remote import Managers, Node
 from orchestrator.docker_api.tls import TlsListener
 from orchestrator.store import Create, Update, copy_of
+from tests.support.members import with_rights
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 from tests.unit.orchestrator.identity.certificates import MANAGER, WORKER, TestAuthority
 
@@ -166,6 +168,7 @@ async def _plant(api: Api) -> None:
         types.Config(id="c1", number=1, spec=types.FileSpec(name=NAME)),
         types.Login(id="l1", spec=types.LoginSpec(name=NAME, username="ann", password=FOR_NO_ROLE)),
         types.Volume(id="v1", spec=types.VolumeSpec(name=NAME, options=OPTIONS)),
+        Team(id="t1", spec=TeamSpec(name=NAME)),
         types.Network(id="n1", spec=types.NetworkSpec(name=NAME, driver="overlay")),
     )
     event = types.Event(type="task", action=f"exec_start: {COMMAND}", id=NAME)
@@ -199,7 +202,7 @@ async def running_world(directory: Path) -> AsyncIterator[World]:
         to_agent = await stack.enter_async_context(open_local(directory / "agent"))
         api = await Api(lambda _: to_agent).start()
         await _plant(api)
-        world, manager, agent = World(api, directory), RpcServer(), RpcServer()
+        world, manager, agent = World(api, directory), RpcServer(with_rights=with_rights), RpcServer()
         own = world.certificate(Role.MANAGER, "own")
         api.service.register(manager)
         api.overview.register(manager, api.forwarder)

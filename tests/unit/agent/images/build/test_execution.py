@@ -18,6 +18,6 @@ async def test_too_many_layers_are_refused_before_the_first_step() -> None:
     sources = SimpleNamespace(snapshots={tree: Snapshot(layers=MAX_LAYERS - 2)})
     for line in range(2, 7):
         tree = graph.Step(tree, graph.Copy((), "/"), Location("Dockerfile", line), "COPY")
-    execution = Execution(None, None, None, sources, None, progress=None, fresh=())  # it cannot run a step
+    execution = Execution(None, None, None, sources, None, progress=None, fresh=(), scope="")  # it cannot run a step
     with pytest.raises(InvalidArgument, match=f"Dockerfile:4: a stage can have at most {MAX_LAYERS} layers"):
         await execution.snapshot_of(tree)

@@ -1,0 +1,169 @@
+"""Checks the requests of members before their handlers run, on the manager that serves them.
+
+`Calls._write` judges what a member's call would store. But before that, handlers look objects up in the whole state, ask
+registries and nodes, and answer dry runs. So each method of `Control` that deploys has a check here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+from swarm.errors import NotFound
+from swarm.identity.authorization import DEPLOYING_CALLS, is_member
+from swarm.identity.peers import Peer
+from swarm.images.rights import check_image
+from swarm.names import DEFAULT_NETWORK, STACK_LABEL
+from swarm.rpc.servers import current_peer
+from swarm.specs.routes import take_labels
+from swarm.specs.teams import default_network_of
+from swarm.v1 import control_pb2 as control
+from swarm.v1.image_catalog_pb2 import PublishImageRequest, UnpublishImageRequest
+from swarm.v1.types_pb2 import ServiceSpec
+
+from orchestrator.api import generic
+from orchestrator.api.lookup import find
+from orchestrator.store import Kind, Store, kinds
+from orchestrator.teams.admission import check_spec, owning_team, team_specs
+from orchestrator.teams.builds import check_source, check_tag
+from orchestrator.teams.images import image_rights
+from orchestrator.teams.sight import seen_by
+
+
+def with_member_checks(servicer: object, store: Store) -> object:
+    """A servicer of `Control` with the same methods."""
+
+    def checked(handler: Callable[..., Awaitable[Any]], check: Callable[[_Request, Any], None]) -> object:
+        async def serve(request: Any, context: Any) -> Any:
+            if is_member(current_peer()):
+                check(_Request(store, current_peer()), request)
+            return await handler(request, context)
+
+        return serve
+
+    methods = {name: getattr(servicer, name) for name in control.DESCRIPTOR.services_by_name["Control"].methods_by_name}
+    return SimpleNamespace(**methods | {name: checked(methods[name], _CHECKS[name]) for name in DEPLOYING_CALLS})
+
+
+@dataclass
+class _Request:
+    """Each check raises PermissionDenied, or NotFound for an object that the caller does not see."""
+
+    store: Store
+    caller: Peer
+
+    def __post_init__(self) -> None:
+        self._snapshot, self._teams = self.store.snapshot(), self.caller.deploys
+
+    def name(self, noun: str, name: str) -> None:
+        owning_team(self._snapshot, self._teams, noun, name)
+
+    def reference(self, request: Any, kind: Kind[Any]) -> None:
+        """Replaces it by the id, because the beginning of an id may mean another object in the whole state."""
+        try:
+            found = find(seen_by(self._snapshot, self.caller), kind, request.reference)
+        except NotFound:
+            if isinstance(request, control.RemoveRequest) and self.store.written_by(request.request_id) is not None:
+                return  # the first attempt has removed it
+            raise
+        self.name(kind.name, found.spec.name)
+        request.reference = found.id
+
+    def spec(self, kind: Kind[Any], spec: Any) -> None:
+        if isinstance(spec, ServiceSpec):
+            take_labels(spec := deepcopy(spec))
+        check_spec(self._snapshot, self._teams, kind, spec)
+
+    def create_service(self, request: control.CreateServiceRequest) -> None:
+        team = owning_team(self._snapshot, self._teams, "service", request.spec.name)
+        if not request.spec.task.networks and DEFAULT_NETWORK not in team.networks:
+            request.spec.task.networks.add(network=default_network_of(team))
+        self.spec(kinds.SERVICE, request.spec)
+
+    def update_service(self, request: control.UpdateServiceRequest) -> None:
+        self.reference(request, kinds.SERVICE)
+        if request.version and not (request.rollback or request.promote):
+            self.spec(kinds.SERVICE, request.spec)
+
+    def create_object(self, request: control.CreateObjectRequest) -> None:
+        kind = generic.called("CreateObject", request.kind)
+        self.spec(kind, generic.spec_of(kind, request.spec))
+
+    def update_object(self, request: control.UpdateObjectRequest) -> None:
+        kind = generic.called("UpdateObject", request.kind)
+        self.reference(request, kind)
+        self.spec(kind, generic.spec_of(kind, request.spec))
+
+    def remove_object(self, request: control.RemoveRequest) -> None:
+        self.reference(request, generic.called("RemoveObject", request.kind))
+
+    def check_stack(self, request: control.CheckStackRequest) -> None:
+        seen = seen_by(self._snapshot, self.caller)
+        request.removed[:] = [id_ for id_ in request.removed if id_ in seen.services or id_ in seen.networks]
+        for spec in request.services[:1]:
+            self.name("stack", spec.labels.get(STACK_LABEL, spec.name))
+        for file in request.files:
+            self.spec(generic.called("CreateObject", file.kind), file.spec)
+        self._specs(kinds.NETWORK, request.networks)
+        self._specs(kinds.SERVICE, request.services)
+
+    def deploy_stack(self, request: control.DeployStackRequest) -> None:
+        """A release has the rights of the team that owns its stack."""
+        self._teams = frozenset({owning_team(self._snapshot, self._teams, "stack", request.name).name})
+        contents = request.contents
+        self._specs(kinds.NETWORK, contents.networks)
+        self._specs(kinds.VOLUME, contents.volumes)
+        self._specs(kinds.SECRET, (file.spec for file in contents.secrets))
+        self._specs(kinds.CONFIG, (file.spec for file in contents.configs))
+        self._specs(kinds.SERVICE, contents.services)
+
+    def check_images(self, request: control.CheckImagesRequest) -> None:
+        digests = {image.partition("@")[2] for image in request.images} - {""}
+        rights = image_rights(self._snapshot, team_specs(self._snapshot, self._teams), digests)
+        for image in request.images:
+            check_image(rights, image)
+        if request.HasField("routed"):
+            self.spec(kinds.SERVICE, request.routed.spec)
+
+    def publish_image(self, request: PublishImageRequest) -> None:
+        teams = team_specs(self._snapshot, self._teams)
+        for name in request.names or [""]:
+            check_tag(self._snapshot, teams, name)
+        for source in request.sources:
+            check_source(self._snapshot, teams, source.image_id)
+
+    def unpublish_image(self, request: UnpublishImageRequest) -> None:
+        check_tag(self._snapshot, team_specs(self._snapshot, self._teams), request.name)
+
+    def _specs(self, kind: Kind[Any], specs: Iterable[Any]) -> None:
+        for spec in specs:
+            self.spec(kind, spec)
+
+
+_CHECKS: Mapping[str, Callable[[_Request, Any], None]] = {
+    "CreateService": _Request.create_service,
+    "UpdateService": _Request.update_service,
+    "RemoveService": partial(_Request.reference, kind=kinds.SERVICE),
+    "SetServiceStopped": partial(_Request.reference, kind=kinds.SERVICE),
+    "CreateOneOff": partial(_Request.reference, kind=kinds.SERVICE),
+    "CreateNetwork": lambda check, request: check.spec(kinds.NETWORK, request.spec),
+    "RemoveNetwork": partial(_Request.reference, kind=kinds.NETWORK),
+    "CreateObject": _Request.create_object,
+    "UpdateObject": _Request.update_object,
+    "RemoveObject": _Request.remove_object,
+    "CheckStack": _Request.check_stack,
+    "DeployStack": _Request.deploy_stack,
+    "StageReleaseFile": lambda check, request: check.name("stack", request.stack),
+    "RollBackStack": lambda check, request: check.name("stack", request.name),
+    "ForgetStack": lambda check, request: check.name("stack", request.reference),
+    "CheckImages": _Request.check_images,
+    "PublishImage": _Request.publish_image,
+    "UnpublishImage": _Request.unpublish_image,
+    "RemoveVolume": lambda check, request: check.name("volume", request.name),
+    "ListBackups": lambda check, request: check.name("volume", request.volume),
+    "RequestBackup": lambda check, request: check.name("volume", request.volume),
+}

@@ -1,0 +1,138 @@
+"""`swarmctl team create | ls | inspect | update | rm`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+import typer
+from swarm.errors import InvalidArgument, NotFound
+from swarm.images.rights import parse_repository
+from swarm.specs import quantities
+from swarm.specs.domains import WILDCARD, parse_domain
+from swarm.specs.ports import port_range
+from swarm.specs.quotas import MEASURES
+from swarm.specs.teams import Allowance, prefixes_of, show_ports
+from swarm.v1.teams_pb2 import PortRange, Team, TeamSpec
+
+from orchestrator.cli.generic import ChangeFlags, NewFlags, ObjectCommands
+
+_Many = list[str] | None
+_SETTING = "SETTING[=VALUE]"
+
+
+def _flag(name: str, metavar: str, help_: str) -> Any:
+    return typer.Option(name, metavar=metavar, help=help_)
+
+
+@dataclass
+class QuotaFlags:
+    quota_replicas: Annotated[str | None, _flag("--quota-replicas", "N", "Replicas of all services; 0: no quota")] = (
+        None
+    )
+    quota_memory: Annotated[str | None, _flag("--quota-memory", "BYTES", "Sum of their memory limits")] = None
+    quota_cpu: Annotated[str | None, _flag("--quota-cpu", "CPUS", "Sum of their CPU limits")] = None
+
+
+@dataclass
+class CreateFlags(QuotaFlags, NewFlags):
+    prefix: Annotated[_Many, _flag("--prefix", "NAME", "Own names that begin so, besides the team's name")] = None
+    domain: Annotated[_Many, _flag("--domain", "DOMAIN", "Own a domain and its subdomains")] = None
+    port: Annotated[_Many, _flag("--port", "PORT[-PORT]", "Own published ports")] = None
+    repository: Annotated[_Many, _flag("--repository", "REGISTRY/PATH", "Own the images below this path")] = None
+    network: Annotated[_Many, _flag("--network", "NAME", "Let services join a network of others")] = None
+    allow: Annotated[_Many, _flag("--allow", _SETTING, f"Allow a setting: {', '.join(Allowance)}")] = None
+
+
+@dataclass
+class UpdateFlags(QuotaFlags, ChangeFlags):
+    prefix_add: Annotated[_Many, _flag("--prefix-add", "NAME", "Own names that begin so")] = None
+    prefix_rm: Annotated[_Many, _flag("--prefix-rm", "NAME", "Remove a prefix")] = None
+    domain_add: Annotated[_Many, _flag("--domain-add", "DOMAIN", "Own a domain and its subdomains")] = None
+    domain_rm: Annotated[_Many, _flag("--domain-rm", "DOMAIN", "Remove a domain")] = None
+    port_add: Annotated[_Many, _flag("--port-add", "PORT[-PORT]", "Own published ports")] = None
+    port_rm: Annotated[_Many, _flag("--port-rm", "PORT[-PORT]", "Remove ports, as they were added")] = None
+    repository_add: Annotated[_Many, _flag("--repository-add", "REGISTRY/PATH", "Own the images below this path")] = (
+        None
+    )
+    repository_rm: Annotated[_Many, _flag("--repository-rm", "REGISTRY/PATH", "Remove a repository")] = None
+    network_add: Annotated[_Many, _flag("--network-add", "NAME", "Let services join a network of others")] = None
+    network_rm: Annotated[_Many, _flag("--network-rm", "NAME", "Remove a network")] = None
+    allow_add: Annotated[_Many, _flag("--allow-add", _SETTING, f"Allow a setting: {', '.join(Allowance)}")] = None
+    allow_rm: Annotated[_Many, _flag("--allow-rm", _SETTING, "Forbid a setting again; running services keep it")] = None
+
+
+def _ports(text: str) -> PortRange:
+    if not (ports := port_range(text)):
+        raise InvalidArgument(f"{text[:80]!r} is not a port or a range of ports; write 8080 or 8000-8099")
+    return PortRange(first=ports[0], last=ports[-1])
+
+
+# For each flag: the field of `TeamSpec`, and the parser of its values.
+_LISTS: Mapping[str, tuple[str, Callable[[str], Any]]] = {
+    "prefix": ("prefixes", str),
+    "domain": ("domains", lambda text: parse_domain(text).removeprefix(WILDCARD)),
+    "port": ("ports", _ports),
+    "repository": ("repositories", parse_repository),
+    "network": ("networks", str),
+    "allow": ("allowed", str),
+}
+
+
+def _new_spec(flags: CreateFlags) -> TeamSpec:
+    spec = TeamSpec()
+    for flag in _LISTS:
+        _edit(spec, flag, getattr(flags, flag) or (), ())
+    _set_quota(spec, flags)
+    return spec
+
+
+def _change(spec: TeamSpec, flags: UpdateFlags) -> None:
+    for flag in _LISTS:
+        _edit(spec, flag, getattr(flags, f"{flag}_add") or (), getattr(flags, f"{flag}_rm") or ())
+    _set_quota(spec, flags)
+
+
+def _edit(spec: TeamSpec, flag: str, added: Iterable[str], removed: Iterable[str]) -> None:
+    field, parse = _LISTS[flag]
+    values = getattr(spec, field)
+    for text in removed:
+        if parse(text) not in values:  # the administrator would believe that a right is gone
+            raise NotFound(
+                f"--{flag}-rm: team {spec.name} has no entry {text[:80]!r}; see `swarmctl team inspect --pretty {spec.name}`"
+            )
+        values.remove(parse(text))
+    for value in map(parse, added):
+        if value not in values:
+            values.append(value)
+
+
+def _set_quota(spec: TeamSpec, flags: QuotaFlags) -> None:
+    if flags.quota_replicas is not None:
+        spec.quota.replicas = quantities.count(flags.quota_replicas, "--quota-replicas")
+    if flags.quota_memory is not None:
+        spec.quota.memory_bytes = quantities.byte_count(flags.quota_memory, "--quota-memory")
+    if flags.quota_cpu is not None:
+        spec.quota.nano_cpus = quantities.nano_cpus(flags.quota_cpu, "--quota-cpu")
+
+
+def _quota(team: Team) -> str:
+    amounts = ((measure, getattr(team.spec.quota, field)) for field, measure in MEASURES.items())
+    return ", ".join(f"{measure.show(amount)} {measure.noun}" for measure, amount in amounts if amount)
+
+
+_TEAMS = ObjectCommands(
+    "team",
+    {"DOMAINS": lambda team: ", ".join(team.spec.domains)},
+    details={
+        "Prefixes": lambda team: ", ".join(prefixes_of(team.spec)),
+        "Ports": lambda team: ", ".join(map(show_ports, team.spec.ports)),
+        "Repositories": lambda team: ", ".join(team.spec.repositories),
+        "Networks": lambda team: ", ".join(team.spec.networks),
+        "Allowed": lambda team: ", ".join(team.spec.allowed),
+        "Quota": _quota,
+    },
+)
+ls, inspect, rm = _TEAMS.ls(), _TEAMS.inspect(), _TEAMS.rm()
+create, update = _TEAMS.create(CreateFlags, _new_spec), _TEAMS.update(UpdateFlags, _change)

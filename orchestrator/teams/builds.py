@@ -1,0 +1,97 @@
+"""Judges what members ask of the node that builds or receives their images. All teams share that node's image store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any
+
+from swarm.errors import FailedPrecondition, PermissionDenied
+from swarm.feature_levels import level_of_node
+from swarm.images.rights import check_digest
+from swarm.names import PREDEFINED_NETWORKS
+from swarm.specs.references import is_bare_id
+from swarm.specs.teams import Allowance, allows
+from swarm.v1.builds_pb2 import BuildInput
+from swarm.v1.image_uploads_pb2 import FindLayersRequest, PushIndexRequest, UploadRequest
+from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest, RemoveImageRequest, TagImageRequest
+from swarm.v1.teams_pb2 import BuildLimits, TeamSpec
+from swarm.v1.types_pb2 import Node
+
+from orchestrator.store import Snapshot, features
+from orchestrator.store.tables import node_name
+from orchestrator.teams.admission import team_specs
+from orchestrator.teams.images import image_owner, image_rights
+from orchestrator.teams.settings import check_settings
+
+_MOUNT_NAMESPACE = "BUILDKIT_CACHE_MOUNT_NS"
+_KEPT_CONTEXT = "client:"  # before the key under which the node keeps its copy
+
+
+def admitted_request(snapshot: Snapshot, teams: Collection[str], node: Node, method: str, data: bytes) -> bytes:
+    """The first request of a call of `BuildHost`, as the node gets it. Raises PermissionDenied, FailedPrecondition."""
+    if level_of_node(node.description) < features.TEAMS:
+        raise FailedPrecondition(
+            f'node "{node_name(node)}" is too old to keep teams apart; an administrator can upgrade it'
+        )
+    message, check = _REQUESTS[method]
+    request = message.FromString(data)
+    check(snapshot, team_specs(snapshot, teams), request)
+    return bytes(request.SerializeToString())
+
+
+def check_source(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
+    """An image that was just built or uploaded has only its id, which nobody can guess."""
+    if is_bare_id(digits := reference.removeprefix("sha256:")):
+        check_digest(image_rights(snapshot, teams, [f"sha256:{digits}"]), f"sha256:{digits}")
+    else:
+        check_tag(snapshot, teams, reference)
+
+
+def check_tag(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
+    if "@" in reference:  # a node would ignore the name
+        raise PermissionDenied(
+            f'only administrators may name an image by its digest here; write "{reference}" as NAME:TAG'
+        )
+    image_owner(snapshot, teams, reference)
+
+
+def _limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildInput) -> None:
+    """The parts of an image for several platforms have no names, so all teams of the caller must allow them."""
+    options = request.options
+    for tag in options.tags:
+        teams = [image_owner(snapshot, teams, tag)]
+    if options.network not in ("", *PREDEFINED_NETWORKS):
+        raise PermissionDenied(f"only administrators may build with --network {options.network[:80]}")
+    for team in teams:
+        check_settings(team, options)
+    limits = BuildLimits(
+        cache="+".join(each.id for team in teams for each in snapshot.teams.named(team.name)),
+        images=image_rights(snapshot, teams),
+        urls=all(allows(team, Allowance.BUILD_URL) for team in teams),
+    )
+    options.limits.CopyFrom(limits)
+    options.build_args[_MOUNT_NAMESPACE] = f"{limits.cache}/{options.build_args.get(_MOUNT_NAMESPACE, '')}"
+    for name, source in list(options.contexts.items()):
+        if source.startswith(_KEPT_CONTEXT):
+            options.contexts[name] = f"{_KEPT_CONTEXT}{limits.cache}/{source.removeprefix(_KEPT_CONTEXT)}"
+
+
+def _check_tagging(snapshot: Snapshot, teams: Sequence[TeamSpec], request: TagImageRequest) -> None:
+    check_tag(snapshot, teams, request.target)
+    check_source(snapshot, teams, request.source)
+
+
+def _check_reference(snapshot: Snapshot, teams: Sequence[TeamSpec], request: Any) -> None:
+    check_tag(snapshot, teams, request.reference)
+
+
+_REQUESTS: Mapping[str, tuple[Any, Callable[[Snapshot, Sequence[TeamSpec], Any], None]]] = {
+    "Solve": (BuildInput, _limit_build),
+    "FindLayers": (FindLayersRequest, lambda *_: None),
+    "Upload": (UploadRequest, lambda *_: None),  # it names nothing
+    "Inspect": (InspectImageRequest, lambda snapshot, teams, request: check_source(snapshot, teams, request.reference)),
+    "Tag": (TagImageRequest, _check_tagging),
+    "Push": (ImageRequest, _check_reference),
+    "PushIndex": (PushIndexRequest, _check_reference),
+    "Remove": (RemoveImageRequest, _check_reference),
+}

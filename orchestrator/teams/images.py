@@ -1,0 +1,89 @@
+"""Which images a team owns, and which it may use.
+
+A team may use its own images and those of nobody. Registries for which the swarm has a login are closed, because nodes
+would pull with that login, or have the image already.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from swarm.errors import PermissionDenied
+from swarm.images.rights import may_use_name, parse_repository, repository_of
+from swarm.names import STACK_LABEL
+from swarm.specs.references import parse_image_reference
+from swarm.specs.registries import PUBLIC_REGISTRY
+from swarm.specs.task_parts import image_users
+from swarm.specs.teams import SEPARATORS, Allowance, name_matcher, prefixes_of, who_can
+from swarm.v1.teams_pb2 import ImageRights, TeamSpec
+
+from orchestrator.images import catalog
+from orchestrator.store import Snapshot, kinds
+
+
+def owns_image(snapshot: Snapshot, team: TeamSpec, reference: str) -> bool:
+    """Raises InvalidArgument."""
+    registry = _default_registry(snapshot)
+    return f"{repository_of(reference, registry)}/".startswith(tuple(_own_names(team, registry)))
+
+
+def image_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> TeamSpec:
+    """The one of `teams` that may give an image this name. Raises PermissionDenied, InvalidArgument."""
+    for team in teams:
+        if owns_image(snapshot, team, reference):
+            return team
+    name, has_registry = teams[0].name, parse_image_reference(reference).domain
+    flags = f"--repository-add {repository_of(reference, '')}" if has_registry else "--prefix-add NAME"
+    raise PermissionDenied(
+        f'team {name} does not own the image name "{reference}"; begin it with {name}/ or {name}-, or {who_can(name, flags)}'
+    )
+
+
+def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collection[str] | None = None) -> ImageRights:
+    """What `teams` may use together. With `digests`, it decides only about those digests."""
+    registry = _default_registry(snapshot)
+    names = {f"{parse_repository(login.spec.name)}/": False for login in snapshot.table(kinds.LOGIN)}
+    names[f"{PUBLIC_REGISTRY}/library/"] = True
+    names |= {name: False for team in snapshot.teams for name in _own_names(team.spec, registry)}
+    names |= {f"{repository_of(name, registry)}/": False for name in _images_of_administrators(snapshot)}
+    for team in teams:
+        allowed = (entry.partition("=") for entry in team.allowed)
+        names |= {f"{value}/": True for setting, _, value in allowed if setting == Allowance.IMAGE}
+        names |= dict.fromkeys(_own_names(team, registry), True)
+    rights = ImageRights(team=teams[0].name, default_registry=registry, names=names)
+    if digests is None or digests:
+        known = {(digest, name) for digest, name in _names_by_digest(snapshot) if digests is None or digest in digests}
+        usable = {digest for digest, name in known if may_use_name(rights, name)}
+        rights.closed_digests.extend(sorted({digest for digest, _ in known} - usable - {""}))
+    return rights
+
+
+def _default_registry(snapshot: Snapshot) -> str:
+    return snapshot.cluster.spec.default_registry if snapshot.cluster else ""
+
+
+def _own_names(team: TeamSpec, default_registry: str) -> Iterator[str]:
+    """As in `ImageRights.names`. A bare prefix is none, or a team `python` would supply the base image of all others."""
+    for prefix in prefixes_of(team):
+        yield from (repository_of(f"{prefix}{each}x", default_registry).removesuffix("x") for each in SEPARATORS)
+    yield from (f"{repository}/" for repository in team.repositories)
+
+
+def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
+    """The swarm's images that are named after a stack of no team, as `stack deploy` names those that it builds."""
+    stacks = {service.spec.labels.get(STACK_LABEL, "") for service in snapshot.services} - {""}
+    is_of_stack = name_matcher(sorted(stacks))
+    names = {each.name.rpartition(":")[0] for image in catalog.table(snapshot) for each in image.names}
+    return (name for name in names if is_of_stack(name) and snapshot.teams.owner_of(name) is None)
+
+
+def _names_by_digest(snapshot: Snapshot) -> Iterator[tuple[str, str]]:
+    images = catalog.table(snapshot)
+    named = {(image.id, each.name) for image in images for each in image.names}
+    named |= {(each.digest, each.name) for release in snapshot.releases for each in release.images}
+    named |= {
+        (each.image_digest, each.image) for revision in snapshot.revisions for each in image_users(revision.spec.task)
+    }
+    for digest, name in named:
+        image = images.get(digest)
+        yield from ((each, name) for each in ({digest} if image is None else catalog.digests_of(image)))

@@ -1,0 +1,82 @@
+"""Checks the spec of a team."""
+
+from __future__ import annotations
+
+import re
+
+from swarm.images.rights import check_repository, parse_repository
+from swarm.names import DEFAULT_NETWORK, INGRESS_NETWORK, PREDEFINED_NETWORKS, capability_name, is_capability
+from swarm.specs.checks import check_count, check_name, check_text, in_field, refuse
+from swarm.specs.domains import WILDCARD, check_stored, parse_domain
+from swarm.specs.teams import Allowance, name_matcher, show_ports
+from swarm.v1.teams_pb2 import TeamSpec
+
+MAX_PREFIX = 32  # characters
+MAX_ENTRIES = 100  # of each list
+_NAME = re.compile(r"[a-z0-9]+(-[a-z0-9]+)*")
+_PREFIX = re.compile(r"[a-z0-9]+([-_][a-z0-9]+)*")
+_RESERVED = (DEFAULT_NETWORK, INGRESS_NETWORK, *PREDEFINED_NETWORKS, "library", "localhost")
+_is_of_swarm = name_matcher(["swarm"])  # as the stack of `monitoring enable`
+_WITHOUT_VALUE = (
+    Allowance.BUILD_URL, Allowance.HOST_NETWORK, Allowance.OOM_SCORE_ADJ, Allowance.RANDOM_PORT, Allowance.VOLUME_HOOK,
+    Allowance.VOLUME_OPT,
+)  # fmt: skip
+
+
+def check_team_name(name: str) -> None:
+    _check_prefix("name", name, _NAME)
+
+
+def check_team_spec(spec: TeamSpec) -> None:
+    """Raises InvalidArgument."""
+    for field in ("prefixes", "repositories", "domains", "ports", "allowed", "networks"):
+        check_count(field, len(getattr(spec, field)), MAX_ENTRIES)
+    for prefix in spec.prefixes:
+        _check_prefix("prefixes", prefix, _PREFIX)
+    for repository in spec.repositories:
+        _check_repository("repositories", repository)
+    with in_field("domains"):
+        for domain in spec.domains:
+            check_stored(domain, parse_domain(domain).removeprefix(WILDCARD))
+    for ports in spec.ports:
+        if not 0 < ports.first <= ports.last < 1 << 16:
+            raise refuse("ports", f"{show_ports(ports)} is not a range of ports; write it as 8000-8099")
+    for network in spec.networks:
+        check_name("networks", network, dots=True)
+        if network in (INGRESS_NETWORK, *PREDEFINED_NETWORKS):
+            raise refuse("networks", f"{network!r} cannot be shared; for the host's network, allow host-network")
+    for entry in spec.allowed:
+        _check_allowance(entry)
+    if spec.quota.memory_bytes < 0 or spec.quota.nano_cpus < 0:
+        raise refuse("quota", "must not be negative")
+
+
+def _check_prefix(field: str, prefix: str, pattern: re.Pattern[str]) -> None:
+    if len(prefix) > MAX_PREFIX or not pattern.fullmatch(prefix):
+        raise refuse(
+            field, f"{prefix[:80]!r} is not valid; use up to {MAX_PREFIX} of a-z and 0-9, with '-' between them"
+        )
+    if prefix in _RESERVED or _is_of_swarm(prefix):
+        raise refuse(field, f"the swarm itself uses the name {prefix!r}; choose another")
+
+
+def _check_repository(field: str, text: str) -> None:
+    with in_field(field):
+        check_repository(text)
+        check_stored(text, parse_repository(text))
+
+
+def _check_allowance(entry: str) -> None:
+    check_text("allowed", entry)
+    name, equals, value = entry.partition("=")
+    if name not in list(Allowance):
+        raise refuse("allowed", f"{name[:80]!r} is not known; use one of {', '.join(Allowance)}")
+    if name == Allowance.IMAGE:
+        _check_repository("allowed", value)
+    elif equals and (name in _WITHOUT_VALUE or not value):
+        raise refuse("allowed", f"write {entry[:80]!r} as {name!r}, without a value")
+    elif name == Allowance.CAP_ADD and value:
+        if not is_capability(value):
+            raise refuse("allowed", f"{value[:80]!r} is not a capability; `man 7 capabilities` lists them")
+        with in_field("allowed"):
+            check_stored(value, capability_name(value).removeprefix("CAP_"))

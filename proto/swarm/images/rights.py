@@ -1,0 +1,62 @@
+"""Applies `ImageRights`: managers do for the services of a team, and nodes for the base images of its builds. Pure."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+
+from swarm.errors import InvalidArgument, PermissionDenied
+from swarm.specs.references import parse_image_reference
+from swarm.specs.registries import PUBLIC_REGISTRY, is_registry, registry_name, registry_of
+from swarm.specs.teams import Allowance, who_can
+from swarm.v1.teams_pb2 import ImageRights
+
+_ID = re.compile(r"((library/)?sha256:)?[0-9a-f]{3,}")  # nodes take these for the beginning of an image id
+
+
+@lru_cache(maxsize=4096)
+def repository_of(reference: str, default_registry: str) -> str:
+    """REGISTRY/PATH, the same for all spellings. Raises InvalidArgument."""
+    registry, path = registry_of(reference, default_registry), parse_image_reference(reference).path
+    is_official = registry == PUBLIC_REGISTRY and "/" not in path
+    return parse_repository(f"{registry}/{'library/' * is_official}{path}")
+
+
+def parse_repository(text: str) -> str:
+    """The stored form of REGISTRY or REGISTRY/PATH."""
+    registry, slash, path = text.removesuffix("/").partition("/")
+    return f"{registry_name(registry).removesuffix(':443')}{slash}{path}"
+
+
+def check_repository(text: str) -> None:
+    """Raises InvalidArgument unless `text` is REGISTRY or REGISTRY/PATH."""
+    registry, _, path = text.partition("/")
+    if not is_registry(registry) or (path and parse_image_reference(text).path != path):
+        raise InvalidArgument(f"{text[:80]!r} is not a repository; write it without a tag, as ghcr.io/acme/shop")
+
+
+def may_use_name(rights: ImageRights, reference: str) -> bool:
+    name = f"{repository_of(reference, rights.default_registry)}/"
+    longest = max(filter(name.startswith, rights.names), key=len, default="")
+    return not longest or rights.names[longest]
+
+
+def check_image(rights: ImageRights, reference: str, digest: str = "") -> None:
+    """Raises PermissionDenied unless the team may use the image, and InvalidArgument if its name is malformed."""
+    if _ID.fullmatch(reference):
+        raise PermissionDenied(f'only administrators may use an image by its id; write "{reference}" as NAME:TAG')
+    if not may_use_name(rights, reference):
+        flags = f"--allow-add {Allowance.IMAGE}={repository_of(reference, rights.default_registry)}"
+        raise PermissionDenied(
+            f'team {rights.team} may not use the image "{reference}", which belongs to others or needs the '
+            f"swarm's registry login; {who_can(rights.team, flags)}"
+        )
+    check_digest(rights, digest)
+    check_digest(rights, parse_image_reference(reference).digest)
+
+
+def check_digest(rights: ImageRights, digest: str) -> None:
+    """Nodes find an image by its digest under any name. Raises PermissionDenied."""
+    if digest in rights.closed_digests:
+        flags = f"--allow-add {Allowance.IMAGE}=REPOSITORY"
+        raise PermissionDenied(f"the image {digest[:19]} belongs to others; {who_can(rights.team, flags)}")

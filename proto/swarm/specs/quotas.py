@@ -1,0 +1,44 @@
+"""How much of a team's quota a service takes. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from swarm.specs import wording
+from swarm.specs.modes import replicas_of
+from swarm.v1.types_pb2 import Service, TaskSpec
+
+
+class Measure(NamedTuple):
+    noun: str
+    flag: str  # after `--quota-`, and for resources after `--limit-`
+    show: Callable[[int], str]
+
+
+# By the fields of `Quota`.
+MEASURES: Mapping[str, Measure] = {
+    "replicas": Measure("replicas", "replicas", str),
+    "memory_bytes": Measure("memory", "memory", wording.memory),
+    "nano_cpus": Measure("CPUs", "cpu", wording.cpus),
+}
+
+
+def unlimited(field: str) -> str:
+    """The key under which `usage_of` counts the tasks without that limit."""
+    return f"without {field}"
+
+
+def usage_of(service: Service, nodes: int, canary: TaskSpec) -> Counter[str]:
+    """By the fields of `Quota`. Stopped services and finished jobs count, because the managers may start them again."""
+    spec, usage = service.spec, Counter[str]()
+    replicas = nodes if (count := replicas_of(spec)) is None else count
+    replicas = min(replicas, spec.mode.replicated_job.max_concurrent or replicas)
+    for tasks, task in () if service.removing else ((replicas, spec.task), (service.canary.tasks, canary)):
+        usage["replicas"] += tasks
+        for field in ("memory_bytes", "nano_cpus"):
+            limit = getattr(task.limits, field)
+            usage[field] += tasks * max(limit, getattr(task.reservations, field))
+            usage[unlimited(field)] += 0 if limit else tasks
+    return usage

@@ -1,0 +1,103 @@
+"""Members of two teams build and deploy from their own machines."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.test_own_images import isolate, project
+from tests.support import commands
+from tests.support.https.site import Site
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.waiting import eventually
+
+COMPOSE = """
+x-quick: &quick {update_config: {monitor: 100ms}, rollback_config: {monitor: 100ms}}
+services:
+  web:
+    build: .
+    x-domains: ['shop.test,port=80']
+    depends_on: [db]
+    deploy: *quick
+  db:
+    image: base
+    command: [/bin/busybox, sh, -c, '/bin/busybox tee /rows/key < /run/secrets/key; /bin/busybox sleep 1d']
+    stop_signal: SIGKILL
+    volumes: ['rows:/rows']
+    secrets: [key]
+    deploy: *quick
+secrets: {key: {file: key}}
+volumes: {rows: }
+"""
+NET_RAW = 1 << 13
+
+
+@dataclass
+class Member:
+    home: Path
+
+    def run(self, line: str, *, fails: bool = False) -> str:
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
+        environment |= {"XDG_CONFIG_HOME": str(self.home), "NO_COLOR": "1", "COLUMNS": "250"}
+        done = commands.swarmctl(shlex.split(line), environment, "", 300)
+        assert bool(done.returncode) == fails, done
+        return done.stdout + done.stderr
+
+
+@pytest.fixture(scope="module")
+def swarm() -> Iterator[TestLab]:
+    with temporary_lab(1, 0, with_registry=False) as lab:
+        isolate(lab, "m1")
+        lab.import_busybox("base", "busybox")
+        yield lab
+
+
+def member_of(lab: TestLab, team: str, directory: Path) -> Member:
+    lab.swarmctl("team", "create", team, "--domain", f"{team}.test")
+    member = Member(directory / team)
+    member.run(f"user login {lab.swarmctl('user', 'invite', '-q', f'of-{team}', '--team', team).split()[-1]}")
+    return member
+
+
+@pytest.mark.essential
+def test_a_member_deploys_watches_and_rolls_back_a_stack(swarm: TestLab, tmp_path: Path) -> None:
+    ann, bob = (member_of(swarm, team, tmp_path) for team in ("shop", "blog"))
+    swarm.swarmctl("swarm", "update", "--proxy-access-log")
+    (app := tmp_path / "app").mkdir()
+    (app / "key").write_text("sesame\n")
+    for version in "AB":
+        (project(app, version) / "compose.yaml").write_text(COMPOSE)
+        ann.run(f"stack deploy -c {app}/compose.yaml shop")
+    ann.run("stack rollback shop")
+    site = Site("shop.test", swarm.host("m1").address, ann.run("route ca"))
+    eventually(lambda: site.request("/version").body == b"A")
+    eventually(lambda: "2 services" in ann.run("status"))
+    eventually(lambda: "/version" in ann.run("route logs"))
+    assert "sesame" in ann.run("service logs shop_db")
+    capabilities = ann.run("exec shop_web /bin/busybox grep CapBnd /proc/self/status")
+    assert not int(capabilities.split()[1], 16) & NET_RAW
+
+    assert "shop" not in bob.run("route logs") + bob.run("volume ls")
+    assert "sesame" not in bob.run("service logs shop_db", fails=True)
+
+
+def test_builds_share_neither_images_nor_caches(swarm: TestLab, tmp_path: Path) -> None:
+    members = {team: member_of(swarm, team, tmp_path) for team in ("red", "green")}
+    (context := tmp_path / "context").mkdir()
+
+    def build(team: str, dockerfile: str, *, fails: bool = False) -> str:
+        (context / "Dockerfile").write_text(dockerfile)
+        return members[team].run(f"image build -t {team}/app {context}", fails=fails)
+
+    once = 'FROM base\nRUN --mount=type=cache,target=/c ["/bin/busybox", "mkdir", "/c/once"]'
+    assert ["CACHED" in build(team, once) for team in ("red", "red", "green")] == [False, True, False]
+    (image_id,) = members["red"].run("image ls --swarm -q --no-trunc").split()
+    for source in ("red/app", f"base@{image_id}", image_id[7:11]):
+        assert "administrator" in build("green", f"FROM base\nCOPY --from={source} / /", fails=True)
+    assert "--allow-add build-url" in build("green", "FROM base\nADD http://127.0.0.1:9/file /", fails=True)
+    members["red"].run("image rm red/app")

@@ -1,0 +1,155 @@
+"""Administrators and members use the command line against the real API."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from swarm.v1 import stacks_pb2 as stacks
+
+from orchestrator.api.stacks.progression import advance
+from orchestrator.cli import main
+from orchestrator.store import Update, copy_of
+from tests.support.members import served_to_members
+from tests.unit.orchestrator.api.support import ServedApi
+
+pytestmark = pytest.mark.slow
+BIND = "type=bind,src=/srv,dst=/srv"
+
+
+@dataclass
+class Swarm:
+    served: ServedApi
+    host: str
+    directory: Path
+    capsys: pytest.CaptureFixture[str]
+
+    def run(self, user: str, line: str, *, fails: bool = False) -> str:
+        code = main.run(["--host", self.host, "--tls", str(self.directory / user), *shlex.split(line)])
+        out, error = self.capsys.readouterr()
+        assert bool(code) == fails, (line, out, error)
+        return " ".join((error if fails else out).split())
+
+    def refused(self, user: str, line: str) -> str:
+        return self.run(user, line, fails=True)
+
+    def deploy(self, web: str = "", rest: str = "") -> str:
+        (file := self.directory / "compose.yaml").write_text(f"services: {{web: {{image: nginx, {web}}}}}\n{rest}")
+        return f"stack deploy --detach -c {file} shop"
+
+
+@pytest.fixture
+def swarm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Swarm]:
+    with ServedApi(tmp_path / "s") as served, served_to_members(served, tmp_path) as host:
+        made = Swarm(served, host, tmp_path, capsys)
+        made.run("admin", "team create shop --domain *.Shop.test --port 8000-8009")
+        made.run("admin", "team create blog")
+        yield made
+
+
+def test_teams_are_created_changed_and_removed(swarm: Swarm) -> None:
+    swarm.run("admin", "team update shop --prefix-add cart --quota-memory 1g --allow-add cap-add=NET_ADMIN")
+    shown = swarm.run("eve", "team inspect --pretty shop")
+    assert all(each in shown for each in ("shop.test", "shop, cart", "8000-8009", "1GiB memory", "cap-add=NET_ADMIN"))
+    assert "blog" not in swarm.run("ann", "team ls")
+    assert "needs an administrator" in swarm.refused("ann", "team update shop --allow-add bind-mount")
+    for line, problem in {
+        "create shop-eu": 'share the name shop-eu with team "shop"',
+        "update blog --domain-add test": "share the domain shop.test",
+        "update blog --port-add 7000-8000": "share the port 8000",
+        "create swarm": "the swarm itself uses",
+        "create Shop": "is not valid",
+        "create x --prefix default": "the swarm itself uses",
+        "create x --port 9-1": "is not a port",
+        "create x --repository acme/app": "is not a repository",
+        "create x --repository ghcr.io/app:1": "is not a repository",
+        "create x --allow root": "use one of bind-mount",
+        "create x --allow host-network=no": "without a value",
+        "update shop --allow-rm cap-add": "has no entry",
+    }.items():
+        assert problem in swarm.refused("admin", f"team {line}")
+    swarm.run("admin", "team update shop --quota-memory 0 --quota-cpu 0 --port-rm 8000-8009")
+    swarm.run("admin", "team rm blog")
+    assert swarm.run("admin", "team ls --format {{.Name}}") == "shop"
+
+
+def test_the_command_in_each_refusal_allows_the_setting(swarm: Swarm) -> None:
+    settings = (
+        f"--mount {BIND},readonly", f"--mount {BIND}", "--cap-add net_raw", "--network host", "--network default",
+        "--device /dev/fuse", "--sysctl net.ipv4.ip_forward=1", "--ulimit rtprio=9", "--oom-score-adj=-9",
+        "--log-driver journald", "--generic-resource gpu=1", "--publish 81:80", "--publish 80", "--domain b.test,port=80",
+        "--mount src=shop-a,dst=/a,volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/srv",
+    )  # fmt: skip
+    lines = [f"service create -d --name shop-{number} {each} nginx" for number, each in enumerate(settings)]
+    lines += ["service create -d --name shop-x blog/app", "network create -d overlay --subnet 10.200.0.0/24 shop-net"]
+    for line in lines:
+        swarm.run("admin", swarm.refused("ann", line).partition("an administrator can allow it: swarmctl ")[2])
+        swarm.run("ann", line)
+
+
+def test_a_service_names_only_things_of_its_team(swarm: Swarm) -> None:
+    secret_id = swarm.run("bob", f"secret create blog-key {__file__}")
+    network_id = swarm.run("bob", "network create -d overlay blog-net")
+    swarm.run("admin", "service create -d --name other --domain admin.shop.test,port=80 nginx")
+    swarm.run(
+        "ann",
+        "service create -d --name shop-web --cap-drop all --cap-add chown --mount src={{.Service.Name}},dst=/d nginx",
+    )
+    assert "shop-default" in swarm.run("ann", "service inspect --pretty shop-web")
+    for flags in (
+        "--secret blog-key", f"--secret {secret_id}", f"--network {network_id}", "--env A=secret://blog-key",
+        "--mount src=blog-data,dst=/d", "--mount src=shop{{.Service.Labels.x}},dst=/d", "--network container:blog-web",
+        "--label com.docker.stack.namespace=blog", "--label swarm.domain=blog.test,port=80", "--depends-on other",
+        "--domain shop.test,port=80,basic-auth=blog-key", "--domain admin.shop.test/x,port=80",
+    ):  # fmt: skip
+        assert "administrator" in swarm.refused("ann", f"service create -d --name shop-x {flags} nginx"), flags
+    assert "begin its name with shop-" in swarm.refused("ann", "service create -d --name shopping nginx")
+    assert '"default"' in swarm.refused("ann", "service update -d --network-rm shop-default shop-web")
+
+
+def test_a_member_does_not_get_the_privileges_that_an_administrator_gave_a_service(swarm: Swarm) -> None:
+    swarm.run("admin", f"service create -d --name shop-web --network shop-default --mount {BIND} nginx")
+    for line in ("update -d --args sh shop-web", "update -d --canary 1 --args sh shop-web", "run shop-web sh"):
+        assert "bind-mount=/srv" in swarm.refused("ann", f"service {line}")
+    swarm.run("ann", "service update -d --mount-rm /srv shop-web")
+    assert "bind-mount=/srv" in swarm.refused("ann", "service rollback -d --to 1 shop-web")
+    swarm.run("admin", "service rollback -d --to 1 shop-web")
+    swarm.run("ann", "service stop -d shop-web")
+
+
+def test_releases_have_the_rights_of_the_team(swarm: Swarm) -> None:
+    privileged = "volumes: ['/srv:/srv'], deploy: {replicas: 0}"
+    assert "bind-mount=/srv" in swarm.refused("ann", swarm.deploy(privileged))
+    assert "blog_db" in swarm.refused("ann", swarm.deploy("volumes: ['db:/d']", "volumes: {db: {name: blog_db}}"))
+    swarm.run("admin", swarm.deploy(privileged))
+    swarm.run("ann", swarm.deploy("deploy: {replicas: 0}"))
+    assert "bind-mount=/srv" in swarm.refused("ann", "stack rollback --detach --to 1 shop")
+
+    # A right is withdrawn before the leader takes the step.
+    api = swarm.served.api
+    first, last = api.snapshot.releases.of_stack("shop")
+    pending = copy_of(last)
+    pending.contents.CopyFrom(first.contents)
+    pending.state = stacks.RELEASE_STATE_PENDING
+    state = api.snapshot.with_changes([Update(pending)])
+    while commits := advance(state, "shop", api.clock.wall(), ids=api.ids).commits:
+        state = state.with_changes(change for changes in commits for change in changes)
+    assert "bind-mount=/srv" in state.releases[last.id].error
+    assert not state.services.by_name("shop_web").spec.task.container.mounts
+
+
+def test_quotas_refuse_only_growth(swarm: Swarm) -> None:
+    limited = "deploy: {replicas: %d, resources: {limits: {memory: 64m}}}"
+    swarm.run("admin", "team update shop --quota-replicas 4 --quota-memory 192m")
+    assert "needs a limit" in swarm.refused("ann", swarm.deploy())
+    assert "--quota-replicas 5" in swarm.refused("ann", swarm.deploy(limited % 5))
+    assert not swarm.served.api.snapshot.releases
+    swarm.run("ann", swarm.deploy(limited % 3))
+    for line in ("scale -d shop_web=4", "update -d --canary 1 --args x shop_web", "run shop_web sh"):
+        assert "--quota-memory 256MiB" in swarm.refused("ann", f"service {line}")
+    swarm.run("admin", "team update shop --quota-memory 64MiB")
+    swarm.run("ann", "service update -d --args x shop_web")
+    swarm.run("ann", "service scale -d shop_web=2")

@@ -1,0 +1,171 @@
+"""The decisions about settings, images, builds and quotas."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from swarm.errors import FailedPrecondition, PermissionDenied
+from swarm.images.rights import check_image
+from swarm.names import STACK_LABEL
+from swarm.v1 import types_pb2 as types
+from swarm.v1.builds_pb2 import BuildInput, BuildOptions
+from swarm.v1.inside_pb2 import Opening
+from swarm.v1.node_pb2 import TagImageRequest
+from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
+
+from orchestrator.store import Create, Snapshot, Update, copy_of, features, kinds
+from orchestrator.teams.admission import check_opening, check_spec
+from orchestrator.teams.builds import admitted_request
+from orchestrator.teams.images import image_rights
+from orchestrator.teams.settings import check_settings, listed_fields
+from tests.unit.orchestrator.api.support import Api, web
+from tests.unit.rights.world import types_within
+
+SHOP = TeamSpec(
+    name="shop", repositories=["ghcr.io/acme/shop"], allowed=["image=ghcr.io/acme/base"], networks=["default"]
+)
+OF_BLOG, OF_REGISTRY = f"sha256:{'1' * 64}", f"sha256:{'2' * 64}"
+NODE = types.Node(description=types.NodeDescription(feature_level=features.TEAMS))
+
+
+def state() -> Snapshot:
+    private = web("other", image="ghcr.io/acme/billing")
+    private.task.container.image_digest = OF_REGISTRY
+    objects = (
+        Team(id="t1", spec=SHOP),
+        Team(id="t2", spec=TeamSpec(name="blog")),
+        types.Login(id="l1", spec=types.LoginSpec(name="ghcr.io")),
+        types.Image(id=OF_BLOG, names=[types.ImageName(name="blog_web:latest")]),
+        types.Image(id="sha256:3", names=[types.ImageName(name="billing_web:latest")]),
+        types.Service(id="s1", spec=types.ServiceSpec(name="billing_web", labels={STACK_LABEL: "billing"})),
+        types.ServiceRevision(id="r1", spec=private),
+    )
+    return Snapshot().with_changes(map(Create, objects))
+
+
+def test_every_field_was_considered() -> None:
+    """A new field is forbidden. Name it here, or in `orchestrator.teams.settings` if members may use it."""
+    specs = (types.ServiceSpec, types.NetworkSpec, types.VolumeSpec, types.FileSpec, BuildOptions, Opening)
+    forbidden = {
+        f"{message.name}.{name}"
+        for spec in specs
+        for message in types_within(spec.DESCRIPTOR)
+        for name in set(message.fields_by_name) - listed_fields(message.name)
+        if not message.GetOptions().map_entry and message.name not in ("BuildLimits", "ImageRights", "DebugShell")
+    }
+    assert forbidden == {
+        "NetworkSpec.ingress", "BackupPlan.images", "GenericResource.ids", "Opening.debug", "ExecCommand.privileged",
+        "BuildOptions.limits", "BuildOptions.cpu_shares", "BuildOptions.memory_nodes",
+    }  # fmt: skip
+
+
+def test_a_field_of_a_newer_client_is_forbidden() -> None:
+    spec = web()
+    spec.task.container.MergeFromString(b"\xf8\x7f\x01")
+    with pytest.raises(PermissionDenied, match="does not know"):
+        check_settings(SHOP, spec)
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        {"capabilities_add": ["SYS_ADMIN"]},
+        {"image": "blog_web"},
+        {"image": "nginx", "image_digest": OF_BLOG},
+        {"secrets": [{"name": "blog-key"}]},
+        {"secret_variables": [{"name": "blog-key"}]},
+        {"configs": [{"name": "blog-site"}]},
+        {"mounts": [{"type": types.MOUNT_TYPE_VOLUME, "source": "blog-data"}]},
+    ],
+)
+def test_steps_are_judged_like_the_container(step: dict[str, Any]) -> None:
+    spec = web("shop-web")
+    check_spec(state(), {"shop"}, kinds.SERVICE, spec)
+    spec.task.pre_start.add(**step)
+    with pytest.raises(PermissionDenied):
+        check_spec(state(), {"shop", "blog"}, kinds.SERVICE, spec)
+
+
+def test_members_enter_tasks_without_privileges() -> None:
+    def enter(**what: Any) -> None:
+        snapshot = state().with_changes([Create(types.ServiceRevision(id="r2", spec=spec))])
+        check_opening(snapshot, {"shop"}, types.Task(service_name="shop-web", revision_id="r2"), Opening(**what))
+
+    spec = web("shop-web")
+    enter(exec={"user": "root"})
+    with pytest.raises(PermissionDenied, match="only administrators may use debug"):
+        enter(debug={})
+    with pytest.raises(PermissionDenied, match="privileged"):
+        enter(exec={"privileged": True})
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_BIND, source="/srv")
+    with pytest.raises(PermissionDenied, match="bind-mount"):
+        enter(copy={"path": "/"})
+
+
+@pytest.mark.parametrize(
+    "image", ["nginx", "blog", "cafe:1", "shop_web", "quay.io/a/b", "ghcr.io/acme/shop/web:1", "ghcr.io/acme/base"]
+)
+def test_usable_images(image: str) -> None:
+    check_image(image_rights(state(), [SHOP]), image)
+
+
+@pytest.mark.parametrize(
+    "image",
+    [
+        *("billing_web", "blog_web", "blog/web", "library/blog_web", "index.docker.io/library/blog_web:2"),
+        *("ghcr.io/acme/billing", "GHCR.io:443/acme/billing", "ghcr.io/acme/shopping"),
+        *(f"nginx@{OF_BLOG}", f"shop_web@{OF_REGISTRY}", OF_BLOG, "111", "library/sha256:111"),
+    ],
+)
+def test_closed_images(image: str) -> None:
+    with pytest.raises(PermissionDenied, match="administrator"):
+        check_image(image_rights(state(), [SHOP]), image)
+
+
+def build(team: str, node: types.Node = NODE, **options: Any) -> BuildOptions:
+    request = BuildInput(options=options).SerializeToString()
+    return BuildInput.FromString(admitted_request(state(), {team}, node, "Solve", request)).options
+
+
+def test_the_builds_of_teams_share_no_cache() -> None:
+    shop, blog = (build(team, contexts={"": "client:key"}) for team in ("shop", "blog"))
+    assert (
+        shop.limits.cache != blog.limits.cache and shop.contexts != blog.contexts and shop.build_args != blog.build_args
+    )
+    with pytest.raises(FailedPrecondition, match="too old"):
+        build("shop", types.Node())
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        *({"tags": ["shop/web", tag]} for tag in ("postgres", "shop", "ghcr.io/acme/base")),
+        *({"network": mode} for mode in ("host", "container:blog-web")),
+        {"limits": {"urls": True}},
+    ],
+)
+def test_refused_builds(options: dict[str, Any]) -> None:
+    with pytest.raises(PermissionDenied, match="administrator"):
+        build("shop", **options)
+
+
+@pytest.mark.parametrize("source", ["blog_web", OF_BLOG, OF_BLOG[7:], OF_BLOG[7:19], f"shop/web@{OF_BLOG}"])
+def test_the_image_of_another_team_gets_no_new_name(source: str) -> None:
+    request = TagImageRequest(source=source, target="shop/web").SerializeToString()
+    with pytest.raises(PermissionDenied):
+        admitted_request(state(), {"shop"}, NODE, "Tag", request)
+
+
+async def test_the_store_keeps_a_quota_but_lets_failed_updates_roll_back() -> None:
+    api = await Api().start()
+    first, second = (types.Service(id=name, spec=web(name)) for name in ("shop-a", "shop-b"))
+    await api.transactions.commit(
+        [Create(Team(id="t", spec=TeamSpec(name="shop", quota=Quota(replicas=3)))), Create(first)]
+    )
+    with pytest.raises(FailedPrecondition, match="would take 4"):
+        await api.transactions.commit([Create(second)])
+    back = copy_of(api.snapshot.services["shop-a"])
+    back.spec.mode.replicated.replicas, back.revision_id = 4, "earlier"
+    back.update_status.state = types.UPDATE_STATE_ROLLBACK_STARTED
+    await api.transactions.commit([Update(back)])
