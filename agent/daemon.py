@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
+from swarm.audit.queue import LAST_SEND_TIMEOUT, AuditQueue
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InternalError
 from swarm.host import footprint
@@ -27,6 +28,7 @@ from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.supervision import Loop, Supervisor
 from swarm.v1 import node_pb2_grpc
+from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.containers_pb2_grpc import add_NodeContainersServicer_to_server
 from swarm.v1.dispatcher_pb2 import VolumeUsers
 from swarm.v1.inside_pb2_grpc import add_NodeInsideServicer_to_server
@@ -171,6 +173,7 @@ class Daemon:
         self._inside = InsideService(self._engine, Sessions(options.run, runtime.move_out_of_agent), freezer)
         self._system = SystemService(self._engine, self._member, options)
         self._local = LocalNodeService(self.membership, parts.images)
+        self._audit = AuditQueue(self._report_audit, clock)
         self._stopped = asyncio.Event()
 
     def stop(self) -> None:
@@ -182,7 +185,7 @@ class Daemon:
         Raises SwarmError if the local socket cannot be opened, if the node's record cannot be read, or if the
         membership fails. The containers keep running then, and systemd starts another daemon."""
         abandoned = [path for name in _TEMPORARY for path in (self._options.state / name).glob("*")]
-        server = RpcServer()
+        server = RpcServer(audit=self._audit.add)  # the managers record the calls that they relay
         self._add_services(server)
         node_pb2_grpc.add_LocalNodeServicer_to_server(self._local, server.server)
         server.listen_unix(self._options.node_socket)
@@ -214,6 +217,7 @@ class Daemon:
             if endpoint is not None:
                 await endpoint.stop()
             await server.stop()
+            await self._audit.flush(LAST_SEND_TIMEOUT)
             await self.membership.close()
             if with_host:
                 await shutdown.stop_helpers(self._options, self.membership.member, self._data_plane)
@@ -225,6 +229,7 @@ class Daemon:
             "orphan reaper": partial(self._reap, abandoned),
             "Docker's socket": DockerSocket(self._options).run,
             "network repair": partial(drift.watch_host, self._keepers, self._repaired, self._engine.backends.clock),
+            "audit log": self._audit.run,
             "IPv6 relay": self._data_plane.watch_ipv6,
             "version checks": self._versions.watch,
             "traffic meter": self._meter.run,
@@ -269,6 +274,9 @@ class Daemon:
     async def _volume_users(self, names: Sequence[str]) -> VolumeUsers:
         member = self.membership.member
         return VolumeUsers() if member is None else await member.session.volume_users(names)
+
+    async def _report_audit(self, records: Sequence[AuditRecord]) -> None:
+        await self._member().session.report_audit(records)
 
     def _member(self) -> Member:
         """Raises FailedPrecondition if this host is in no swarm."""

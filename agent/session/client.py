@@ -16,7 +16,8 @@ import contextlib
 import logging
 import math
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -32,6 +33,7 @@ from swarm.rpc.probe import Probe
 from swarm.rpc.retry import Backoff
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
+from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.dispatcher_pb2_grpc import DispatcherStub
 
 from agent.session.clocks import ClockComparison
@@ -167,13 +169,27 @@ class SessionClient:
 
     async def volume_users(self, names: Sequence[str]) -> dispatcher.VolumeUsers:
         """Asks the manager of the session which services use these volumes. Raises SwarmError."""
+        async with self._manager() as channel:
+            request = dispatcher.VolumeUsersRequest(volumes=names)
+            return await DispatcherStub(channel).ListVolumeUsers(request, timeout=CALL_TIMEOUT)
+
+    async def report_audit(self, records: Sequence[AuditRecord]) -> None:
+        """Raises SwarmError."""
+        from swarm.v1.overview_pb2 import ReportAuditRequest  # most workers have no users
+        from swarm.v1.overview_pb2_grpc import OverviewStub
+
+        async with self._manager() as channel:
+            await OverviewStub(channel).ReportAudit(ReportAuditRequest(records=records), timeout=CALL_TIMEOUT)
+
+    @asynccontextmanager
+    async def _manager(self) -> AsyncIterator[grpc.aio.Channel]:
+        """Another connection to the manager of the session. Turns the errors of calls into SwarmErrors."""
         address = self.connected_to
         if not address:
             raise Unavailable("this node has no session with a manager")
         try:
             async with self.connect(address, self.tls(), MANAGER_TLS_NAME, PING) as channel:
-                request = dispatcher.VolumeUsersRequest(volumes=names)
-                return await DispatcherStub(channel).ListVolumeUsers(request, timeout=CALL_TIMEOUT)
+                yield channel
         except grpc.aio.AioRpcError as error:
             raise from_rpc(error, f"manager {address}") from error
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 
+from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import seconds_of
 from swarm.v1 import overview_pb2
 from swarm.v1.types_pb2 import Event
@@ -57,14 +58,14 @@ def _responses(
             yield response
             response, size = overview_pb2.ListEventsResponse(), 0
         response.index = event.index
-        if _is_in_time(event, request) and is_seen(event) and matching((event,), request.filters, _predicates()):
+        if is_in_time(event.at, request) and is_seen(event) and matching((event,), request.filters, _predicates()):
             response.events.append(event)
             size += len(data)
     yield response
 
 
-def _is_in_time(event: Event, request: overview_pb2.ListEventsRequest) -> bool:
-    at = event.at.ToNanoseconds()
+def is_in_time(time: Timestamp, request: overview_pb2.ListEventsRequest | overview_pb2.ListAuditRequest) -> bool:
+    at = time.ToNanoseconds()
     return request.since.ToNanoseconds() <= at and (
         not request.HasField("until") or at <= request.until.ToNanoseconds()
     )

@@ -1,16 +1,19 @@
-"""The gRPC service `Overview`, which serves the swarm's events, findings and traffic."""
+"""The gRPC service `Overview`, which serves the swarm's events, audit log, findings and traffic."""
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from typing import Any
 
 import grpc
+from swarm.audit.methods import TYPES
+from swarm.audit.queue import AuditQueue
 from swarm.clock import Clock
 from swarm.errors import NotLeader, from_rpc
 from swarm.identity.authorization import is_member
@@ -20,11 +23,13 @@ from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import overview_pb2, traffic_pb2, types_pb2
+from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.overview_pb2_grpc import OverviewServicer, OverviewStub, add_OverviewServicer_to_server
 
 from orchestrator.api import views
+from orchestrator.api.audit import list_audit
 from orchestrator.api.events import list_events
-from orchestrator.api.forwarding.forwarder import Forwarder
+from orchestrator.api.forwarding.forwarder import Forwarder, Route
 from orchestrator.api.lookup import find_service
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.running import ask_what_runs
@@ -37,7 +42,7 @@ from orchestrator.findings.leaderless import missing_tasks
 from orchestrator.findings.managers import voters
 from orchestrator.findings.observer import Observer
 from orchestrator.notifications.notifier import Notifier
-from orchestrator.store import Snapshot, Store, Transactions
+from orchestrator.store import Snapshot, Store, Transactions, features
 from orchestrator.store.threads import in_thread
 from orchestrator.teams.sight import Sight, seen_by, seen_service_ids
 
@@ -45,6 +50,7 @@ READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 RECORD_TIMEOUT = 5.0  # seconds for one attempt to record an event
 DEDUPLICATION_WINDOW = 60.0  # seconds
 MAX_FINDINGS = 1000
+MAX_REPORTED = 1000  # audit records in one call; more than a queue holds
 _RECORDING = Backoff(first=0.1, maximum=2.0, attempts=8)
 Context = grpc.aio.ServicerContext[Any, Any]
 
@@ -61,10 +67,18 @@ class OverviewService(OverviewServicer):
     observer: Observer
     notifier: Notifier
     agent_channel: AgentChannel
+    audit: AuditQueue
 
     def register(self, server: RpcServer, forwarder: Forwarder) -> None:
         """Serves all methods on `server`."""
-        forwarder.register(server, add_OverviewServicer_to_server, self)
+        forwarder.register(
+            server, add_OverviewServicer_to_server, self, {"ReportAudit": Route.ANYWHERE}, admit=self._flush_audit
+        )
+
+    async def _flush_audit(self, request: object) -> None:
+        """Lets users see at once what they have just done through this manager."""
+        if isinstance(request, overview_pb2.ListAuditRequest):
+            await self.audit.flush()
 
     async def _read(self) -> Snapshot:
         """A snapshot that contains everything that was committed before the call. Raises Unavailable."""
@@ -118,8 +132,32 @@ class OverviewService(OverviewServicer):
     async def RecordEvent(
         self, request: overview_pb2.RecordEventRequest, context: Context
     ) -> overview_pb2.RecordEventResponse:
-        await self.transactions.commit((), events=[request.event], request_id=request.request_id)
+        await _commit(self.transactions, request)
         return overview_pb2.RecordEventResponse()
+
+    async def ListAudit(
+        self, request: overview_pb2.ListAuditRequest, context: Context
+    ) -> overview_pb2.ListAuditResponse:
+        await self.audit.flush()
+        features.check_writable(features.AUDIT, features.level_of((await self._read()).cluster), "the audit log")
+        return await asyncio.to_thread(list_audit, self.store.audit.all(), request)
+
+    async def ReportAudit(
+        self, request: overview_pb2.ReportAuditRequest, context: Context
+    ) -> overview_pb2.ReportAuditResponse:
+        """A node's records carry its name, because root on that node can invent them."""
+        caller = current_peer()
+        node = (self.store.snapshot().nodes.name_of(caller.name) or caller.name) if caller.is_node else ""
+        for record in request.records[:MAX_REPORTED]:
+            if record.type in TYPES:
+                record.node = node
+                self.audit.add(record)
+        return overview_pb2.ReportAuditResponse()
+
+
+async def _commit(transactions: Transactions, request: overview_pb2.RecordEventRequest) -> None:
+    events = [request.event] if request.HasField("event") else []
+    await transactions.commit((), events=events, audit=request.audit, request_id=request.request_id)
 
 
 @dataclass(eq=False)
@@ -151,10 +189,16 @@ class EventRecorder:
         request = overview_pb2.RecordEventRequest(event=event, request_id=self.ids())
         await retry(lambda: self._attempt(request), backoff=_RECORDING, rng=self.rng)
 
+    async def record_audit(self, records: Sequence[AuditRecord]) -> None:
+        """Like `record`. Raises FailedPrecondition if the swarm's feature level has no audit log."""
+        features.check_writable(features.AUDIT, self.transactions.level(), "the audit log")
+        request = overview_pb2.RecordEventRequest(audit=records, request_id=self.ids())
+        await retry(lambda: self._attempt(request), backoff=_RECORDING, rng=self.rng)
+
     async def _attempt(self, request: overview_pb2.RecordEventRequest) -> None:
         leadership = self.consensus.leadership()
         if leadership.ready:
-            await self.transactions.commit((), events=[request.event], request_id=request.request_id)
+            await _commit(self.transactions, request)
             return
         leader = next((member for member in self.members() if member.node_id == leadership.leader_id), None)
         if leader is None:

@@ -252,6 +252,7 @@ COMMANDS: dict[str, Entry] = {
     "status": Entry(".system.status:status", "Show all problems of the swarm, and what to do"),
     "watch": Entry(".system.watch:watch", "Show the swarm live in this terminal"),
     "events": Entry(".system.events:events", "Show what happened in the swarm"),
+    "audit": Entry(".system.audit:audit", "Show who did what in the swarm"),
     "dashboard": Entry(".system.dashboard:dashboard", "Show the swarm in a browser"),
     "docker-api": Entry(".system.docker_api:docker_api", "Let Docker's own clients manage the swarm"),
     "doctor": Entry(".system.doctor:doctor", "Check the hosts and their network for problems"),

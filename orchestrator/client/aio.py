@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Sequence
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
 import grpc
 from google.protobuf.message import Message
+from swarm.audit.accounts import Account, own_account
 from swarm.errors import SwarmError, Unavailable, from_rpc
 from swarm.identity.peers import TlsFiles
 from swarm.names import MANAGER_TLS_NAME
@@ -35,6 +37,8 @@ from orchestrator.client.failover import (
 from orchestrator.client.target import Endpoint
 
 Method = Callable[[grpc.aio.Channel], Any]  # returns a method of a stub on that channel
+# The user for whom a server calls the sockets of its host, if not its own. Each gets a connection that names them.
+served_account: ContextVar[Account | None] = ContextVar("served_account", default=None)
 
 
 class AsyncCaller:
@@ -45,7 +49,7 @@ class AsyncCaller:
     ) -> None:
         self._find, self._policy, self._effects = find, policy, effects
         self._preferred: Endpoint | None = None
-        self._channels: dict[Endpoint, grpc.aio.Channel] = {}
+        self._channels: dict[tuple[Endpoint, Account | None], grpc.aio.Channel] = {}
 
     def endpoints(self) -> list[Endpoint]:
         """The preferred endpoint comes first. Raises SwarmError if there is none."""
@@ -55,13 +59,14 @@ class AsyncCaller:
         return found
 
     def channel(self, endpoint: Endpoint) -> grpc.aio.Channel:
-        if endpoint not in self._channels:
-            self._channels[endpoint] = (
+        account = served_account.get()
+        if (endpoint, account) not in self._channels:
+            self._channels[endpoint, account] = (
                 open_channel(endpoint.address, TlsFiles(endpoint.tls).read(), MANAGER_TLS_NAME)
                 if endpoint.tls
-                else open_local(Path(endpoint.address))
+                else open_local(Path(endpoint.address), account or own_account(endpoint.ssh_user))
             )
-        return self._channels[endpoint]
+        return self._channels[endpoint, account]
 
     async def close(self) -> None:
         for channel in self._channels.values():
@@ -102,7 +107,7 @@ class AsyncCaller:
         raise_if_cancelled()
         if not is_from_server(error):
             # The next call reconnects and reads the certificate again. The channel stays open for calls in progress.
-            self._channels.pop(attempt.endpoint, None)
+            self._channels.pop((attempt.endpoint, served_account.get()), None)
         if not can_repeat:
             raise from_rpc(error, self._policy.describe(attempt.endpoint)) from error
         failover.failed(classify(error, attempt, self._policy))

@@ -12,6 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import grpc
+from swarm.audit.accounts import own_account
 from swarm.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -231,7 +232,7 @@ class Caller(Generic[StubT]):
             if self._closed:
                 raise NoListener("this connection was closed")
             if endpoint.socket is not None:
-                channel = open_blocking_local(endpoint.socket)
+                channel = open_blocking_local(endpoint.socket, own_account(endpoint.ssh_user))
             elif endpoint.tls is not None:
                 from swarm.identity.peers import TlsFiles  # most commands use the local socket
 

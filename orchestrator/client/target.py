@@ -34,6 +34,7 @@ class Endpoint:
     name: str  # used in messages, for example "m1", "this host" or "10.0.0.1:2378"
     address: str
     tls: Path | None = None
+    ssh_user: str | None = None  # if ssh forwards the socket
 
     @property
     def socket(self) -> Path | None:
@@ -105,10 +106,10 @@ class Target:
 
 def _named(host: str, tls: str | None) -> Endpoints:
     if host.startswith("ssh://"):
-        from orchestrator.client.tunnels import sockets_of
+        from orchestrator.client.tunnels import sockets_of, user_of
 
         address, sockets = sockets_of(host.split(","))
-        found = {name: (Endpoint(address, str(path)),) for name, path in sockets.items()}
+        found = {name: (Endpoint(address, str(path), ssh_user=user_of(address)),) for name, path in sockets.items()}
         return Endpoints(found.get(CONTROL_SOCKET, ()), found.get(NODE_SOCKET, ()))
     if host.startswith("unix://"):
         path = Path(host.removeprefix("unix://"))

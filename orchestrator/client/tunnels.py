@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import selectors
 import socket
 import stat
@@ -38,8 +39,11 @@ class _Tunnel:
 
     def __init__(self, address: str) -> None:
         self._far, self._persist = ssh.parse(address), _persist()
+        settings = self._far.settings()
+        user = re.search(r"^user (.+)", settings.decode(errors="replace"), re.MULTILINE)
+        self.user = user[1] if user else ""
         # The settings count too, because an alias may now mean another host.
-        self._directory = _private_path(address, self._far.settings(), self._persist)
+        self._directory = _private_path(address, settings, self._persist)
         self._master = self._directory / "s"
         self._hold: socket.socket | None = None
         self._live: set[str] = set()
@@ -188,3 +192,8 @@ def sockets_of(addresses: Sequence[str]) -> tuple[str, dict[str, Path]]:
     if not answered:
         raise Unavailable("\n".join(failures))
     return answered[0]
+
+
+def user_of(address: str) -> str:
+    """The name under which ssh logs in at an address that `sockets_of` returned. Empty if ssh does not say."""
+    return _tunnels[address].user

@@ -28,6 +28,8 @@ from swarm.errors import (
 from swarm.http.messages import Document, HttpError, RawStream, Request
 from swarm.identity.authorization import Action, authorize
 
+from orchestrator.client.aio import served_account
+from orchestrator.docker_api.audit import account_of, report_refusal
 from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
 from orchestrator.docker_api.remote import Managers, Node, acting
 
@@ -91,11 +93,14 @@ class DockerApi:
         self._managers, self._node = managers, node
 
     async def answer(self, request: Request) -> Document:
+        if self._node is not None:  # `swarmctl docker-api` serves only its own user
+            served_account.set(account_of(request, acting.get()))
         try:
             document = await self._dispatch(request)
         except HttpError as error:
             document = error_response(int(error.status[:3]), str(error))
         except SwarmError as error:
+            await report_refusal(self._managers, acting.get(), request, error)
             document = error_response_for(error)
         except (OSError, TimeoutError):
             raise  # the client is gone, or too slow

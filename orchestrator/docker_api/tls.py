@@ -36,6 +36,7 @@ from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.v1.control_pb2 import GetClusterRequest
 from swarm.v1.types_pb2 import Cluster
 
+from orchestrator.docker_api.audit import report_refusal
 from orchestrator.docker_api.remote import Managers, acting
 from orchestrator.docker_api.router import error_response_for
 
@@ -66,7 +67,7 @@ class TlsListener:
         self, server: HttpServer, managers: Managers, own: TlsFiles, authority: Path, times: CheckTimes = DEFAULT_TIMES
     ) -> None:
         self._server, self._certificates = server, _Certificates(managers, times)
-        self._own, self._authority = own, authority
+        self._managers, self._own, self._authority = managers, own, authority
         self._listener: asyncio.Server | None = None
         self._clients: set[asyncio.Task[Any] | None] = set()  # Python frees tasks that only the loop knows
 
@@ -120,6 +121,7 @@ class TlsListener:
                 await self._certificates.check(peer)
             except SwarmError as error:
                 log.warning("a client of Docker's API is refused: %s", error)
+                await report_refusal(self._managers, peer, request, error)
                 return replace(error_response_for(error), headers={"Connection": "close"})
             admitted.set()
             acting.set(peer)

@@ -20,6 +20,7 @@ import signal
 from functools import partial
 
 from swarm.addresses import join_address
+from swarm.audit.queue import LAST_SEND_TIMEOUT, AuditQueue
 from swarm.clock import SystemClock
 from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
 from swarm.host import durable, footprint
@@ -172,6 +173,7 @@ class Manager:
             ids=id_source(),
             rng=self._rng,
         )
+        self._audit = AuditQueue(self._events.record_audit, self._clock)
         self._cluster, self._enrolment, self._local = self._make_servers()
 
     def _make_consensus(self) -> RaftNode:
@@ -236,6 +238,7 @@ class Manager:
     def _make_servers(self) -> tuple[RpcServer, RpcServer, RpcServer]:
         """The servers of the cluster port, the enrolment port and the local socket, with their services."""
         cluster = RpcServer(
+            audit=self._audit.add,
             is_revoked=self._is_revoked,
             with_rights=lambda peer: with_rights(self.store.snapshot(), peer, self._clock.wall()),
             is_demoted=lambda peer: is_demoted(
@@ -243,7 +246,8 @@ class Manager:
             ),
             call_priority=self._transactions.call_priority,
         )
-        enrolment, local = RpcServer(anonymous=True), RpcServer(call_priority=self._transactions.call_priority)
+        enrolment = RpcServer(anonymous=True, audit=self._audit.add)
+        local = RpcServer(audit=self._audit.add, call_priority=self._transactions.call_priority)
         channels, forwarder = self._channels, self._control.forwarder
         overview = OverviewService(
             self.store,
@@ -252,6 +256,7 @@ class Manager:
             clock=self._clock,
             observer=self._observer,
             notifier=self._notifier,
+            audit=self._audit,
             agent_channel=channels.to_agent,
         )
         inside = InsideService(self.store, self.consensus, channels.to_agent, self._events.record)
@@ -362,6 +367,7 @@ class Manager:
             **self._dispatcher.hub.loops(),
             "leadership": self._leader_work.run,
             "Raft membership": Joining(self.consensus, self._options.join, self._tls, self._rng).run,
+            "audit log": self._audit.run,
             "health samples": partial(self._health.watch, self.store, self._clock),
             "health history": self._health.keep,
             "traffic": partial(self._observer.watch_traffic, read),
@@ -403,6 +409,7 @@ class Manager:
                 log.error("cannot record that this manager was superseded: %s", error)
 
     async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
+        await self._audit.flush(LAST_SEND_TIMEOUT)
         self._dispatcher.shut_down()
         await self.consensus.stop(transfer=self._failure is None)
         for task in tasks:

@@ -39,8 +39,10 @@ class Request:
     written: tuple[Key, ...]
 
 
-def dump(snapshot: Snapshot, requests: Sequence[Request], events: Iterable[bytes] = ()) -> Iterator[bytes]:
-    """The stream of a snapshot. `events` is what `History.after` returns."""
+def dump(
+    snapshot: Snapshot, requests: Sequence[Request], events: Iterable[bytes] = (), audit: Iterable[bytes] = ()
+) -> Iterator[bytes]:
+    """The stream of a snapshot. `events` is what `History.after` returns, and `audit` what `AuditLog.all` does."""
     level = features.level_of(snapshot.cluster)  # managers of the previous version must be able to read it
     frame, size, objects = SnapshotFrame(schema=level), 0, 0
     for obj in _ordered(snapshot):
@@ -59,23 +61,25 @@ def dump(snapshot: Snapshot, requests: Sequence[Request], events: Iterable[bytes
             frame, size = SnapshotFrame(schema=level), 0
         frame.requests.append(record)
         size += record.ByteSize()
-    for event in events:
-        if size and size + len(event) > FRAME_BYTES:
-            yield _frame_bytes(frame)
-            frame, size = SnapshotFrame(schema=level), 0
-        frame.events.append(event)
-        size += len(event)
+    for field, serialized in (("events", events), ("audit", audit)):
+        for data in serialized:
+            if size and size + len(data) > FRAME_BYTES:
+                yield _frame_bytes(frame)
+                frame, size = SnapshotFrame(schema=level), 0
+            getattr(frame, field).append(data)
+            size += len(data)
     frame.end.index, frame.end.objects, frame.end.requests = snapshot.index, objects, len(requests)
     yield _frame_bytes(frame)
 
 
-def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[Request], list[bytes]]:
-    """Reads what `dump` wrote: the state, the requests and the events.
+def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[Request], list[bytes], list[bytes]]:
+    """Reads what `dump` wrote: the state, the requests, the events and the audit records.
 
     Raises InternalError if the stream is damaged, incomplete, or of a newer schema."""
     objects: list[StoreObject] = []
     requests: list[Request] = []
     events: list[bytes] = []
+    audit: list[bytes] = []
     for frame in _frames(chunks):
         features.check_readable(frame.schema, "the snapshot")
         objects += [unwrap(stored) for stored in frame.objects]
@@ -84,6 +88,7 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[Request], 
             for record in frame.requests
         ]
         events += frame.events
+        audit += frame.audit
         if frame.HasField("end"):
             if (frame.end.objects, frame.end.requests) != (len(objects), len(requests)):
                 raise InternalError(
@@ -91,7 +96,7 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[Request], 
                 )
             snapshot = _build(index, objects)
             features.check_cluster(snapshot.cluster)
-            return snapshot, requests, events
+            return snapshot, requests, events, audit
     raise InternalError(f"the snapshot at index {index} is damaged: it ends early")
 
 

@@ -19,6 +19,7 @@ from swarm.errors import InternalError, SwarmError
 from swarm.v1.store_pb2 import Command, CommandResult
 
 from orchestrator.store import features, persistence
+from orchestrator.store.audit import AuditLog, records_of
 from orchestrator.store.changes import from_action
 from orchestrator.store.collector import WriteCounter, paused
 from orchestrator.store.encoding import wrap_key
@@ -44,6 +45,7 @@ class Store:
         self._request_order: deque[str] = deque()
         self._watches: set[Watch] = set()
         self.history = History()
+        self.audit = AuditLog()
         self._writes = WriteCounter()
         # Held while a snapshot is published and while a watch begins, so that a new watch misses no change.
         self._lock = threading.Lock()
@@ -109,19 +111,24 @@ class Store:
             self._remember(Request(entry.request_id, index, written))
         self._publish(snapshot, effects)
         self.history.add(index, entry.at, [*events_of(effects, snapshot), *entry.events])
+        self.audit.add(entry.audit)
+        if entry.HasField("actor"):
+            self.audit.add(records_of(effects, entry.actor, entry.at))
         self._writes.wrote(len(effects))
         return _result(index, written=written)
 
     def capture(self) -> Callable[[], Iterable[bytes]]:
         """Returns a function that writes the present state. It may run later and on another thread."""
         snapshot, requests, events = self._snapshot, tuple(self._requests.values()), self.history.after(0)
-        return lambda: persistence.dump(snapshot, requests, events)
+        audit = self.audit.all()
+        return lambda: persistence.dump(snapshot, requests, events, audit)
 
     def restore(self, index: int, chunks: Iterable[bytes]) -> None:
         """Replaces the whole state. Raises InternalError, and changes nothing, if the snapshot is damaged or too new."""
         with paused():
-            snapshot, requests, events = persistence.load(index, chunks)
+            snapshot, requests, events, audit = persistence.load(index, chunks)
             self.history.replace(events)
+            self.audit = AuditLog(audit)
         self._requests = {request.request_id: request for request in requests}
         self._request_order = deque(self._requests)
         self._publish(snapshot, None)

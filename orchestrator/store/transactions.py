@@ -10,14 +10,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
+from swarm.audit.calls import current_call
 from swarm.clock import Clock, timestamp
 from swarm.errors import Conflict, ResourceExhausted, kind_named
 from swarm.rpc.call_priority import CallPriority
+from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import Event
 
 from orchestrator.consensus import Consensus
 from orchestrator.store import features
+from orchestrator.store.audit import is_recorded
 from orchestrator.store.changes import Change, Create, Update, key_of_change, split_changes, to_action
 from orchestrator.store.encoding import unwrap_key
 from orchestrator.store.kinds import key_of
@@ -59,30 +62,32 @@ class Transactions:
         changes: Sequence[Change],
         *,
         events: Iterable[Event] = (),
+        audit: Iterable[AuditRecord] = (),
         request_id: str = "",
         timeout: float = DEFAULT_TIMEOUT,
     ) -> Result:
         """Commits all of `changes` or none within `timeout` seconds, and only once for each `request_id`.
 
-        The store describes the changes as events itself. `events` are further ones, which no change shows.
+        The store describes the changes as events itself, and within a user's call as audit records. `events` and `audit` are
+        further ones, which no change shows.
 
         Raises Conflict (an object changed since it was read), AlreadyExists, ResourceExhausted (too large, or no room),
         FailedPrecondition (an older manager could not read the entry), Unavailable (this manager does not lead, and nothing
         was written), OutcomeUnknown (the entry may still be applied).
         """
-        result = await self._propose(changes, events, request_id, timeout)
+        result = await self._propose(changes, Command(request_id=request_id, events=events, audit=audit), timeout)
         if result.replayed:
             return self._replayed(result)
         return Result(result.index, tuple(self._as_stored(changes, result.index)))
 
-    async def _propose(
-        self, changes: Sequence[Change], events: Iterable[Event], request_id: str, timeout: float
-    ) -> CommandResult:
+    async def _propose(self, changes: Sequence[Change], command: Command, timeout: float) -> CommandResult:
         at = timestamp(self._clock.wall())
-        level = features.level_of(self._store.snapshot().cluster)
-        for kind in {key_of_change(change)[0] for change in changes}:
+        level = self.level()
+        call, changed_kinds = current_call(), {key_of_change(change)[0] for change in changes}
+        for kind in changed_kinds:
             features.check_writable(kind.since, level, f"a {kind.name}")
-        command = Command(schema=level, request_id=request_id, proposer=self._proposer, at=at, events=events)
+        actor = call.actor if level >= features.AUDIT and any(map(is_recorded, changed_kinds)) else None
+        command.MergeFrom(Command(schema=level, proposer=self._proposer, at=at, actor=actor))
         for change in changes:
             to_action(change, command.actions.add())
         data = command.SerializeToString()
@@ -94,6 +99,7 @@ class Transactions:
         result = CommandResult.FromString(committed.result)
         if result.error_kind:
             raise kind_named(result.error_kind)(result.error)
+        call.is_recorded |= actor is not None
         return result
 
     async def commit_in_parts(self, changes: Sequence[Change]) -> None:
@@ -101,7 +107,7 @@ class Transactions:
 
         The later entries may be lost, so the caller must be able to decide them again."""
         for part in split_changes(changes, SHORT_ENTRY_BYTES):
-            await self._propose(part, (), "", DEFAULT_TIMEOUT)
+            await self._propose(part, Command(), DEFAULT_TIMEOUT)
             if len(part) >= MANY_CHANGES:
                 await self.call_priority.yield_to_calls()
 
@@ -122,6 +128,10 @@ class Transactions:
                 conflicts += 1
                 if conflicts == MAX_CONFLICTS:
                     raise
+
+    def level(self) -> int:
+        """The feature level at which entries are written."""
+        return features.level_of(self._store.snapshot().cluster)
 
     def may_write(self) -> bool:
         """Whether this manager leads and has applied all entries of earlier terms."""

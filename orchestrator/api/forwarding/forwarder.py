@@ -28,6 +28,7 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
 import grpc
+from swarm.audit.calls import current_call
 from swarm.errors import (
     NotFound,
     NotLeader,
@@ -183,6 +184,7 @@ class Forwarder:
         return _serialized(method, response)
 
     async def _call_while_leading(self, method: _Method, data: bytes, context: _Context) -> bytes:
+        current_call().is_forwarded = False  # an earlier attempt may have been
         term = self.consensus.leadership().term
         request = method.handler.request_deserializer(data)
         if may_write(request):
@@ -275,6 +277,7 @@ class Forwarder:
         return leadership.is_leader or is_forwarded() or not leadership.leader_id
 
     async def _stream_locally(self, method: _Method, data: bytes, context: _Context) -> AsyncGenerator[bytes, None]:
+        current_call().is_forwarded = False
         request = method.handler.request_deserializer(data)
         async with aclosing(method.handler.unary_stream(request, context)) as responses:
             async for response in responses:
@@ -389,6 +392,7 @@ def _replaced(leader: Member) -> Unavailable:
 
 def _start_call(method: Callable[..., Any], leader: Member, data: bytes, timeout: float | None) -> Any:
     """Starts the call. Raises `LeaderLost` if the connection is being replaced and accepts no new calls."""
+    current_call().is_forwarded = True
     try:
         return method(data, metadata=forwarded_peer_metadata(current_peer()), timeout=timeout)
     except grpc.aio.UsageError as error:

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 
+from swarm.audit.calls import current_call
 from swarm.errors import Conflict, FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.identity.authorization import is_member
 from swarm.names import STACK_LABEL
@@ -89,6 +90,7 @@ class StackCalls(ServiceCalls, ReleaseLoops):
             pruning=request.pruning,
             warnings=warnings,
             team=self._acting_team(request.name),
+            actor=current_call().actor,
         )
         return await self._submit(request.request_id, partial(submission.deploy, stack=stack, wanted=wanted))
 
@@ -102,10 +104,11 @@ class StackCalls(ServiceCalls, ReleaseLoops):
 
     async def RollBackStack(self, request: control.RollBackStackRequest, context: Context) -> control.ReleaseProgress:
         await self._read()
+        wanted = stacks.Release(team=self._acting_team(request.name), actor=current_call().actor)
         return await self._submit(
             request.request_id,
             partial(
-                submission.roll_back, name=request.name, number=request.number, team=self._acting_team(request.name)
+                submission.roll_back, name=request.name, number=request.number, wanted=wanted
             ),
         )
 

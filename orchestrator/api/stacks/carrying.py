@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 
+from swarm.audit.calls import acting_for
 from swarm.errors import AlreadyExists, Conflict, OutcomeUnknown, Unavailable
 
 from orchestrator.api.calls import WRITE_TIMEOUT, Calls
@@ -57,7 +58,9 @@ class ReleaseLoops(Calls):
                 async with self._writing:
                     decide = partial(advance, name=name, now=self.clock.wall(), ids=self.ids)
                     commits, wait = await in_thread(self.store.snapshot(), decide)
-                    await self._commit(commits)
+                    for release in self.store.snapshot().releases.of_stack(name)[-1:]:
+                        with acting_for(release.actor):
+                            await self._commit(commits)
                 if not commits:
                     return wait
         return RECHECK

@@ -86,7 +86,8 @@ def _fail(history: History, state: stacks.ReleaseState.ValueType, error: SwarmEr
         history.end(stacks.RELEASE_STATE_FAILED, error)
     else:
         history.end(state, error)
-        add_rollback(history, history.served[-1], stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK, history.last.team)
+        wanted = stacks.Release(team=history.last.team, actor=history.last.actor)
+        add_rollback(history, history.served[-1], stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK, wanted)
 
 
 def _prune(history: History, now: float) -> list[Change]:

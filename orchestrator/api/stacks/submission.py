@@ -53,8 +53,8 @@ def deploy(snapshot: Snapshot, stack: Stack, wanted: Release, now: float, *, ids
     return Submitted(history.commits(), history.last)
 
 
-def roll_back(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, team: str = "") -> Submitted:
-    """Returns to release `number`, or with 0 to the last one that served. Raises SwarmError."""
+def roll_back(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, wanted: Release | None = None) -> Submitted:
+    """Returns to release `number`, or with 0 to the last one that served. `wanted` says who asks. Raises SwarmError."""
     check_size(snapshot, Stack(name))
     history = History(snapshot, name, ids)
     if number or not (history.releases and has_failed(history.last)):
@@ -64,12 +64,12 @@ def roll_back(snapshot: Snapshot, name: str, number: int, now: float, *, ids: Id
     target = _numbered(history, number) if number else _previous(history)
     if target is None:
         return Submitted([], history.last, is_new=False)
-    add_rollback(history, target, stacks.RELEASE_SOURCE_ROLLBACK, team)
+    add_rollback(history, target, stacks.RELEASE_SOURCE_ROLLBACK, wanted or Release())
     _try(snapshot, stack_of(history.snapshot, history.last), history.last, now, ids)
     return Submitted(history.commits(), history.last)
 
 
-def add_rollback(history: History, target: Release, source: stacks.ReleaseSource.ValueType, team: str) -> None:
+def add_rollback(history: History, target: Release, source: stacks.ReleaseSource.ValueType, wanted: Release) -> None:
     snapshot, present = history.snapshot, present_of(history.snapshot)
     states = [*(stack_of(snapshot, each) for each in history.releases), captured(snapshot, history.name)]
     stack, guarded = restored_stack(stack_of(snapshot, target), states, present)
@@ -81,11 +81,11 @@ def add_rollback(history: History, target: Release, source: stacks.ReleaseSource
                 reference.id = ""
     release = Release(
         source=source,
-        team=team,
         restores=target.restores or target.number,
         commit=target.commit,
         pruning=stacks.PRUNING_WHEN_SERVED,
     )
+    release.MergeFrom(wanted)
     for last in history.served[-1:]:
         release.warnings.extend(keep_volumes(stack, stack_of(snapshot, last)))
     release.warnings.extend(checks.warnings(stack, present))

@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from orchestrator.wording.words import wrapped
 
 GAP = 3  # spaces between the columns of a table
-EXPLANATIONS = ("ERROR", "WHY NOT")  # a table has at most one of these columns
+EXPLANATIONS = ("ERROR", "WHY NOT", "DETAILS")  # a table has at most one of these columns
 MIN_EXPLANATION = 30  # characters; the minimum width of the column, so that it stays readable
 MIN_CELL = 8  # characters; the minimum length of a shortened cell
 INDENT = "  "  # precedes an explanation below its row
@@ -52,6 +52,7 @@ def terminal_table(columns: Sequence[str], rows: Rows, width: int | None) -> lis
     from rich.text import Text
 
     below: list[str] = [""] * len(rows)
+    style_below = "dim" if "DETAILS" in columns else "red"
     if width is not None:
         columns, rows, below = _fitted(columns, rows, width)
     widths = column_widths(columns, rows)
@@ -75,7 +76,7 @@ def terminal_table(columns: Sequence[str], rows: Rows, width: int | None) -> lis
             for part in _folded(row, widths):
                 show(part)
             for text in wrapped(explanation, (width or 0) - len(INDENT)) if explanation else ():
-                console.print(Text(INDENT + text, "red"), soft_wrap=True)
+                console.print(Text(INDENT + text, style_below), soft_wrap=True)
     return captured.get().splitlines()
 
 

@@ -43,7 +43,10 @@ class AuditedCall:
             self.succeeded()
         self.actor = None  # tasks that the call started inherit it, but work for the swarm
 
-    async def noting_first(self, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
+    def noting_first(self, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        return requests if self.actor is None else self._noting_first(requests)
+
+    async def _noting_first(self, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
         async for request in requests:
             if self.request is None:
                 self.request = request
@@ -61,7 +64,9 @@ class AuditedCall:
                 self.record(record)
 
     def _refused(self, error: Exception) -> None:
-        if self.actor is not None and not self.is_forwarded:
+        if self.actor is None or self.is_forwarded:
+            return
+        if self.actor.role != Role.LOCAL.value or type_of(self.method):  # otherwise a registry has refused a look-up
             record = describe(self.method, self.request)
             record.MergeFrom(AuditRecord(type=REFUSAL, actor=self.actor, detail=str(error)))
             self.record(record)

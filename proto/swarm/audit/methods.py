@@ -21,7 +21,7 @@ from swarm.v1.audit_pb2 import AuditRecord
 CHANGE, ACCESS, LOGIN, REFUSAL = TYPES = ("change", "access", "login", "refusal")
 
 _VIEWER = Peer("", Role.VIEWER, "", relayed=True)
-_READS = ("Get", "List", "Check", "Find", "Resolve", "Verify", "Try", "Exchange", "Stage", "Report")
+_READS = ("Get", "List", "Check", "Find", "Resolve", "Verify", "Try", "Exchange", "Stage", "Report", "Who")
 # These hand out credentials, or the data of containers.
 _ACCESSES = (
     "Inside/Connect", "/Attach", "/Export", "/ReadFiles", "/Save", "/Transfer", "/TransferVolume",

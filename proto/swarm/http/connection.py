@@ -109,7 +109,16 @@ class Connection:
         if "transfer-encoding" not in headers and int(headers.get("content-length", "0")) <= MAX_BUFFERED_BODY:
             async with asyncio.timeout(self._limits.client_timeout):
                 body = sent(b"".join([part async for part in body]))
-        return Request(head.method.decode("ascii"), unquote(path), Pairs(parse_qsl(query)), headers, body)
+        return Request(
+            head.method.decode("ascii"), unquote(path), Pairs(parse_qsl(query)), headers, body, uid=self._uid()
+        )
+
+    def _uid(self) -> int | None:
+        connection = self._writer.get_extra_info("socket")
+        if not hasattr(socket, "SO_PEERCRED") or connection is None or connection.family != socket.AF_UNIX:
+            return None
+        _pid, uid, _gid = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+        return int(uid)
 
     async def _body(self) -> AsyncIterator[bytes]:
         """Raises ConnectionError if the client stops in the middle."""

@@ -47,6 +47,7 @@ class Request:
     query: Pairs = field(default_factory=Pairs)
     headers: Pairs = field(default_factory=Pairs)  # the names are in lower case
     body: AsyncIterator[bytes] = field(default_factory=sent)  # as it arrives; it can be read once
+    uid: int | None = None  # of the client's process, on a Unix socket of Linux
 
     async def content(self, limit: int = MAX_BODY_BYTES) -> bytes:
         """The whole body. Raises HttpError if it is longer than `limit`."""

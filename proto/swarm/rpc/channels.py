@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import grpc
 
 if TYPE_CHECKING:
+    from swarm.audit.accounts import Account
     from swarm.identity.peers import TlsMaterial
 
 MAX_MESSAGE_BYTES = 4 << 20
@@ -81,9 +82,9 @@ def open_enrolment_channel(address: str, ca_pem: bytes, expected_name: str) -> g
     )
 
 
-def open_local(socket: Path) -> grpc.aio.Channel:
-    """A channel to the socket of a daemon on this host."""
-    return grpc.aio.insecure_channel(f"unix:{socket}", options=[*_OPTIONS, ("grpc.default_authority", "localhost")])
+def open_local(socket: Path, account: Account | None = None) -> grpc.aio.Channel:
+    """A channel to the socket of a daemon on this host. `account` names the user for the audit log."""
+    return grpc.aio.insecure_channel(f"unix:{socket}", options=_local_options(account))
 
 
 def open_blocking_channel(address: str, tls: TlsMaterial, expected_name: str) -> grpc.Channel:
@@ -94,6 +95,11 @@ def open_blocking_channel(address: str, tls: TlsMaterial, expected_name: str) ->
     )
 
 
-def open_blocking_local(socket: Path) -> grpc.Channel:
+def open_blocking_local(socket: Path, account: Account | None = None) -> grpc.Channel:
     """Like `open_local`, for programs without an event loop."""
-    return grpc.insecure_channel(f"unix:{socket}", options=[*_OPTIONS, ("grpc.default_authority", "localhost")])
+    return grpc.insecure_channel(f"unix:{socket}", options=_local_options(account))
+
+
+def _local_options(account: Account | None) -> list[tuple[str, int | str]]:
+    named = [("grpc.primary_user_agent", account.user_agent)] if account else []
+    return [*_OPTIONS, ("grpc.default_authority", "localhost"), *named]

@@ -5,7 +5,8 @@ without client certificates, so its callers are anonymous. Callers on the Unix s
 
 An interceptor wraps every handler. It authenticates the caller, asks `swarm.identity.authorization`, hides what the caller may
 not see (`swarm.identity.redaction`), and turns a `SwarmError` into a gRPC status. It also ends a stream when the caller's
-certificate expires or is revoked, or when a user loses a right.
+certificate expires or is revoked, or when a user loses a right. It records users' calls for the audit log
+(`swarm.audit.calls`).
 
 The interceptor checks callers before it reads their request, which must arrive within REQUEST_TIMEOUT. Each worker, each
 user and each anonymous address has a limited number of concurrent calls. So a caller that leaves thousands of calls
@@ -33,6 +34,8 @@ from urllib.parse import quote, unquote
 
 import grpc
 
+from swarm.audit.accounts import Account, account_in
+from swarm.audit.calls import AuditedCall, Record, actor_of, current_call
 from swarm.errors import (
     DeadlineExceeded,
     InternalError,
@@ -72,6 +75,7 @@ FORWARDED_PEER_KEY = "swarm-forwarded-peer"
 FORWARDED_SERIAL_KEY = "swarm-forwarded-serial"
 FORWARDED_TIMES_KEY = "swarm-forwarded-times"
 FORWARDED_SESSION_KEY = "swarm-forwarded-session"
+FORWARDED_ORIGIN_KEY = "swarm-forwarded-origin"  # for the audit log
 
 HANDSHAKE_TIMEOUT = 20.0  # seconds for TLS
 REQUEST_TIMEOUT = 20.0  # seconds for the one request of a call to arrive
@@ -120,7 +124,9 @@ def is_forwarded() -> bool:
 def forwarded_peer_metadata(peer: Peer) -> tuple[tuple[str, str], ...]:
     """The metadata that names the original caller of a forwarded call. Metadata is ASCII, so the name is
     percent-encoded."""
+    actor = current_call().actor
     return (
+        (FORWARDED_ORIGIN_KEY, quote(actor.origin) if actor else ""),
         (FORWARDED_PEER_KEY, f"{peer.certified_role.value} {quote(peer.name)}"),
         (FORWARDED_SERIAL_KEY, peer.serial),
         (FORWARDED_TIMES_KEY, f"{peer.issued_at} {peer.expires_at}"),
@@ -138,11 +144,26 @@ def caller_address(context: grpc.aio.ServicerContext[Any, Any]) -> str:
     return str(mapped or address)
 
 
+def _header(context: grpc.aio.ServicerContext[Any, Any], name: str) -> str:
+    return next((str(value) for key, value in context.invocation_metadata() or () if key == name), "")
+
+
+def _account(context: grpc.aio.ServicerContext[Any, Any]) -> Account:
+    return account_in(_header(context, "user-agent"))
+
+
+def _note_caller(peer: Peer, context: grpc.aio.ServicerContext[Any, Any], *, forwarded: bool) -> None:
+    if not peer.is_node:
+        origin = unquote(_header(context, FORWARDED_ORIGIN_KEY)) if forwarded else caller_address(context)
+        current_call().actor = actor_of(peer, origin or _account(context).origin)
+
+
 class RpcServer:
     """A gRPC server. Add services and listeners, then start it.
 
     `is_revoked` returns whether a peer with a valid certificate is no longer a member. `is_demoted` returns whether a peer
     with a manager certificate is only a worker now. `with_rights` adds a user's current rights, or raises.
+    `audit` gets the records that no transaction carries.
     Unary calls register with `call_priority`. `server` is for the generated `add_…Servicer_to_server` functions.
     """
 
@@ -153,6 +174,7 @@ class RpcServer:
         is_revoked: Callable[[Peer], bool] = lambda _: False,
         is_demoted: Callable[[Peer], bool] = lambda _: False,
         with_rights: Callable[[Peer], Peer] = lambda peer: peer,
+        audit: Record = lambda _: None,
         call_priority: CallPriority | None = None,
         check_period: float = REVOCATION_CHECK_PERIOD,
         handshake_timeout: float = HANDSHAKE_TIMEOUT,
@@ -163,6 +185,7 @@ class RpcServer:
             is_revoked,
             is_demoted,
             with_rights,
+            audit,
             call_priority or CallPriority(),
             check_period,
             request_timeout,
@@ -232,6 +255,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
     is_revoked: Callable[[Peer], bool]
     is_demoted: Callable[[Peer], bool]
     with_rights: Callable[[Peer], Peer]
+    audit: Record
     call_priority: CallPriority
     check_period: float
     request_timeout: float
@@ -265,6 +289,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         comes the direct caller, then the original caller if a manager forwarded the call."""
         caller = self._with_current_role(self._identify(context))
         forwarded = self._forwarded_peer(caller, context)
+        _note_caller(forwarded or caller, context, forwarded=forwarded is not None)
         peers = (self.with_rights(caller),) if forwarded is None else (caller, self.with_rights(forwarded))
         self._check_members(peers)
         authorize(peers[-1], method)
@@ -274,7 +299,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
 
     def _identify(self, context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
         if str(context.peer()).startswith("unix:"):
-            return LOCAL_PEER
+            return replace(LOCAL_PEER, name=_account(context).name)
         if self.anonymous:
             return ANONYMOUS_PEER
         return peer_from_auth_context(context.auth_context())
@@ -324,20 +349,23 @@ class _Interceptor(grpc.aio.ServerInterceptor):
 
     @contextlib.contextmanager
     def _admitted(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> Iterator[tuple[Peer, ...]]:
-        peers = self._admit(method, context)
-        with self._slot(peers[0], context):
-            yield peers
+        with AuditedCall(method=method, record=self.audit):
+            peers = self._admit(method, context)
+            with self._slot(peers[0], context):
+                yield peers
+
+    async def _request(self, requests: AsyncIterator[Any]) -> Any:
+        request = current_call().request = await first_request(requests, self.request_timeout)
+        return request
 
     def _unary(self, method: str, handler: Any) -> Any:
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
             async with _ErrorHandler(method, context):
                 with self._admitted(method, context) as peers, self.call_priority.serving():
                     if handler.request_streaming:
-                        response = await handler.stream_unary(requests, context)
+                        response = await handler.stream_unary(current_call().noting_first(requests), context)
                     else:
-                        response = await handler.unary_unary(
-                            await first_request(requests, self.request_timeout), context
-                        )
+                        response = await handler.unary_unary(await self._request(requests), context)
                     return redacted(peers[-1], method, response)
 
         return serve
@@ -349,11 +377,12 @@ class _Interceptor(grpc.aio.ServerInterceptor):
             async with _ErrorHandler(method, context):
                 with self._admitted(method, context) as peers:
                     if handler.request_streaming:
-                        responses = handler.stream_stream(requests, context)
+                        responses = handler.stream_stream(current_call().noting_first(requests), context)
                     else:
-                        responses = handler.unary_stream(await first_request(requests, self.request_timeout), context)
+                        responses = handler.unary_stream(await self._request(requests), context)
                     async with contextlib.aclosing(self._while_allowed(method, peers, responses)) as checked:
                         async for response in checked:
+                            current_call().succeeded()
                             yield redacted(peers[-1], method, response)
 
         return serve

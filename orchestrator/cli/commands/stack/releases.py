@@ -28,7 +28,7 @@ from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.stacks.states import has_failed, has_served
 from orchestrator.wording import words
 
-COLUMNS = ("RELEASE", "CREATED", "OUTCOME", "COMMIT", "IMAGES", "CHANGES")
+COLUMNS = ("RELEASE", "CREATED", "USER", "OUTCOME", "COMMIT", "IMAGES", "CHANGES")
 MAX_NAMED = 10  # objects with drift
 
 
@@ -74,6 +74,7 @@ def _row(release: stacks.Release, releases: Sequence[stacks.Release], *, whole: 
     return [
         str(release.number),
         words.ago(output.since(release.meta.created_at)),
+        Cell(release.actor.user, short=release.actor.user.partition("@")[0]),
         Cell("current", "green") if is_current else Cell(outcome, "red" if has_failed(release) else ""),
         words.short_hash(commit, whole=whole) + dash + dirty,
         ", ".join(images),

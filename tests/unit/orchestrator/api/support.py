@@ -11,6 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import grpc
+from swarm.audit.queue import AuditQueue
 from swarm.errors import Unavailable
 from swarm.ids import id_source
 from swarm.rpc.cancellation import cancelled
@@ -24,7 +25,7 @@ from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.nodes.inside import InsideService
 from orchestrator.api.nodes.system import SystemService
-from orchestrator.api.overview import OverviewService
+from orchestrator.api.overview import EventRecorder, OverviewService
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.findings.observer import Observer
@@ -95,6 +96,10 @@ class Api:
             post=self._post,
             pause=self._pause,
         )
+        events = EventRecorder(
+            self.log, self.transactions, tuple, _no_channel, clock=self.clock, ids=id_source(), rng=random.Random(5)
+        )
+        self.audit = AuditQueue(events.record_audit, self.clock)
         self.overview = OverviewService(
             self.store,
             self.transactions,
@@ -102,6 +107,7 @@ class Api:
             clock=self.clock,
             observer=self.observer,
             notifier=self.notifier,
+            audit=self.audit,
             agent_channel=agent_channel,
         )
         self.health = HealthHistory()
@@ -182,8 +188,8 @@ class ServedApi:
         return self
 
     async def _start(self) -> None:
-        self._server = RpcServer()
         self.api = await Api(self._agent_channel).start()
+        self._server = RpcServer(audit=self.api.audit.add)
         self.api.service.register(self._server)
         self.api.overview.register(self._server, self.api.forwarder)
         system = SystemService(self.api.store, self._agent_channel, clock=self.api.clock, ids=self.api.ids)

@@ -20,6 +20,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from swarm.audit.accounts import own_account
 from swarm.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
 from swarm.identity.authorization import authorize
 from swarm.identity.peers import Peer, Role
@@ -137,7 +138,7 @@ def test_the_events_say_who_was_inside(cluster: Cluster) -> None:
     assert cluster.run("exec", "web.1", "echo", "a b").returncode == 0
     event = next(found for found in cluster.emitted() if "a b" in found.action)
     assert (event.type, event.id, event.action) == ("task", "t1", "exec_start: echo 'a b'")
-    assert (event.attributes["name"], event.attributes["user"]) == ("web.1", "local")
+    assert (event.attributes["name"], event.attributes["user"]) == ("web.1", own_account().name)
 
 
 def test_what_is_not_there_has_the_exit_code_of_shells(cluster: Cluster) -> None:
