@@ -14,6 +14,7 @@ from swarm.v1.types_pb2 import LoginSpec, Platform
 from agent.host.layout import Owner
 from agent.images.changes import Change
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
+from agent.images.signatures.verifier import Verifier
 
 
 @dataclass(frozen=True)
@@ -73,6 +74,7 @@ class ImageDetails:
     )
     document: dict[str, object] = field(default_factory=dict)  # the whole configuration
     layer_sizes: tuple[int, ...] = ()  # bytes, of each of `layers`
+    digests: tuple[str, ...] = ()  # of its manifests and indexes
 
 
 class RootSize(NamedTuple):
@@ -127,6 +129,7 @@ class ImageStore(Protocol):
     refused access), Unavailable (the registry is not reachable) and ResourceExhausted (disk full).
     """
 
+    verifier: Verifier
     logins: Logins  # for registries; `auth` (base64 of user:password) precedes them for the image's registry
 
     async def ensure(

@@ -17,12 +17,12 @@ import logging
 import os
 import re
 import secrets
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.host.process import run
@@ -45,6 +45,8 @@ from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_
 from agent.images.reference import Reference
 from agent.images.registry.credentials import OwnLogins, auth_of, check_auth, no_logins
 from agent.images.registry.sources import Source, restricts_images, sources_of
+from agent.images.signatures.finding import Signature
+from agent.images.signatures.verifier import Verifier
 from agent.images.storage import lookup, pruning
 from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.storage.directory import Storage, disk_error
@@ -61,6 +63,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
+T = TypeVar("T")
 _BARE_ID = re.compile(r"[0-9a-f]{64}")  # the last line of buildah's output
 
 
@@ -98,6 +101,7 @@ class BuildahImages:
         self._buildah = self.storage.buildah
         self.directory, self.use_registry = self.storage.directory, self.storage.use_registry
         self.logins = self.storage.logins
+        self.verifier = Verifier(state_dir, self._signatures, lambda: self.storage.reference("any").registry)
         self.note_name, self.named_at = self.storage.note_name, self.storage.named_at
         files = ContainerFiles(self.storage, self.mount)
         self.root_size, self.changes, self.image_of = files.root_size, files.changes, files.image_of
@@ -235,16 +239,20 @@ class BuildahImages:
     async def resolve(self, reference: str, auth: str = "", *, with_config: bool = False) -> ResolvedImage:
         """See `ImageStore`. For an image with several platforms, the digest is that of the list of manifests."""
         wanted = self.storage.reference(reference)
+        found = await self._ask(partial(self._registries.look_up, with_config=with_config), wanted, auth)
+        return ResolvedImage(str(wanted), found.digest, found.platforms, found.config)
+
+    async def _signatures(self, reference: str, auth: str) -> tuple[str, list[Signature]]:
+        return await self._ask(self._registries.signatures, self.storage.reference(reference), auth)
+
+    async def _ask(self, question: Callable[..., Awaitable[T]], wanted: Reference, auth: str) -> T:
+        """Calls a method of `Registries`, and again with other credentials if the registry refuses these."""
         try:
-            return await self._resolve(wanted, auth, with_config)
+            return await question(*self._registry_access(wanted, auth))
         except PermissionDenied:
             if other := await self.logins.fallback(wanted.registry, auth):
-                return await self._resolve(wanted, other, with_config)
+                return await question(*self._registry_access(wanted, other))
             raise
-
-    async def _resolve(self, wanted: Reference, auth: str, with_config: bool) -> ResolvedImage:
-        found = await self._registries.look_up(*self._registry_access(wanted, auth), with_config=with_config)
-        return ResolvedImage(str(wanted), found.digest, found.platforms, found.config)
 
     async def variants(self, reference: str, auth: str = "") -> list[tuple[str, dict[str, Any]]]:
         """Asks the swarm, or else the registry, for the digest and the platform of each variant of an image."""

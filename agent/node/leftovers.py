@@ -9,6 +9,7 @@ import shutil
 
 from swarm.errors import SwarmError
 from swarm.host import durable
+from swarm.v1.trust_pb2 import TrustRules
 
 from agent.exec import sessions
 from agent.host.layout import Directories, Owner
@@ -58,6 +59,7 @@ async def wipe(parts: NodeParts) -> None:
     if not guard.read(parts.options.run):
         for name in (guard.FILE, guard.LOCK):
             (parts.options.run / name).unlink(missing_ok=True)
+    parts.images.verifier.use(TrustRules())
     parts.use_registry("")
     parts.images.logins.use(())
     directories = Directories(parts.options.state, parts.options.run)

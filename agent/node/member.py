@@ -416,6 +416,7 @@ class Member:
             except ResourceExhausted as error:  # the settings apply anyway, and the next session sends them again
                 log.error("%s; continuing without saving the settings", error)
             self._parts.use_registry(self.record.default_registry)
+        self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
         self.role.settings(settings)
         self.firewall.use(settings.firewall)

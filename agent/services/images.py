@@ -22,6 +22,7 @@ from swarm.v1.builds_pb2 import BuildInput, BuildOutput
 from swarm.v1.control_pb2 import CheckLoginResponse
 from swarm.v1.image_uploads_pb2 import FindLayersRequest, FindLayersResponse, PushIndexRequest, UploadRequest
 from swarm.v1.node_pb2_grpc import ImagesServicer
+from swarm.v1.trust_pb2 import Verification, VerifySignaturesRequest
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import scratch
@@ -247,6 +248,9 @@ class ImagesService(ImagesServicer):
         return node.ResolveImageResponse(
             reference=found.reference, digest=found.digest, platforms=found.platforms, config=config
         )
+
+    async def VerifySignatures(self, request: VerifySignaturesRequest, context: Any) -> Verification:
+        return await self._images.verifier.verify(request.reference, request.registry_auth, request.rule)
 
     async def CheckLogin(self, request: LoginSpec, context: Any) -> CheckLoginResponse:
         await self._images.check_login(request)

@@ -222,14 +222,17 @@ class StandaloneContainers:
     async def _new_record(
         self, name: str, request: containers.CreateContainerRequest
     ) -> tuple[LocalContainer, tuple[str, ...]]:
-        """Also returns what this host cannot give the container.
+        """Also returns warnings, for example what this host cannot give the container.
 
-        Raises NotFound if the image is not here, and InvalidArgument."""
+        Raises NotFound if the image is not here, PermissionDenied if it violates a trust rule, and InvalidArgument."""
         check_restart_rule(request.spec)
         check_cpus(request.spec.host)
         reference = request.spec.task.container.image
         image = await self._backends.images.inspect(reference)
         check_image_platform(request.platform, reference, image.system, image.architecture)
+        untrusted = await self._backends.images.verifier.admit(
+            reference, image.image.id, image.image.names, image.digests
+        )
         record = LocalContainer(
             id=self._new_id(),
             name=name,
@@ -246,7 +249,7 @@ class StandaloneContainers:
         self._complete_mounts(spec, settings.image_config(record))
         launch = self._launch(record)
         made = await launch.settings_for(launch.image)
-        notices = check_startable(spec, made, self._backends.runtime)
+        notices = (*untrusted, *check_startable(spec, made, self._backends.runtime))
         record.mounts.extend(settings.mount_points(container, launch.paths.volumes))
         record.command.extend(made.arguments)
         record.environment.extend(made.environment)

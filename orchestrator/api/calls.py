@@ -32,6 +32,7 @@ from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.volumes.on_nodes import NodeVolumes
 from orchestrator.consensus import Consensus
+from orchestrator.images.trust import check_trust
 from orchestrator.store import Change, Snapshot, Store, StoreObject, Transactions
 from orchestrator.store.threads import in_thread
 from orchestrator.teams.admission import check_changes
@@ -128,6 +129,7 @@ class Calls(ControlServicer):
             if not changes:
                 return ()
             self._admit(changes)
+            check_trust(self.store.snapshot(), changes)
             return (await self.transactions.commit(changes, request_id=request_id, timeout=WRITE_TIMEOUT)).objects
 
         async with self._writing:

@@ -27,6 +27,7 @@ from orchestrator.api.lists import COMMON_FILTERS, by_name
 from orchestrator.api.lookup import find
 from orchestrator.api.volumes import backups, declarations
 from orchestrator.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.validation import trust
 from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_SECRET_BYTES, check_file_spec
 from orchestrator.validation.teams import check_team_name, check_team_spec
 
@@ -64,6 +65,7 @@ PLAIN: dict[Kind[Any], Checks] = {
         update=backups.check_secret_update,
         removal=_check_secret_removal,
     ),
+    kinds.TRUST_RULE: Checks(trust.check_rule_name, spec=trust.check_rule, creation=trust.check_room),
     kinds.CONFIG: Checks(spec=check_file_spec(0, MAX_CONFIG_BYTES)),
     kinds.VOLUME: Checks(
         spec=check_volume_spec,

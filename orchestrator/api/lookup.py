@@ -21,7 +21,7 @@ from orchestrator.store.tables import Table
 
 MAX_LISTED = 5  # objects that the error about an ambiguous reference lists
 # The command that lists a kind, if it is not `KIND ls`.
-_LISTED_BY = {"task": "service ps SERVICE", "login": "registry ls"}
+_LISTED_BY = {"task": "service ps SERVICE", "login": "registry ls", "trust-rule": "trust ls"}
 _OF_STACKS = ("service", "secret", "config")
 
 

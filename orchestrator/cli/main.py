@@ -95,6 +95,16 @@ GROUPS: dict[str, Group] = {
             "renew": Entry(".site_certificates:renew", "Renew certificates now, or retry their orders"),
         },
     ),
+    "trust": Group(
+        "Manage the rules for signed images",
+        {
+            "add": Entry(".trust:add", "Require signatures for a registry or repository"),
+            "ls": Entry(".trust:ls", "List the rules"),
+            "inspect": Entry(".trust:inspect", "Show the details of rules"),
+            "verify": Entry(".trust:verify", "Check images against their rules"),
+            "rm": Entry(".trust:rm", "Remove rules"),
+        },
+    ),
     "stack": Group(
         "Run the services of Compose files",
         {

@@ -49,6 +49,7 @@ from orchestrator.controllers.rollbacks import restored_spec, stack_rollback_ord
 from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.controllers.slots import begin_update, policy_of
 from orchestrator.controllers.update_defaults import failure_action
+from orchestrator.images import trust
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.store.states import is_ended, is_healthy, is_unplaceable, is_unready
 from orchestrator.store.task_table import SlotKey
@@ -255,6 +256,9 @@ def _rollback_target(view: ServiceView, service: Service, slots: Sequence[Slot])
     gone = view.snapshot.missing(previous.spec.task)
     if gone:
         return None, f"{gone} of the previous version was removed"
+    for _, rule, _ in trust.violations(view.snapshot, trust.added_to(service, previous.spec.task)):
+        if not rule.warn:
+            return None, f'the previous image violates the trust rule "{rule.name}"'
     return previous, ""
 
 

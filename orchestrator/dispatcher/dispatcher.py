@@ -333,7 +333,7 @@ class Dispatcher:
             self._samples_changed |= diff.sampled
         if self._samples_changed and self.mirrors.stopping_nodes:
             self._implicit_acks_due.set()
-        if keys is None or any(kind in (kinds.CLUSTER, kinds.NODE, kinds.LOGIN) for kind, _ in keys):
+        if keys is None or any(kind in (kinds.CLUSTER, kinds.NODE, kinds.LOGIN, kinds.TRUST_RULE) for kind, _ in keys):
             node_ids = None if keys is None else [id_ for kind, id_ in keys if kind is kinds.NODE]
             self._update_settings(node_ids)
             self._end_removed(node_ids)

@@ -24,6 +24,7 @@ from orchestrator.findings.sites import site_findings
 from orchestrator.findings.subnets import subnet_findings
 from orchestrator.findings.swarm import swarm_findings
 from orchestrator.findings.traffic import traffic_findings
+from orchestrator.findings.trust import trust_findings
 from orchestrator.findings.unfinished import unfinished_findings
 from orchestrator.findings.volumes import volume_findings
 from orchestrator.store import Snapshot
@@ -45,6 +46,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *proxy_findings(snapshot),
         *site_findings(snapshot, now),
         *image_findings(snapshot, now),
+        *trust_findings(snapshot),
         *volume_findings(snapshot, now),
         *backup_findings(snapshot, now),
         *subnet_findings(snapshot),

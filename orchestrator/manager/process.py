@@ -151,6 +151,7 @@ class Manager:
                 ).run,
                 "notifications": self._notifier.run,
                 "user certificates": self._unlisted.run,
+                "image signatures": self._control.verify_needed_images,
                 "image tracker": self._tracker.run,
                 "update verdicts": Judge(self.store, self._transactions, self._channels.to_agent, self._clock).run,
                 "site certificates": CertificateKeeper(

@@ -25,7 +25,14 @@ from orchestrator.store.tables import node_name
 CHANGE_BYTES, OTHER_BYTES = 4 << 20, 512 << 10  # of the share for changes, and of each other share
 MAX_FIELDS = 8  # named in one record
 # Users change these only by way of other objects.
-_IMPLIED = (kinds.REVISION, kinds.RELEASE_FILE, kinds.SERVICE_LOGINS, kinds.TASK, kinds.CREDENTIAL)
+_IMPLIED = (
+    kinds.REVISION,
+    kinds.RELEASE_FILE,
+    kinds.SERVICE_LOGINS,
+    kinds.TASK,
+    kinds.CREDENTIAL,
+    kinds.VERIFIED_IMAGE,
+)
 
 
 class AuditLog:

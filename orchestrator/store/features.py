@@ -30,6 +30,7 @@ TEAMS = 6  # objects of the kind `team`
 BUILD_INPUTS = 6  # `ImageName.last_build` and `Image.bases`
 RELEASES = STACK_RELEASES  # objects of the kinds `stack`, `release` and `release_file`, and `JobRun.skipped`
 USERS = 6  # objects of the kinds `user`, `credential` and `provider`
+TRUST = 6  # objects of the kinds `trust-rule` and `verified_image`
 AUDIT = 6  # `Command.actor` and `Command.audit`
 LOG_ARCHIVES = 6  # of nodes: older agents keep no logs of removed tasks
 SUPPORTED = 6  # the highest level that this program reads and writes

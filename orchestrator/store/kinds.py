@@ -16,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Release, ReleaseFile, Stack
 from swarm.v1.teams_pb2 import Team
+from swarm.v1.trust_pb2 import TrustRule, VerifiedImage
 from swarm.v1.users_pb2 import Credential, IdentityProvider, User
 
 from orchestrator.store import features, rules, tables
@@ -135,6 +136,11 @@ SERVICE_LOGINS = declare(
 
 # `dispatcher.assignments.tracker` sends them to their holders.
 IMAGE = declare(Kind("image", types.Image, tables.ImageTable, rules.allow_all, since=features.IMAGES))
+
+TRUST_RULE = declare(Kind("trust-rule", TrustRule, since=features.TRUST))
+VERIFIED_IMAGE = declare(
+    Kind("verified_image", VerifiedImage, tables.UnnamedTable, rules.allow_all, since=features.TRUST)
+)
 
 # Proxy nodes get those that are in use.
 SITE_CERTIFICATE = declare(

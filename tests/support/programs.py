@@ -27,6 +27,7 @@ PINNED = {
         "docker-buildx==0.34.1 docker-cli==29.5.2 docker-compose==5.5.1 openssh==10.5p1 rclone==1.73.3 seaweedfs==4.18 "
         "traefik==3.7.1",
     ),
+    "cosign": ("conda-forge", "cosign==3.0.4"),
     "debian12": ("bookworm", "restic=0.14.0"),
     "debian13": (
         "trixie",

@@ -37,6 +37,7 @@ from agent.images.registry.challenges import Challenge, parse_challenges
 from agent.images.registry.manifests import MANIFESTS, config_digest, platforms_of, variants_of
 from agent.images.registry.proxies import proxy_for
 from agent.images.registry.sources import Source, certificates_of
+from agent.images.signatures.finding import Signature, find_signatures
 
 MAX_BODY = 4 << 20  # bytes; registries have the same limit for manifests
 MAX_REDIRECTS = 5
@@ -55,6 +56,7 @@ class Timeouts:
     digest: float = 60.0
     mirror: float = 2.0  # then the next server is asked
     access: float = 3.0  # then the registry counts as down, and peers may send the image
+    signatures: float = 12.0  # for each server
     platforms: float = 2.5  # then the image is used without them
 
 
@@ -105,6 +107,29 @@ class Registries:
             client, digest = await self._first(sources, find_login, tls, connections)
             async with self._within(self._timeouts.digest, sources[-1]):
                 return variants_of(digest, *await client.documents(digest))
+
+    async def signatures(
+        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
+    ) -> tuple[str, list[Signature]]:
+        """Returns the image's digest, and the signatures of the first source that has any: a mirror may lack them."""
+
+        async def ask(source: Source) -> tuple[str, list[Signature]]:
+            login = await find_login(source.reference.registry)
+            async with (
+                contextlib.aclosing(http.Connections()) as connections,
+                self._within(self._timeouts.signatures, source),
+            ):
+                client = _Client(source, login, tls, self._timeouts.idle, self._documents, connections=connections)
+                digest = source.reference.digest or await client.digest()
+                return digest, await find_signatures(client.read, digest)
+
+        *mirrors, registry = sources
+        for mirror in mirrors:
+            with contextlib.suppress(SwarmError):
+                digest, found = await ask(mirror)
+                if found:
+                    return digest, found
+        return await ask(registry)
 
     async def refuses(self, source: Source, login: LoginSpec | None) -> bool:
         """Whether the registry denies these credentials the image. False if it does not answer quickly."""
@@ -207,10 +232,19 @@ class _Client:
             _, document = await self.documents(own[0])
         return (document.get("config") if isinstance(document, dict) else None) or {}
 
+    async def read(self, path: str) -> bytes:
+        """A document of the repository. One that `path` names by its digest must have that digest."""
+        body, (kind, _, name) = (await self._request("GET", path)).body, path.partition("/")
+        algorithm, is_digest, expected = name.partition(":")
+        hashed = hashlib.sha512 if algorithm == "sha512" else hashlib.sha256
+        if is_digest and kind != "referrers" and hashed(body).hexdigest() != expected:
+            raise Unavailable(f"{self._subject}: the registry sent other content than {name[:19]}")
+        return body
+
     async def _json(self, path: str) -> Any:
         """`path` ends with a digest."""
         url = f"{self._path}/{path}"
-        body = self._documents.get(url) or (await self._request("GET", path)).body
+        body = self._documents.get(url) or await self.read(path)
         try:
             document = json.loads(body)
         except (ValueError, RecursionError) as error:

@@ -215,6 +215,7 @@ class Layers:
             config=dict(document.get("config") or {}),
             built_here=not record.pins and self._is_uncompressed(record.id),
             document=document,
+            digests=tuple(sorted({*record.digests, *(name.partition("@")[2] for name in record.pins)} - {""})),
             layer_sizes=tuple(reversed([sizes[layer][1] for layer in chain(record.layer, sizes)])),
         )
 

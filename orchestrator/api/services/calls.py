@@ -19,9 +19,10 @@ from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.api import lists, views
-from orchestrator.api.calls import Calls, Context, require_written
+from orchestrator.api.calls import Context, require_written
 from orchestrator.api.credentials import check_service_login, own_auth, with_service_login
 from orchestrator.api.images.resolving import Hosts, OwnImage, find_own
+from orchestrator.api.images.trust import TrustCalls
 from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find_service
 from orchestrator.api.networks import create_network
@@ -49,6 +50,7 @@ from orchestrator.findings.proxies import missing_proxies
 from orchestrator.identity.membership import require_cluster
 from orchestrator.images.catalog import similar_name, takes_names
 from orchestrator.images.publishing import publish
+from orchestrator.images.trust import added_to
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.threads import in_thread
 from orchestrator.teams.sight import seen_by, seen_service_ids
@@ -75,7 +77,7 @@ def _released(snapshot: Snapshot, request: SpecRequest) -> Snapshot:
     return snapshot.with_changes(release_routes(snapshot, request.spec)) if request.take_routes else snapshot
 
 
-class ServiceCalls(Calls):
+class ServiceCalls(TrustCalls):
     """A part of `ControlService`."""
 
     async def CheckImages(
@@ -127,8 +129,9 @@ class ServiceCalls(Calls):
         request.one_off.SetInParent()
         check_managers(request, self.forwarder.level())
         decide = partial(create_one_off, request=request, ids=self.ids)
+        warnings = await self._admit_changes(request.request_id, decide)
         written = await self._write(types_pb2.Service, request.request_id, decide)
-        return control_pb2.CreateServiceResponse(service=require_written(written))
+        return control_pb2.CreateServiceResponse(service=require_written(written), warnings=warnings)
 
     async def ListServices(
         self, request: control_pb2.ListRequest, context: Context
@@ -162,6 +165,9 @@ class ServiceCalls(Calls):
             new_ports = [port for port in request.spec.ports if port not in current.spec.ports]
             await check_ports_free(self.store.snapshot(), new_ports, self.agent_channel)
         now = self.clock.wall()
+        if request.rollback or request.promote:
+            change = partial(services.change_service, request=request, now=now, ids=self.ids)
+            warnings += await self._admit_changes(request.request_id, change)
         warnings += _writer_warnings(self.store.snapshot(), request)
         before = self.store.snapshot()
         of_guards = partial(guard_warnings, before, current, rollback=request.rollback)
@@ -322,6 +328,7 @@ class ServiceCalls(Calls):
             hosts=Hosts(snapshot, self.agent_channel, found),
             has_digest=has_digest,
         )
+        warnings += await self._admit_images(added_to(current, task), request.login)
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)
         )

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 
 from swarm.audit.calls import current_call
-from swarm.errors import Conflict, FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
+from swarm.errors import Conflict, FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.identity.authorization import is_member
 from swarm.names import STACK_LABEL
 from swarm.rpc.retry import retry
@@ -37,6 +37,7 @@ from orchestrator.api.stacks.contents import captured, drift, loaded, present_of
 from orchestrator.api.stacks.history import forget_stack
 from orchestrator.api.stacks.submission import Submitted
 from orchestrator.controllers.progress import measure
+from orchestrator.images.trust import added_to, has_rules
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import check_request
 from orchestrator.stacks.model import KINDS, Stack
@@ -103,14 +104,16 @@ class StackCalls(ServiceCalls, ReleaseLoops):
         return control.StageReleaseFileResponse(file_id=require_written(written).id)
 
     async def RollBackStack(self, request: control.RollBackStackRequest, context: Context) -> control.ReleaseProgress:
-        await self._read()
+        snapshot = await self._read()
         wanted = stacks.Release(team=self._acting_team(request.name), actor=current_call().actor)
-        return await self._submit(
-            request.request_id,
-            partial(
-                submission.roll_back, name=request.name, number=request.number, wanted=wanted
-            ),
-        )
+        decide = partial(submission.roll_back, name=request.name, number=request.number, wanted=wanted)
+        if has_rules(snapshot) and not self._submitted_by(request.request_id):
+            trial = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
+            for spec in trial.release.contents.services if trial.is_new else ():
+                wanted.warnings.extend(
+                    await self._admit_images(added_to(service_named(snapshot, spec.name), spec.task))
+                )
+        return await self._submit(request.request_id, decide)
 
     async def GetStack(self, request: control.GetRequest, context: Context) -> control.GetStackResponse:
         def show(snapshot: Snapshot) -> control.GetStackResponse:
@@ -170,7 +173,7 @@ class StackCalls(ServiceCalls, ReleaseLoops):
                 if built.image_in_swarm and not one.spec.task.container.image_in_swarm:
                     raise NotFound(f'the swarm no longer has the image "{built.image}" of this build; deploy again')
             except SwarmError as error:
-                failures[spec.name] = FailedPrecondition(str(error))
+                failures[spec.name] = error if isinstance(error, PermissionDenied) else FailedPrecondition(str(error))
                 return []
             spec.CopyFrom(one.spec)
             return warnings

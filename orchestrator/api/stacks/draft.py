@@ -29,6 +29,7 @@ from orchestrator.api.stacks.reverting import as_rollback
 from orchestrator.api.volumes.single_writers import writer_warnings
 from orchestrator.api.volumes.splits import split_warnings
 from orchestrator.controllers.downtime import downtime_warnings
+from orchestrator.images.trust import check_trust
 from orchestrator.stacks import plan
 from orchestrator.stacks.execution import execute
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds, merge_changes
@@ -153,6 +154,8 @@ class Draft:
         for each in self.release.logins:
             if each.service == spec.name:
                 changes = with_service_login(snapshot, changes, old.id, each.login)
+        if not self.is_trial:  # a rollback has its images verified after the trial
+            check_trust(snapshot, changes)
         self._add([*taken, *changes])
         (new,) = self.snapshot.services.named(spec.name)
         self._record(before, old, new)

@@ -53,7 +53,9 @@ def deploy(snapshot: Snapshot, stack: Stack, wanted: Release, now: float, *, ids
     return Submitted(history.commits(), history.last)
 
 
-def roll_back(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, wanted: Release | None = None) -> Submitted:
+def roll_back(
+    snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, wanted: Release | None = None
+) -> Submitted:
     """Returns to release `number`, or with 0 to the last one that served. `wanted` says who asks. Raises SwarmError."""
     check_size(snapshot, Stack(name))
     history = History(snapshot, name, ids)

@@ -42,6 +42,8 @@ class SettingsSource:
             common.ca_pem = cluster.ca.certificate_pem
             common.default_registry = cluster.spec.default_registry
             common.firewall.CopyFrom(firewall_settings(cluster.spec))
+        for rule in sorted(snapshot.table(kinds.TRUST_RULE), key=lambda rule: rule.id):
+            common.trust.rules.append(rule.spec)
         logins = sorted((login.spec for login in snapshot.table(kinds.LOGIN)), key=lambda spec: spec.name)
         common.logins.extend(logins)
         return common

@@ -118,7 +118,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "UpdateCluster", "GetJoinTokens", "RotateJoinToken", "GetUnlockKey", "RotateUnlockKey", "IssueCertificate",
             "RevokeCertificate", "RenewSiteCertificate", "SaveSnapshot",
             "UpdateNode", "RemoveNode", "CreateService", "UpdateService", "RemoveService", "CreateNetwork", "RemoveNetwork",
-            "CheckImages", "CheckStack", "CheckLogin", "TransferLeadership",
+            "CheckImages", "CheckStack", "CheckLogin", "TransferLeadership", "VerifyImage",
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",
             "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService", "ListBackups", "RequestBackup",
             "DeployStack", "StageReleaseFile", "RollBackStack", "ForgetStack",
@@ -173,6 +173,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     },
     **{_IMAGES + method: _MANAGER_OR_LOCAL for method in (*_IMAGE_CALLS, "CheckLogin", "ListBuildCache", "PruneBuildCache")},
     **{_LOCAL_NODE + method: _LOCAL for method in ("GetState", "ListTasks", "Init", "Join", "Leave", "Recover", "Restore")},
+    _IMAGES + "VerifySignatures": _MANAGER_OR_LOCAL,
     _LOCAL_NODE + "CheckRestore": _LOCAL,
 }  # fmt: skip
 
@@ -187,7 +188,9 @@ def plain_calls(kind: str) -> dict[tuple[str, str], frozenset[Role]]:
 
 # The generic object methods serve many kinds. A caller needs permission for the method and for (method, kind).
 ALLOWED_KINDS: dict[tuple[str, str], frozenset[Role]] = {
-    row: roles for kind in ("secret", "config", "volume", "login", "team") for row, roles in plain_calls(kind).items()
+    row: roles
+    for kind in ("secret", "config", "volume", "login", "team", "trust-rule")
+    for row, roles in plain_calls(kind).items()
 }
 
 

@@ -1,0 +1,1 @@
+"""Verifies cosign's signatures of images. `finding` reads them from a registry, and a child process checks them."""

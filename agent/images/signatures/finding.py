@@ -1,0 +1,68 @@
+"""Finds the signatures of an image in its repository, in both of cosign's formats. Nothing here is trusted yet.
+
+* cosign 2 writes a manifest with the tag `sha256-HEX.sig`. Each layer is a payload, whose annotations hold the signature.
+* cosign 3 writes a Sigstore bundle as a referrer of the image. If the registry has no referrers API, the tag `sha256-HEX`
+  lists the referrers. Its artifact types are unreliable, so each manifest is opened.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
+
+from swarm.errors import NotFound, SwarmError
+
+Read = Callable[[str], Awaitable[bytes]]  # takes a path below the repository, as in manifests/TAG
+Signature = dict[str, Any]  # `content` in base64; in the format of cosign 2 also `annotations`
+
+MAX_ENTRIES = 50  # of a manifest or an index; the last ones are the newest
+MAX_CONTENT = 64 << 10  # bytes; larger bundles are attestations
+MAX_TOTAL = 768 << 10  # bytes of all signatures
+_PAYLOAD, _BUNDLE = "application/vnd.dev.cosign.simplesigning", "application/vnd.dev.sigstore.bundle"
+
+
+async def find_signatures(read: Read, digest: str) -> list[Signature]:
+    """Raises SwarmError if the registry fails."""
+    found, size = [], 0
+    async for layer in _layers(read, digest):
+        kind, length = str(layer.get("mediaType")), layer.get("size")
+        if kind.startswith((_PAYLOAD, _BUNDLE)) and isinstance(length, int) and length <= MAX_CONTENT:
+            content = await _if_present(read, f"blobs/{layer['digest']}")
+            signature: Signature = {"content": base64.b64encode(content).decode()}
+            if kind.startswith(_PAYLOAD):
+                signature["annotations"] = layer.get("annotations")
+            if (size := size + len(json.dumps(signature))) <= MAX_TOTAL:
+                found.append(signature)
+    return found
+
+
+async def _layers(read: Read, digest: str) -> AsyncIterator[dict[str, Any]]:
+    tag = digest.replace(":", "-")
+    for layer in _entries(await _if_present(read, f"manifests/{tag}.sig"), "layers"):
+        yield layer
+    try:
+        referrers = _entries(await read(f"referrers/{digest}"), "manifests")
+    except SwarmError:  # registries without this API answer with all kinds of errors
+        referrers = []
+    for referrer in referrers or _entries(await _if_present(read, f"manifests/{tag}"), "manifests"):
+        for layer in _entries(await _if_present(read, f"manifests/{referrer['digest']}"), "layers")[:1]:
+            yield layer
+
+
+async def _if_present(read: Read, path: str) -> bytes:
+    try:
+        return await read(path)
+    except NotFound:
+        return b""
+
+
+def _entries(document: bytes, key: str) -> list[dict[str, Any]]:
+    """The descriptors in a manifest or an index, the newest first. A malformed one has none."""
+    try:
+        entries = json.loads(document)[key][::-1][:MAX_ENTRIES]
+        return [entry for entry in entries if re.fullmatch("sha256:[0-9a-f]{64}", entry["digest"])]
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return []

@@ -1,0 +1,83 @@
+"""Finds out who made a keyless signature. It uses no network.
+
+The signer had a certificate for some minutes. A transparency log proves that the signature was made in that time. `sigstore`
+checks this for bundles. It cannot read the format of cosign 2, which has the log's signed promise and no inclusion proof.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from base64 import b64decode
+from datetime import UTC, datetime
+from importlib.resources import files
+from tempfile import NamedTemporaryFile
+from typing import Any
+from urllib.parse import quote
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_der_public_key
+from cryptography.x509 import verification as chains
+from sigstore.errors import Error as SigstoreError
+from sigstore.models import Bundle, TrustedRoot
+from sigstore.verify import Verifier, policy
+
+from agent.images.signatures.formats import MALFORMED, Claim, is_signed_by
+
+# The library's own way to this file leads through a cache in the home directory, which no upgrade renews.
+_PUBLIC_ROOT = files("sigstore") / "_store" / quote("https://tuf-repo-cdn.sigstore.dev", safe="") / "trusted_root.json"
+_INVALID = (*MALFORMED, SigstoreError, chains.VerificationError, x509.ExtensionNotFound, x509.InvalidVersion)
+
+
+def identities_of(claim: Claim, issuer: str, trusted_root: str) -> list[str]:
+    """The names that `issuer` has confirmed for the signer. Empty if the claim does not prove any."""
+    document = trusted_root or _PUBLIC_ROOT.read_text()
+    of_issuer = policy.AnyOf([policy.OIDCIssuerV2(issuer), policy.OIDCIssuer(issuer)])
+    try:
+        with NamedTemporaryFile(buffering=0) as file:
+            file.write(document.encode())
+            root = TrustedRoot.from_file(file.name)
+        if claim.bundle:
+            bundle = Bundle.from_json(claim.bundle)
+            Verifier(trusted_root=root).verify_dsse(bundle, of_issuer)
+            certificate = bundle.signing_certificate
+        else:
+            certificate = x509.load_pem_x509_certificate(claim.certificate.encode())
+            _check_chain(certificate, root, _logged_at(claim, certificate, json.loads(document)["tlogs"]))
+            of_issuer.verify(certificate)
+        if not is_signed_by(certificate.public_key(), claim.message, claim.signature):
+            return []
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except _INVALID:
+        return []
+    return [*names.get_values_for_type(x509.RFC822Name), *names.get_values_for_type(x509.UniformResourceIdentifier)]
+
+
+def _logged_at(claim: Claim, certificate: x509.Certificate, logs: list[Any]) -> datetime:
+    """Raises ValueError unless one of the logs has signed an entry for exactly this signature."""
+    promise = json.loads(claim.log_entry)
+    entry, signature = promise["Payload"], b64decode(promise["SignedEntryTimestamp"])
+    canonical = json.dumps(entry, sort_keys=True, separators=(",", ":")).encode()
+    keys = (load_der_public_key(b64decode(log["publicKey"]["rawBytes"])) for log in logs)
+    logged = json.loads(b64decode(entry["body"]))["spec"]
+    if not (
+        any(is_signed_by(key, canonical, signature) for key in keys)
+        and logged["data"]["hash"]["value"] == hashlib.sha256(claim.message).hexdigest()
+        and b64decode(logged["signature"]["content"]) == claim.signature
+        and x509.load_pem_x509_certificate(b64decode(logged["signature"]["publicKey"]["content"])) == certificate
+    ):
+        raise ValueError("the signature is not in the transparency log")
+    return datetime.fromtimestamp(entry["integratedTime"], UTC)
+
+
+def _check_chain(certificate: x509.Certificate, root: TrustedRoot, at: datetime) -> None:
+    def signs_code(_policy: object, _certificate: object, usages: x509.ExtendedKeyUsage) -> None:
+        if x509.ExtendedKeyUsageOID.CODE_SIGNING not in usages:
+            raise ValueError("the certificate is not for signing code")
+
+    usage, either = x509.ExtendedKeyUsage, chains.Criticality.AGNOSTIC
+    builder = chains.PolicyBuilder().store(chains.Store(root.get_fulcio_certs())).time(at)
+    builder.extension_policies(
+        ca_policy=chains.ExtensionPolicy.webpki_defaults_ca().may_be_present(usage, either, None),
+        ee_policy=chains.ExtensionPolicy.webpki_defaults_ee().require_present(usage, either, signs_code),
+    ).build_client_verifier().verify(certificate, [])

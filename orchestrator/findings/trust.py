@@ -1,0 +1,21 @@
+"""Services and plugins whose images violate a trust rule."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from swarm.specs.trust import problem_of
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.findings.finding import finding
+from orchestrator.images import trust
+from orchestrator.store import Snapshot
+
+
+def trust_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    for kind, name, uses in sorted(trust.running(snapshot)) if trust.has_rules(snapshot) else ():
+        for use, rule, known in islice(trust.violations(snapshot, uses), 1):
+            problem, advice = problem_of(known)
+            problem = f'violates the trust rule "{rule.name}": its image {use.image} {problem}'
+            yield finding(kind, name, "untrusted-image", problem, advice)
