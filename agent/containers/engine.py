@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from swarm.audit.calls import note_name
 from swarm.errors import InvalidArgument, NoSuchContainer
 from swarm.specs.templates import Values
 
@@ -56,7 +57,10 @@ class Engine:
     def find(self, reference: str) -> Container:
         """A listed container by its whole id, or else as `search` finds a standalone one."""
         found = self._table.get(reference)
-        return found if found is not None and found.is_listed else self.search(reference, tasks=False)
+        if found is None or not found.is_listed:
+            found = self.search(reference, tasks=False)
+        note_name(reference, found.view.name)
+        return found
 
     def search(self, reference: str, *, tasks: bool) -> Container:
         """The container with this id, name or unique id prefix. Standalone containers win.

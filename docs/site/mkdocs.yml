@@ -34,6 +34,7 @@ nav:
           - guides/networks.md
           - guides/volumes.md
           - guides/images.md
+          - guides/signed-images.md
           - guides/containers.md
       - Operate:
           - guides/production.md
@@ -60,6 +61,7 @@ nav:
       - reference/volumes.md
       - reference/backups.md
       - reference/images.md
+      - reference/signed-images.md
       - reference/builds.md
       - reference/containers.md
       - reference/hosts.md
@@ -68,6 +70,7 @@ nav:
       - reference/teams.md
       - reference/identity.md
       - reference/observing.md
+      - reference/audit.md
       - reference/performance.md
       - reference/glossary.md
   - Internals:

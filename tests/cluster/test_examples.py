@@ -25,6 +25,7 @@ SOURCE = Path(__file__).parents[2] / "compose-examples"
 ELSEWHERE = {
     "base",
     "web",
+    "signed",
     "django",
     "first-site",
     "guestbook",

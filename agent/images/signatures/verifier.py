@@ -6,6 +6,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
@@ -91,4 +92,7 @@ class Verifier:
                 return found
             if found.result == Verification.RESULT_WRONG_SIGNER:
                 worst = found
+        with suppress(NotFound):
+            if is_signed(await self.verify(name, "", rule)):
+                return Verification(result=Verification.RESULT_NOT_PULLED)
         return worst

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 import grpc
@@ -51,12 +51,18 @@ class TrustCalls(Calls):
             await self._remember(use._replace(digest=found.digest), found)
         return trust_pb2.VerifyImageResponse(rule=rule, verification=found)
 
-    async def _admit_images(self, uses: Iterable[ImageUse], login: LoginSpec | None = None) -> list[str]:
-        """Verifies the images that are not known to be signed. Returns warnings. Raises PermissionDenied."""
+    async def _admit_images(
+        self, uses: Iterable[ImageUse], login: LoginSpec | None = None, silent: Collection[str] = ()
+    ) -> list[str]:
+        """Verifies the images that are not known to be signed. Returns warnings. Raises PermissionDenied.
+
+        The look-ups of the `silent` references have just timed out. The client would not wait for a second timeout."""
         warnings = []
         for use, rule, known in trust.violations(self.store.snapshot(), uses):
             found = known
-            if use.is_verifiable:
+            if use.image in silent or f"{use.image}@{use.digest}" in silent:
+                found = Verification(result=Verification.RESULT_UNREACHABLE, detail="no answer")
+            elif use.is_verifiable:
                 found = await self._verify(use, rule, login)
                 if is_signed(found) or rule.warn:
                     await self._remember(use, found)

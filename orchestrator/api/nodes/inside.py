@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import grpc
+from swarm.audit.calls import note_name
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable, from_rpc
 from swarm.identity.authorization import is_member
 from swarm.identity.redaction import action_without_arguments
@@ -87,6 +88,7 @@ class InsideService(InsideServicer):
         if not opening.resume:
             self._note(access_event(current_peer().name, opening, task, self.store.snapshot()))
         opening.reference = task.id
+        note_name(task.id, opened.task_name)
         connect, agent = NodeInsideStub(self.agent_channel(node)).Connect, f'the agent of node "{opened.node_name}"'
         async for response in relayed(connect, first, requests, agent, handshake=True):
             if response.HasField("opened"):

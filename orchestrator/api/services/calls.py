@@ -308,12 +308,17 @@ class ServiceCalls(TrustCalls):
         default = require_cluster(snapshot).spec.default_registry
 
         before = current or types_pb2.Service()
+        silent: set[str] = set()
 
         def auth(image: str) -> str:
             return own_auth(snapshot, before.id, request.login, registry_of(image, default))
 
         async def resolve(image: str) -> ResolveImageResponse:
-            return await self.resolve(image, auth(image))
+            try:
+                return await self.resolve(image, auth(image))
+            except asyncio.CancelledError:
+                silent.add(image)
+                raise
 
         asked = None if request.no_resolve_image else resolve
         found: list[OwnImage] = []
@@ -328,7 +333,7 @@ class ServiceCalls(TrustCalls):
             hosts=Hosts(snapshot, self.agent_channel, found),
             has_digest=has_digest,
         )
-        warnings += await self._admit_images(added_to(current, task), request.login)
+        warnings += await self._admit_images(added_to(current, task), request.login, silent)
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)
         )

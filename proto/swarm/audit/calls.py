@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from swarm.audit.methods import LOGIN, REFUSAL, describe, type_of
@@ -29,6 +29,7 @@ class AuditedCall:
     method: str = ""
     record: Record = lambda _: None
     request: Any = None  # the first one
+    names: dict[str, str] = field(default_factory=dict)  # of the ids that the handler has looked up
     is_recorded: bool = False
     is_forwarded: bool = False  # to the leader, which records it
 
@@ -59,6 +60,7 @@ class AuditedCall:
         self.is_recorded = True
         if type_of(self.method) and self.actor.role != Role.ANONYMOUS.value:
             record = describe(self.method, self.request)
+            record.target = self.names.get(record.target, record.target)
             record.actor.CopyFrom(self.actor)
             if record.type:
                 self.record(record)
@@ -100,3 +102,9 @@ def record_login(user: str, role: Role, how: str) -> None:
     if call.actor is not None:
         call.actor, call.is_recorded = actor_of(Peer(user, role, ""), call.actor.origin), True
         call.record(AuditRecord(type=LOGIN, actor=call.actor, action="login", detail=how))
+
+
+def note_name(reference: str, name: str) -> None:
+    """The record of the current call gets `name` instead of `reference`. An id says nothing once its container is gone."""
+    if (call := current_call()).actor is not None:
+        call.names[reference] = name

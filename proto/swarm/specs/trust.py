@@ -19,6 +19,7 @@ _PROBLEMS = {
     Verification.RESULT_WRONG_SIGNER: ("has the wrong signer", "sign it with a key or identity of the rule"),
     Verification.RESULT_UNREACHABLE: ("cannot be verified, because its registry is unreachable", "try again later"),
     Verification.RESULT_UNPINNED: ("is not pinned to a digest", "let the swarm resolve it, or write NAME@DIGEST"),
+    Verification.RESULT_NOT_PULLED: ("is not signed as this host has it", "pull the signed one from its registry"),
     Verification.RESULT_OWN_IMAGE: (
         "was built or loaded in the swarm, so it is not signed",
         "push it to a registry, sign it there, and use that name",

@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 from swarm.errors import NotFound, SwarmError
 from swarm.packing import packed
@@ -39,6 +40,7 @@ from agent.images.interface import (
     StoredImage,
 )
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
+from agent.images.signatures.verifier import Verifier
 from agent.logs.archive import LogArchive
 from agent.logs.retention import Retention
 from agent.network.attachments import SwarmAttachments
@@ -183,6 +185,7 @@ class FakeImages:
         self.pulling: asyncio.Event | None = None  # what `ensure` waits for
         self.rootfs: set[str] = set()
         self.logins = Logins()
+        self.verifier = Verifier(Path("/nonexistent"), AsyncMock(), str)  # it has no rules
         self.held = 0
         self.named: dict[str, float] = {}
         self.stored: set[str] = set()  # ids, for `keep`

@@ -1,0 +1,134 @@
+"""The audit log, from calls to `swarmctl audit`. tests/cluster/test_audit.py has the other ways in."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+from swarm.audit.accounts import Account, account_in, own_account
+from swarm.audit.methods import describe
+from swarm.audit.queue import LONG_PAUSE, MAX_REFUSALS, AuditQueue
+from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarm.identity.authorization import ALLOWED
+from swarm.identity.peers import Role
+from swarm.rpc.cancellation import cancelled
+from swarm.v1.audit_pb2 import AuditRecord
+from swarm.v1.overview_pb2 import ListAuditRequest
+
+from orchestrator.store import Store, Update, copy_of, features
+from orchestrator.store.audit import OTHER_BYTES, AuditLog
+from tests.support.clock import ManualClock
+from tests.unit.orchestrator.api.support import CONTEXT
+from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm
+from tests.unit.rights.world import running_world
+
+__all__ = ["swarm"]
+
+
+def audit(swarm: Swarm, flags: str = "") -> list[str]:
+    return swarm.run("audit --format {{.Action}}|{{.Name}}|{{.Details}} " + flags).splitlines()
+
+
+def test_changes_are_recorded_once_with_the_names_of_fields_and_without_values(swarm: Swarm, tmp_path: Path) -> None:
+    (tmp_path / "value").write_text("hunter2")
+    swarm.run(f"secret create db {tmp_path}/value")
+    swarm.run("service create -d --name web app")
+    swarm.run("service update --dry-run --env-add A=1 web")
+    swarm.run("service update -d --env-add A=hunter2 --label-add hunter2=1 web")
+    swarm.run("service ls")
+    swarm.run("service rm web")
+    swarm.run("swarm join-token worker")
+    assert audit(swarm) == [
+        "secret create|db|",
+        "service create|web|",
+        "service update|web|labels, task.container.env",
+        "service remove|web|",
+        "join-tokens get||",
+    ]
+    assert audit(swarm, f"-f action=create -f name=w* -f user={own_account().name}") == ["service create|web|"]
+    assert audit(swarm, "-f type=access") == audit(swarm, "-n 1")
+    assert audit(swarm, "-f user=nobody") == audit(swarm, "--until 1") == []
+    assert "not one of" in swarm.run("audit -f type=x", InvalidArgument.exit_code)
+    restored = Store()
+    restored.restore(swarm.api.snapshot.index, swarm.api.store.capture()())
+    assert restored.audit.all() == swarm.api.store.audit.all()
+    assert b"hunter2" not in b"".join(restored.audit.all())
+
+
+def test_what_the_leader_does_for_a_release_counts_for_its_user(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SUDO_USER", "ann")
+    swarm.deploy(COMPOSE)
+    monkeypatch.setenv("SUDO_USER", "bob")
+    swarm.deploy(SECOND.replace("web:1", "bad"), code=7)
+    users = swarm.run("stack history --format {{.User}} s").split()
+    assert [user.partition("@")[0] for user in users] == ["bob", "bob", "ann"]
+    assert audit(swarm, "-f user=bob -f action=stack") == [
+        "stack deploy|s|release 2",
+        "stack rollback|s|release 3, automatically back to 1",
+    ]
+    assert len(audit(swarm, "-f user=bob -f name=s_worker")) == 2
+
+
+def test_a_long_log_comes_in_pages(swarm: Swarm) -> None:
+    swarm.api.store.audit.add(AuditRecord(type="change", at={"seconds": 2}) for _ in range(1100))
+    assert swarm.run("audit -q --since 1").split() == [str(number) for number in range(1, 1101)]
+    assert "older records" in swarm.run("audit")
+
+
+def test_nothing_is_written_that_older_managers_would_drop(swarm: Swarm) -> None:
+    swarm.set_level(features.AUDIT - 1)
+    swarm.run("service create -d --name web app")
+    swarm.run("swarm join-token worker")
+    assert "feature level 6" in swarm.run("audit", FailedPrecondition.exit_code)
+    assert not swarm.api.store.audit.all()
+
+
+async def test_dockers_port_names_the_certificate_in_changes_and_refusals(tmp_path: Path) -> None:
+    async with running_world(tmp_path) as world:
+        cluster = copy_of(world.api.snapshot.cluster)
+        cluster.feature_level = features.AUDIT
+        await world.api.transactions.commit([Update(cluster)])
+        await world.ask(world.certificate(Role.ADMIN, "ann"), "DELETE /configs/c1")
+        await world.ask(world.certificate(Role.VIEWER, "vic"), "DELETE /secrets/s1")
+        records = (await world.api.overview.ListAudit(ListAuditRequest(), CONTEXT)).records
+    assert [(each.type, each.actor.user, each.actor.origin) for each in records] == [
+        ("refusal", "vic", "docker"),
+        ("change", "ann", "docker"),
+    ]
+
+
+@pytest.mark.virtual_time
+async def test_a_flood_of_refusals_is_counted_in_few_entries_also_through_an_election() -> None:
+    send = AsyncMock(side_effect=[Unavailable("no leader"), *[None] * 3])
+    queue = AuditQueue(send, ManualClock(1.0))
+    running = asyncio.create_task(queue.run())
+    for number in range(1000):
+        queue.add(AuditRecord(type="refusal", target=str(number)))
+        await asyncio.sleep(2 * LONG_PAUSE / 1000)
+    queue.add(AuditRecord(type="access", action="exec"))
+    await cancelled(running)
+    await queue.flush()
+    batches = [call.args[0] for call in send.call_args_list[1:]]
+    assert max(map(len, batches)) <= MAX_REFUSALS + 2 and batches[-1][-1].action == "exec"
+    assert sum(record.count for batch in batches for record in batch) == 1001
+
+
+def test_strangers_and_nodes_displace_only_their_own_records() -> None:
+    log = AuditLog()
+    log.add([AuditRecord(type="change"), AuditRecord(type="refusal")])
+    before = log.all()
+    for flood in ({"type": "refusal", "actor": {"role": "anonymous"}}, {"type": "change", "node": "w1"}):
+        log.add(AuditRecord(detail="x" * 300, **flood) for _ in range(4000))
+    assert log.all()[:2] == before and sum(map(len, log.all()[2:])) <= 2 * OTHER_BYTES
+
+
+def test_every_method_has_a_description_whatever_its_request() -> None:
+    assert all(describe(method, request).action for method in ALLOWED for request in (None, b"", b"\xff"))
+
+
+def test_an_account_arrives_as_it_was_sent_or_not_at_all() -> None:
+    account = Account("zoë o'n@host as root", "ssh")
+    assert account_in(f"{account.user_agent} grpc-c/1") == account
+    assert account_in(Account("a\nb").user_agent) == account_in("grpc-c/1") == Account()

@@ -1,0 +1,160 @@
+"""Trust rules against the real API and controllers. The agent's verifications are scripted."""
+
+from __future__ import annotations
+
+import asyncio
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.errors import InvalidArgument, PermissionDenied, Unavailable
+from swarm.rpc.cancellation import cancelled
+from swarm.specs.trust import rule_for, signer_of_key
+from swarm.v1 import control_pb2 as control
+from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
+
+from orchestrator.findings.trust import trust_findings
+from orchestrator.store import kinds
+from tests.support.waiting import eventually
+from tests.unit.agent.images.signatures.signing import Key
+from tests.unit.orchestrator.api.support import web
+from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SilentAgent, Swarm, swarm
+
+__all__ = ["swarm"]
+
+DENIED, KEY = PermissionDenied.exit_code, Key().pem
+CREATE = "service create -q --update-monitor 1ms --rollback-monitor 1ms --name"
+
+
+def digest_of(image: str) -> str:
+    return f"sha256:{sha256(image.encode()).hexdigest()}"
+
+
+class Agent(SilentAgent):
+    """KEY has signed `app:2` and `app:3`."""
+
+    def __init__(self, key: Path) -> None:
+        self.key, self.is_offline = key, False
+
+    def unary_unary(self, path: str, **_: Any) -> Any:
+        return self._verify if path.endswith("VerifySignatures") else super().unary_unary(path)
+
+    async def _verify(self, request: Any, **_: Any) -> Verification:
+        digest = request.reference.partition("@")[2] or digest_of(request.reference)
+        if self.is_offline:
+            return Verification(result=Verification.RESULT_UNREACHABLE)
+        if digest not in (digest_of("app:2"), digest_of("app:3")):
+            return Verification(result=Verification.RESULT_UNSIGNED, digest=digest)
+        if KEY not in request.rule.keys:
+            return Verification(result=Verification.RESULT_WRONG_SIGNER, digest=digest)
+        return Verification(result=Verification.RESULT_SIGNED, digest=digest, signer=signer_of_key(KEY))
+
+
+@pytest.fixture
+def agent(swarm: Swarm, tmp_path: Path) -> Agent:
+    made: Any = Agent(tmp_path / "cosign.pub")
+    made.key.write_text(KEY)
+    swarm.api.service.agent_channel = lambda _: made
+    swarm.api.images |= {image: digest_of(image) for image in ("app:1", "app:2", "app:3")}
+    return made
+
+
+@pytest.mark.parametrize(
+    ("image", "rule"),
+    [
+        ("reg.test/acme/shop:1", "reg.test/acme"),
+        ("REG.test:0443/acme", "reg.test/acme"),
+        ("reg.test/acme-labs/shop", "reg.test"),
+        ("reg.test:5000/acme", "*"),
+        ("index.docker.io/library/db", "db"),
+        ("registry-1.docker.io:443/db", "db"),
+        ("redis", "docker.io/library"),
+        ("acme/shop", "*"),
+    ],
+)
+def test_the_most_specific_rule_covers_every_spelling(image: str, rule: str) -> None:
+    rules = [TrustRuleSpec(name=name) for name in ("*", "reg.test", "reg.test/acme", "db", "docker.io/library")]
+    assert rule_for(rules, image, "").name == rule
+
+
+def test_no_request_skips_an_enforced_rule_and_nothing_that_runs_stops(swarm: Swarm, agent: Agent) -> None:
+    swarm.run(f"{CREATE} old app:1")
+    swarm.run(f"trust add --key {agent.key} app")
+    swarm.run("service scale -q old=2")
+    swarm.run("service update -q --env-add A=1 old")
+    with_step = web("new")
+    with_step.task.pre_start.add(image="app:1")
+    for method, request in (
+        ("CreateOneOff", control.CreateOneOffRequest(reference="old")),
+        ("CreateService", control.CreateServiceRequest(spec=with_step)),
+    ):
+        with pytest.raises(PermissionDenied, match="is not signed"):
+            swarm.served.call(method, request)
+    swarm.run("service update -q --image app:2 old")
+    for line in (
+        f"{CREATE} new app:1",
+        f"{CREATE} new app:2@{digest_of('app:1')}",
+        f"{CREATE} new --no-resolve-image app@{digest_of('app:1')}",
+        "service update --image app:1 --canary 1 old",
+        "service rollback old",
+    ):
+        assert "is not signed" in swarm.run(line, DENIED)
+    assert "is not pinned" in swarm.run(f"{CREATE} new --no-resolve-image app:2", DENIED)
+
+    swarm.run("service update -q --image app:3 old")
+    agent.is_offline, swarm.api.images["app:4"] = True, Unavailable("down")
+    assert "unreachable" in swarm.run(f"{CREATE} new app:4", DENIED)
+    swarm.run("service rollback -q old")
+    assert [service.spec.task.container.image for service in swarm.api.snapshot.services] == ["app:2"]
+
+
+def test_no_rollback_returns_to_an_unsigned_image(swarm: Swarm, agent: Agent) -> None:
+    swarm.deploy(COMPOSE)
+    swarm.run(f"trust add --key {agent.key} app")
+    assert "trust rule" in swarm.deploy(COMPOSE.replace("app:1", "bad"), code=7)
+    assert swarm.api.snapshot.services.by_name("s_worker").spec.task.container.image == "bad"
+    swarm.deploy(COMPOSE.replace("app:1", "app:2"))
+    history = swarm.history()
+    assert "is not signed" in swarm.run("stack rollback --to 1 s", DENIED)
+    assert "Nothing was deployed" in swarm.deploy(COMPOSE, code=DENIED)
+    assert swarm.history() == history
+    swarm.run(f"trust add --replace --warn --key {agent.key} app")
+    assert "is not signed" in swarm.run("stack rollback -q --to 1 s")
+
+
+def test_status_follows_the_rules_and_their_signers(swarm: Swarm, agent: Agent) -> None:
+    async def start() -> asyncio.Task[None]:
+        return asyncio.create_task(swarm.api.service.verify_needed_images())
+
+    def problems() -> list[str]:
+        return [each.problem.partition("its image ")[2] for each in trust_findings(swarm.api.snapshot)]
+
+    swarm.run(f"{CREATE} a app:1")
+    swarm.run(f"{CREATE} b app:2")
+    verifying = swarm.served.run(start())
+    swarm.run(f"trust add --key {agent.key} app")
+    eventually(lambda: problems() == ["app:1 is not signed"])
+    agent.key.write_text(Key().pem)
+    swarm.run(f"trust add --replace --key {agent.key} app")
+    assert "wrong signer" in swarm.run(f"{CREATE} c app:2", DENIED)
+    eventually(lambda: problems() == ["app:1 is not signed", "app:2 has the wrong signer"])
+    swarm.run("trust rm app")
+    eventually(lambda: not len(swarm.api.snapshot.table(kinds.VERIFIED_IMAGE)))
+    swarm.served.run(cancelled(verifying))
+
+
+def test_a_bad_rule_gets_one_sentence(swarm: Swarm, agent: Agent, tmp_path: Path) -> None:
+    (tmp_path / "cut").write_text(KEY[:60])
+    (tmp_path / "private").write_text(KEY.replace("PUBLIC", "PRIVATE"))
+    for flags, said in {
+        "app": "give --key",
+        "--identity ann app": "both --issuer and --identity",
+        "--issuer github --identity ann app": "write its URL",
+        f"--issuer https://a.test --identity ann --trusted-root {agent.key} app": "not a trusted_root.json",
+        f"--key {tmp_path}/cut app": "not one public",
+        f"--key {tmp_path}/private app": "not a public key",
+        f"--key {agent.key} reg.test/app:1": "without a tag",
+    }.items():
+        assert said in swarm.run(f"trust add {flags}", InvalidArgument.exit_code)
+    assert swarm.run("trust ls -q") == ""
