@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import Any
 
+from swarm.audit.calls import note_name
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.servers import first_request
@@ -44,6 +45,8 @@ class InsideService(NodeInsideServicer):
         self, requests: AsyncIterator[inside.ConnectRequest], context: Any
     ) -> AsyncIterator[inside.ConnectResponse]:
         opening = (await first_request(requests)).opening
+        if (container := self._engine.get(opening.reference)) is not None and container.is_listed:
+            note_name(container.id, container.view.name)
         reader, writer = await self._open(opening)
         yield inside.ConnectResponse(opened=inside.Opened(task_id=opening.reference))
         sending = asyncio.create_task(_send(requests, writer))
