@@ -13,14 +13,12 @@ from typing import Any
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.message import DecodeError, Message
 
-from swarm.identity.authorization import RELAYED, allowed
-from swarm.identity.peers import Peer, Role
+from swarm.identity.authorization import RELAYED, is_for_viewers
 from swarm.identity.redaction import program_of
 from swarm.v1.audit_pb2 import AuditRecord
 
 CHANGE, ACCESS, LOGIN, REFUSAL = TYPES = ("change", "access", "login", "refusal")
 
-_VIEWER = Peer("", Role.VIEWER, "", relayed=True)
 _READS = ("Get", "List", "Check", "Find", "Resolve", "Verify", "Try", "Exchange", "Stage", "Report", "Who")
 # These hand out credentials, or the data of containers.
 _ACCESSES = (
@@ -39,7 +37,7 @@ def type_of(method: str) -> str:
     method = RELAYED.get(method, method)
     if method.endswith(_ACCESSES):
         return ACCESS
-    return "" if allowed(_VIEWER, method) or method.rpartition("/")[2].startswith(_READS) else CHANGE
+    return "" if is_for_viewers(method) or method.rpartition("/")[2].startswith(_READS) else CHANGE
 
 
 def describe(method: str, request: Message | bytes | None) -> AuditRecord:

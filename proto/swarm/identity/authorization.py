@@ -240,6 +240,11 @@ def allowed(caller: Peer, action: str, target: ActionTarget | None = None) -> bo
     return caller.role in _roles(action, target, relayed=caller.relayed)
 
 
+def is_for_viewers(method: str) -> bool:
+    """Whether viewers may call the method, or have it relayed. Then it changes nothing in the swarm."""
+    return Role.VIEWER in _roles(method, None, relayed=True)
+
+
 def authorize(caller: Peer, action: str, target: ActionTarget | None = None) -> None:
     """Raises PermissionDenied or Unauthenticated unless `allowed`."""
     if allowed(caller, action, target):

@@ -32,6 +32,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
 from swarm.v1.teams_pb2 import Team, TeamSpec
+from swarm.v1.trust_pb2 import TrustRule
 
 from orchestrator.api.nodes.inside import InsideService
 from orchestrator.api.nodes.proxy import NodeCalls
@@ -169,6 +170,7 @@ async def _plant(api: Api) -> None:
         types.Login(id="l1", spec=types.LoginSpec(name=NAME, username="ann", password=FOR_NO_ROLE)),
         types.Volume(id="v1", spec=types.VolumeSpec(name=NAME, options=OPTIONS)),
         Team(id="t1", spec=TeamSpec(name=NAME)),
+        TrustRule(id="tr1", spec={"name": NAME}),
         types.Network(id="n1", spec=types.NetworkSpec(name=NAME, driver="overlay")),
     )
     event = types.Event(type="task", action=f"exec_start: {COMMAND}", id=NAME)

@@ -24,9 +24,9 @@ from agent.images.registry.sources import Source
 from agent.images.store import BuildahImages
 
 INDEX = {"manifests": [{"platform": {"os": "linux", "architecture": each}} for each in ("amd64", "arm64")]}
-SINGLE = {"config": {"digest": "sha256:config"}}
 GENEROUS = Timeouts(mirror=10.0, platforms=10.0)  # the machine may be busy
 CONFIGURATION = {"os": "linux", "architecture": "arm64"}
+SINGLE = {"config": {"digest": f"sha256:{hashlib.sha256(json.dumps(CONFIGURATION).encode()).hexdigest()}"}}
 
 
 class Asked(NamedTuple):
@@ -291,3 +291,8 @@ async def test_the_ports_of_an_image_cost_one_connection_and_one_token_and_are_r
             assert (found.config, show_platforms(found.platforms)) == (config["config"], "linux/arm64")
             assert len(hub.connections) == sum("/token" in asked.path for asked in hub.asked) == lookups
             assert sum(asked.method == "GET" and "/v2/" in asked.path for asked in hub.asked) == 3
+
+
+async def test_a_document_with_another_digest_is_not_believed() -> None:
+    with site(lambda asked: Reply(body=CONFIGURATION | {"x": 1} if "blobs" in asked.path else SINGLE)) as hub:
+        assert not (await look_up(f"{hub.address}/web:1")).platforms
