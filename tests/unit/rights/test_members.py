@@ -52,7 +52,7 @@ NOT_THEIRS = {  # a refusal of the name
 CLOSED = {  # a refusal of the method
     "Control": """UpdateCluster GetJoinTokens RotateJoinToken RotateAuthority GetUnlockKey RotateUnlockKey IssueCertificate
         RevokeCertificate RenewSiteCertificate SaveSnapshot UpdateNode RemoveNode TransferLeadership RebalanceServices
-        MoveService CheckLogin RemoveVolumeCopy TransferVolume PromoteVolume""",
+        MoveService CheckLogin VerifyImage RemoveVolumeCopy TransferVolume PromoteVolume""",
     "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring GetUsageHistory",
     "BuildHost": "Build Pull List Prune Import Load Save Resolve",
     "Users": "Invite ListCredentials RevokeCredentials",
