@@ -35,9 +35,9 @@ BACKOFF_RESET_AFTER = 60.0  # seconds of running after which the restart delay i
 BACKOFF = Backoff(first=0.2, maximum=15.0)
 
 
-def _advertised(arguments: Sequence[str]) -> str:
-    """The value of `--advertise` in a command line."""
-    return dict(pairwise(arguments)).get("--advertise", "")
+def _settings(command: Sequence[str]) -> set[tuple[str, str]]:
+    """The options in a command line, except those that only matter during the start."""
+    return {pair for pair in pairwise(command) if pair[0].startswith("--") and pair[0] not in ("--join", "--ready-fd")}
 
 
 class ManagerProcess:
@@ -162,11 +162,14 @@ class ManagerProcess:
         return process
 
     async def _adopt_if_current(self) -> processes.Handle | None:
-        """The running manager. If it was started with another address of this node, it is stopped instead."""
+        """The running manager. If it was started with other options, it is stopped instead."""
         process = self._adopt()
-        if process is None or _advertised(processes.command_line(process.pid)) == _advertised(self._arguments()):
+        if process is None:
+            return None
+        changed = _settings(processes.command_line(process.pid)) ^ _settings([*self._program, *self._arguments()])
+        if not changed:
             return process
-        log.warning("the running manager has another address than this node has now, and is restarted")
+        log.warning("the manager is restarted, because options have changed: %s", ", ".join(sorted(dict(changed))))
         await processes.stop(process, STOP_TIMEOUT)
         return None
 

@@ -194,6 +194,7 @@ class NodeRole:
             "--listen", record.listen_address,
             "--advertise", record.address,
             "--join", ",".join(address for address in record.managers if address != own),
+            "--log-level", options.log_level,
             "--metrics", options.manager_metrics,
             *(("--metrics-token", str(options.metrics_token)) if options.metrics_token is not None else ()),
         ]  # fmt: skip

@@ -31,7 +31,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command; returns the process's exit code."""
     footprint.bound_heaps()
     options = parse(arguments)
-    logs.set_up(name="swarm-manager")
+    logs.set_up(options.log_level.upper() if isinstance(options, RunOptions) else "INFO", name="swarm-manager")
     try:
         if isinstance(options, InitOptions):
             _init(options)

@@ -96,6 +96,7 @@ class RunOptions:
     join: tuple[str, ...]
     ready_fd: int | None
     agent_socket: Path
+    log_level: str = "info"
 
 
 @dataclass(frozen=True)
@@ -159,6 +160,7 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
         join=tuple(address for address in options.join.split(",") if address),
         ready_fd=options.ready_fd,
         agent_socket=options.agent_socket or paths.run / NODE_SOCKET,
+        log_level=options.log_level,
     )
 
 
@@ -215,4 +217,5 @@ def _add_run(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--ready-fd", type=int, metavar="N", help="a descriptor to write a line to once this manager serves"
     )
+    parser.add_argument("--log-level", choices=("debug", "info", "warning", "error"), default="info")
     parser.add_argument("--agent-socket", type=Path, metavar="PATH", help="the agent's socket on this host")
