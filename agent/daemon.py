@@ -23,6 +23,7 @@ from swarm.audit.queue import LAST_SEND_TIMEOUT, AuditQueue
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InternalError
 from swarm.host import footprint
+from swarm.monitoring.service import MetricsService
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
@@ -32,6 +33,7 @@ from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.containers_pb2_grpc import add_NodeContainersServicer_to_server
 from swarm.v1.dispatcher_pb2 import VolumeUsers
 from swarm.v1.inside_pb2_grpc import add_NodeInsideServicer_to_server
+from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server, add_NodeUsageServicer_to_server
 from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 from swarm.v1.traffic_pb2_grpc import add_NodeProxyServicer_to_server
 
@@ -59,6 +61,7 @@ from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.node.paths import PathProbes
 from agent.node.routing import follow_routes
+from agent.node.usage_history import UsageRecorder
 from agent.proxy.configuration import CHROOT
 from agent.proxy.proxy import PROXY_DIRECTORY, Proxy
 from agent.proxy.traffic.access_log import AccessLog
@@ -72,6 +75,7 @@ from agent.services.local_node import LocalNodeService
 from agent.services.logs import NodeAgentService
 from agent.services.system import SystemService
 from agent.services.traffic import NodeProxyService
+from agent.services.usage import NodeUsageService
 from agent.services.volumes import NodeVolumesService
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
@@ -119,6 +123,7 @@ class Daemon:
             options.state / "logs" / "access", options.run / PROXY_DIRECTORY / CHROOT, lambda: self._proxy.snapshot
         )
         self._metrics = AgentMetrics(peers.sources if peers else {}, self._meter)
+        self._usage = UsageRecorder(self._running_tasks, runtime.stats, self._meter.take_responses, clock)
         self._restore_firewall = firewall.restore
         events = EventFeed(clock)
         networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
@@ -233,6 +238,7 @@ class Daemon:
             "IPv6 relay": self._data_plane.watch_ipv6,
             "version checks": self._versions.watch,
             "traffic meter": self._meter.run,
+            "usage history": self._usage.run,
             "access log": self._access_log.run,
             "log archive": self._engine.backends.log_archive.run,
         }
@@ -246,6 +252,9 @@ class Daemon:
         add_NodeInsideServicer_to_server(self._inside, server.server)
         add_NodeSystemServicer_to_server(self._system, server.server)
         add_NodeProxyServicer_to_server(NodeProxyService(self._meter), server.server)
+        add_NodeUsageServicer_to_server(NodeUsageService(self._usage), server.server)
+        metrics = MetricsService(partial(self._metrics.page, self.membership, self._runtime))
+        add_MetricsServicer_to_server(metrics, server.server)
         if self._image_peers is not None:
             self._image_peers.register(server)
 
@@ -270,6 +279,11 @@ class Daemon:
         digests = {image.digest, image.id} - {""}  # services pin the swarm's own images by their id
         tasks = sum(map(member.tasks.using_image, digests)) if member is not None else 0
         return tasks + sum(one.view.image_id == image.id for one in self._engine.all(Owner.STANDALONE))
+
+    def _running_tasks(self) -> dict[str, str]:
+        """Their service ids, by task id."""
+        member = self.membership.member
+        return {worker.task_id: worker.task.service_id for worker in member.tasks.running()} if member else {}
 
     async def _volume_users(self, names: Sequence[str]) -> VolumeUsers:
         member = self.membership.member

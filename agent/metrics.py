@@ -42,7 +42,6 @@ class AgentMetrics:
             return None
 
         async def page(_: Mapping[str, str]) -> Document:
-            await load()
             return Document(await self.page(membership, runtime))
 
         try:
@@ -58,6 +57,7 @@ class AgentMetrics:
     async def page(self, membership: Membership, runtime: Runtime) -> bytes:
         from swarm.monitoring import table
 
+        await load()
         page = Page()
         for result, count in self.tasks.images.items():
             page.add(table.IMAGES, count, result)

@@ -94,7 +94,10 @@ class TaskLaunch(Launch):
         if self._partner is not None:
             return sidecars.network_of(self._partner, self.backends.directories)
         hostname = settings.hostname_of(task.id, container)
-        extra_hosts = tuple(re.sub(rf"^{HOST_GATEWAY}\b", host.node().address, line) for line in container.hosts)
+        address, extra_hosts = host.node().address, tuple(container.hosts)
+        # Overlays have no IPv6, so the data plane fills in their gateway on a node with such an address.
+        if ":" not in address or settings.uses_host_network(self.spec):
+            extra_hosts = tuple(re.sub(rf"^{HOST_GATEWAY}\b", address, line) for line in extra_hosts)
         if settings.uses_host_network(self.spec):
             return await asyncio.to_thread(on_host, hostname, extra_hosts, container.dns)
         await host.networks.holds(frozenset(each.network_id for each in task.attachments), NETWORK_TIMEOUT)

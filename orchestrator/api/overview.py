@@ -22,7 +22,7 @@ from swarm.ids import IdSource
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.servers import RpcServer, current_peer
-from swarm.v1 import overview_pb2, traffic_pb2, types_pb2
+from swarm.v1 import monitoring_pb2, overview_pb2, traffic_pb2, types_pb2
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.overview_pb2_grpc import OverviewServicer, OverviewStub, add_OverviewServicer_to_server
 
@@ -35,12 +35,15 @@ from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.running import ask_what_runs
 from orchestrator.api.services.explain import explain_service
 from orchestrator.api.traffic import read_traffic
+from orchestrator.api.usage_history import read_usage
 from orchestrator.consensus import Consensus, Member
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.leaderless import missing_tasks
 from orchestrator.findings.managers import voters
 from orchestrator.findings.observer import Observer
+from orchestrator.identity.membership import require_cluster
+from orchestrator.identity.monitoring import set_monitoring
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.store import Snapshot, Store, Transactions, features
 from orchestrator.store.threads import in_thread
@@ -101,6 +104,19 @@ class OverviewService(OverviewServicer):
         if (wanted := seen_service_ids(snapshot, current_peer(), request.service_ids)) is None:
             return traffic_pb2.Traffic()
         return await read_traffic(snapshot, self.agent_channel, request.seconds, wanted)
+
+    async def GetUsageHistory(
+        self, request: monitoring_pb2.UsageHistoryRequest, context: Context
+    ) -> monitoring_pb2.UsageHistory:
+        return await read_usage(self.store.snapshot(), self.agent_channel, request, self.clock.wall())
+
+    async def SetMonitoring(
+        self, request: monitoring_pb2.SetMonitoringRequest, context: Context
+    ) -> monitoring_pb2.SetMonitoringResponse:
+        await self._read()
+        await self.transactions.update(partial(set_monitoring, enabled=request.enabled, now=self.clock.wall()))
+        keys = require_cluster(self.store.snapshot()).monitoring
+        return monitoring_pb2.SetMonitoringResponse(token=keys.token, certificate_pem=keys.certificate_pem)
 
     async def Notify(self, request: overview_pb2.NotifyRequest, context: Context) -> overview_pb2.NotifyResponse:
         if request.off:

@@ -101,7 +101,7 @@ class EnrolmentService(EnrolmentServicer):
             certificate_pem=chain,
             ca_pem=cluster.ca.certificate_pem,
             managers=manager_addresses(self.store.snapshot()),
-            firewall=firewall_settings(cluster.spec),
+            firewall=firewall_settings(cluster),
         )
 
     async def _sign(

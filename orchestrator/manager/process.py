@@ -28,7 +28,8 @@ from swarm.host.labs import in_lab
 from swarm.identity.peers import Peer, Role, check_authority, check_not_revoked
 from swarm.identity.tokens import new_secret
 from swarm.ids import id_source, stocked_id_source
-from swarm.names import MANAGER_PROBLEMS
+from swarm.monitoring.service import MetricsService
+from swarm.names import MANAGER_PROBLEMS, MONITORING_PORT
 from swarm.rpc.probe import Probe
 from swarm.rpc.servers import RpcServer
 from swarm.supervision import Loop, Supervisor
@@ -36,6 +37,7 @@ from swarm.v1.control_pb2_grpc import add_ManagerLockServicer_to_server
 from swarm.v1.enrolment_pb2_grpc import add_CertificatesServicer_to_server, add_EnrolmentServicer_to_server
 from swarm.v1.image_peers_pb2_grpc import add_ImageTrackerServicer_to_server
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
+from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
 from swarm.v1.types_pb2 import RaftSettings
 from swarm.version import VERSION
@@ -81,7 +83,8 @@ from orchestrator.raft.config import CompactionPolicy
 from orchestrator.store import Store, Transactions, collector, features
 from orchestrator.store.events import leader_event
 from orchestrator.store.standby import may_serve_original
-from orchestrator.web.server import MonitoringServer
+from orchestrator.web.monitoring_port import MonitoringPort
+from orchestrator.web.server import ManagerMetrics
 
 log = logging.getLogger(__name__)
 
@@ -135,6 +138,13 @@ class Manager:
         has_image = partial(agent_has_image, self._channels.to_agent)
         self._tracker = TrackerService(self.store.snapshot, has_image, clock=self._clock)
         self._health = HealthHistory(options.paths.manager / "health.jsonl")
+        self._metrics = ManagerMetrics(
+            self.store,
+            self.consensus,
+            lambda: self._dispatcher.hub.session_count,
+            self._observer,
+            now=self._clock.wall(),
+        )
         self._control = self._make_control()
         self._leader_work = LeaderWork(
             self.consensus.leadership,
@@ -284,6 +294,7 @@ class Manager:
             )
         forwarder.register(cluster, add_CertificatesServicer_to_server, renewing, admit=renewing.admit)
         forwarder.register(cluster, add_ImageTrackerServicer_to_server, self._tracker)
+        add_MetricsServicer_to_server(MetricsService(self._metrics.page), cluster.server)
         self._dispatcher.register(cluster)
         self.consensus.register(cluster)
         add_ManagerLockServicer_to_server(NotLocked(), local.server)
@@ -377,9 +388,13 @@ class Manager:
             "leader alerts": partial(self._notifier.watch_leader, self._node_id),
             "autolock": AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run,
             "failure reports": partial(publish_problems, self._supervisor, self._options.paths.run / MANAGER_PROBLEMS),
+            "task counters": self._metrics.count,
+            "monitoring port": self._make_monitoring_port().run,
         }
-        if (monitoring := self._make_monitoring()) is not None:
-            loops["metrics"] = monitoring.run
+        if (options := self._options).metrics:
+            loops["metrics"] = partial(
+                self._metrics.serve, options.metrics, options.metrics_token, options.paths.certificates
+            )
         return loops
 
     def _manager_addresses(self) -> list[str]:
@@ -431,17 +446,11 @@ class Manager:
         announce_ready(self._options.ready_fd)
         log.info("manager %s serves at %s", self._node_id, self._member.address)
 
-    def _make_monitoring(self) -> MonitoringServer | None:
-        options = self._options
-        if not options.metrics:
-            return None
-        return MonitoringServer(
-            options.metrics,
+    def _make_monitoring_port(self) -> MonitoringPort:
+        return MonitoringPort(
+            self._options.listen,
+            MONITORING_PORT,
             self.store,
-            self.consensus,
-            lambda: self._dispatcher.hub.session_count,
-            self._observer,
-            now=self._clock.wall(),
-            token_file=options.metrics_token,
-            tls=options.paths.certificates,
+            to_agent=self._channels.to_agent,
+            to_manager=lambda node: self._channels.to(node.manager.address, node.id),
         )

@@ -32,6 +32,7 @@ RELEASES = STACK_RELEASES  # objects of the kinds `stack`, `release` and `releas
 USERS = 6  # objects of the kinds `user`, `credential` and `provider`
 TRUST = 6  # objects of the kinds `trust-rule` and `verified_image`
 AUDIT = 6  # `Command.actor` and `Command.audit`
+MONITORING = 6  # `Cluster.monitoring`: an older manager would show the token to viewers
 LOG_ARCHIVES = 6  # of nodes: older agents keep no logs of removed tasks
 SUPPORTED = 6  # the highest level that this program reads and writes
 

@@ -76,7 +76,15 @@ CLUSTER = declare(
         types.Cluster,
         tables.ClusterTable,
         rules.check_cluster,
-        hidden=("ca.private_key_pem", "join_secrets", "unlock_key", "notifications.url", "site_keys"),
+        hidden=(
+            "ca.private_key_pem",
+            "join_secrets",
+            "unlock_key",
+            "notifications.url",
+            "site_keys",
+            "monitoring.token",
+            "monitoring.key_pem",
+        ),
         since=features.FIRST,
     )
 )

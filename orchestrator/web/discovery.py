@@ -1,6 +1,6 @@
 """Service discovery for Prometheus: the endpoints under /sd/, for its `http_sd_configs`. Pure.
 
-Every manager serves them from its own copy of the state. docs/reference/observing.md describes them.
+Every manager serves them from its own copy of the state. docs/reference/monitoring.md describes them.
 """
 
 from __future__ import annotations
@@ -19,12 +19,18 @@ from orchestrator.store.states import is_live
 from orchestrator.store.tables import bare_address, node_name
 
 PORT_LABEL, PATH_LABEL = "prometheus.port", "prometheus.path"  # of services or their containers
+AGENT_JOB, MANAGER_JOB = "swarm-agent", "swarm-manager"
+RELAYED = {AGENT_JOB: "/metrics/agent", MANAGER_JOB: "/metrics/manager"}  # paths of the monitoring port
+_PORTS = {AGENT_JOB: AGENT_METRICS_PORT, MANAGER_JOB: MANAGER_METRICS_PORT}
 
 TargetGroup = dict[str, Any]
+Targets = Callable[[Snapshot, Mapping[str, str]], Iterator[TargetGroup]]  # gets the parameters of the query
 
 
-def nodes(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[TargetGroup]:
-    """Every manager and every agent, also of nodes that are down, but not of nodes that left."""
+def nodes(snapshot: Snapshot, _: Mapping[str, str], relay: str = "") -> Iterator[TargetGroup]:
+    """Every manager and every agent, also of nodes that are down, but not of nodes that left.
+
+    With `relay`, the HOST:PORT of a monitoring port, all are scraped there."""
     for node in snapshot.nodes:
         labels = {
             "instance": node_name(node),
@@ -35,9 +41,12 @@ def nodes(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[TargetGroup]:
         address = node.description.address
         if not address or node.status.message == NODE_LEFT:
             continue  # its agent has not had a session yet, or will have none
-        yield _target(address, AGENT_METRICS_PORT, {"job": "swarm-agent", **labels})
-        if node.HasField("manager"):
-            yield _target(address, MANAGER_METRICS_PORT, {"job": "swarm-manager", **labels})
+        for job in (AGENT_JOB, MANAGER_JOB) if node.HasField("manager") else (AGENT_JOB,):
+            if relay:
+                path = {"__metrics_path__": RELAYED[job], "__param_node": node.id}
+                yield {"targets": [relay], "labels": {"job": job, **labels, **path}}
+            else:
+                yield _target(address, _PORTS[job], {"job": job, **labels})
 
 
 def services(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[TargetGroup]:
@@ -65,7 +74,7 @@ def tasks(snapshot: Snapshot, query: Mapping[str, str]) -> Iterator[TargetGroup]
             yield _target(address, port, {**labels, "instance": name, "__meta_swarm_node_name": node_name(node)})
 
 
-PAGES: Mapping[str, Callable[[Snapshot, Mapping[str, str]], Iterator[TargetGroup]]] = {
+PAGES: Mapping[str, Targets] = {
     "/sd/nodes": nodes,
     "/sd/services": services,
     "/sd/tasks": tasks,

@@ -1,11 +1,12 @@
-"""The manager's HTTP server for Prometheus: metrics and service discovery."""
+"""The manager's own metrics, and the port that serves them with service discovery."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+import asyncio
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from swarm.http.listener import HttpListener
+from swarm.http.listener import HttpListener, Page
 from swarm.http.messages import Document
 from swarm.identity.peers import TlsFiles
 from swarm.monitoring.exposition import load
@@ -18,49 +19,47 @@ from orchestrator.web import discovery
 from orchestrator.web.counters import TaskCounters
 
 
-class MonitoringServer:
+class ManagerMetrics:
     """`sessions` returns the number of agents with a session at this manager. `now` is the wall clock's time."""
 
     def __init__(
-        self,
-        address: str,
-        store: Store,
-        consensus: Consensus,
-        sessions: Callable[[], int],
-        observer: Observer,
-        *,
-        now: float,
-        token_file: Path | None,
-        tls: TlsFiles,
+        self, store: Store, consensus: Consensus, sessions: Callable[[], int], observer: Observer, *, now: float
     ) -> None:
         self._store = store
         self._consensus = consensus
         self._sessions = sessions
         self._observer = observer
         self._counters = TaskCounters(since=now)
-        pages = {path: self._discovery(path) for path in discovery.PAGES}
-        self._listener = HttpListener(address, {"/metrics": self._metrics, **pages}, token_file=token_file, tls=tls)
 
-    async def run(self) -> None:
-        """Serves until cancelled. Raises InternalError if the address is taken."""
-        await self._listener.start()
+    async def count(self) -> None:
+        """Follows the tasks until cancelled."""
+        await self._counters.watch(self._store)
+
+    async def serve(self, address: str, token_file: Path | None, tls: TlsFiles) -> None:
+        """Serves until cancelled. Raises SwarmError if the address is taken, or if the token cannot be used."""
+
+        async def metrics(_: Mapping[str, str]) -> Document:
+            return Document(await self.page())
+
+        pages = {path: discovery_page(self._store, targets) for path, targets in discovery.PAGES.items()}
+        listener = HttpListener(address, {"/metrics": metrics, **pages}, token_file=token_file, tls=tls)
+        await listener.start()
         try:
-            await self._counters.watch(self._store)
+            await asyncio.Event().wait()
         finally:
-            await self._listener.stop()
+            await listener.stop()
 
-    async def _metrics(self, _: Mapping[str, str]) -> Document:
+    async def page(self) -> bytes:
         from orchestrator.web.metrics import manager_page
 
         await load()
         findings = await self._observer.findings() if self._consensus.leadership().ready else ()
-        return Document(
-            manager_page(self._store.snapshot(), self._consensus, self._sessions(), self._counters, findings)
-        )
+        return manager_page(self._store.snapshot(), self._consensus, self._sessions(), self._counters, findings)
 
-    def _discovery(self, path: str) -> Callable[[Mapping[str, str]], Awaitable[Document]]:
-        async def page(query: Mapping[str, str]) -> Document:
-            targets = await in_thread(self._store.snapshot(), lambda snapshot: discovery.PAGES[path](snapshot, query))
-            return Document(discovery.document(targets), "application/json")
 
-        return page
+def discovery_page(store: Store, targets: discovery.Targets) -> Page:
+    async def page(query: Mapping[str, str]) -> Document:
+        body = await in_thread(store.snapshot(), lambda snapshot: discovery.document(targets(snapshot, query)))
+        return Document(body, "application/json")
+
+    return page

@@ -52,7 +52,8 @@ async def open_to(access: Access) -> bool:
 
 
 def _public_rules(access: Access) -> list[str]:
-    rules = [f'{_PUBLIC} port="{port}" protocol="{protocol}" accept' for protocol, port in access.open_ports]
+    ports = [*access.open_ports, *(("tcp", port) for port in access.monitoring)]  # our table guards the latter
+    rules = [f'{_PUBLIC} port="{port}" protocol="{protocol}" accept' for protocol, port in ports]
     for one in access.relayed:
         called = "" if one.address == ANY else f' destination address="{one.address}"'
         rules.append(f'{_RELAYED} family="ipv6"{called} port port="{one.number}" protocol="{one.protocol}" accept')

@@ -17,7 +17,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 from swarm.errors import SwarmError
 from swarm.host.durable import write_atomically
-from swarm.names import VXLAN_PORT
+from swarm.names import MONITORING_PORT, VXLAN_PORT
 from swarm.v1.types_pb2 import FirewallSettings, HostProblem
 
 from agent.network.container.sandboxes import as_swarm_error
@@ -131,7 +131,7 @@ class Firewall:
 
     async def _apply(self, settings: FirewallSettings, known: Members, *, verify: bool) -> list[str]:
         access = await self._access(settings, known)
-        public = access.open_ports, access.relayed, access.has_ipv6
+        public = access.open_ports, access.relayed, access.monitoring, access.has_ipv6
         if public != self._public:
             self._chains = None
         uplinks = await asyncio.to_thread(devices.uplinks, known.local_address or known.address)
@@ -169,6 +169,7 @@ class Firewall:
             behind_nat=known.behind_nat,
             local_address=known.local_address,
             relayed=tuple(one for one in known.relayed if one.address != LOOPBACK),
+            monitoring=(MONITORING_PORT,) if settings.monitoring and known.is_manager else (),
         )
 
     def _former(self, known: Members) -> Addresses:

@@ -30,9 +30,16 @@ def published(uplinks: Iterable[str]) -> list[Packet]:
     return [Packet(FORWARD, uplink, _NEW_BRIDGE, translated=True) for uplink in uplinks]
 
 
+def from_container(port: int) -> Packet:
+    """A packet from a container to a port of its own host."""
+    return Packet(INPUT, _NEW_BRIDGE, port=port)
+
+
 def needed(access: Access, uplinks: Sequence[str]) -> list[Packet]:
     """Samples of all packets that must pass. The first of `uplinks` leads to the other nodes."""
     calls = [Packet(INPUT, uplinks[0], protocol=protocol, port=port) for protocol, port in access.ports]
+    for port in access.monitoring:
+        calls += [Packet(INPUT, uplinks[0], port=port), from_container(port)]
     if access.tunnel_link:
         calls.append(Packet(INPUT, access.tunnel_link, protocol="udp", port=access.tunnel_port))
     if access.mesh:

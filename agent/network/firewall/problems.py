@@ -52,6 +52,8 @@ def _paths(access: Access, uplinks: Sequence[str]) -> Iterator[tuple[str, list[P
     yield "connections from containers to the outside", openings.outgoing(uplinks)
     for port in access.public:
         yield f"the proxy's port {port}/tcp", [Packet(INPUT, uplink, port=port) for uplink in uplinks]
+    for port in access.monitoring:
+        yield f"the monitoring port {port}/tcp", [openings.from_container(port)]
     if access.mesh and (access.behind_nat or access.has_peers_behind_nat):
         yield (
             f"calls through the mesh to port {names.AGENT_PORT}/tcp",

@@ -51,6 +51,7 @@ class Access:
     behind_nat: bool = False
     local_address: str = ""  # of its interface, if 1:1 NAT translates that to `address`
     relayed: tuple[Listener, ...] = ()  # published ports on IPv6; they end at a process, unlike those on IPv4
+    monitoring: tuple[int, ...] = ()  # the monitoring port while it is open; it admits the same callers as 2377
 
     @property
     def has_ipv6(self) -> bool:
@@ -101,6 +102,7 @@ def firewall_table(access: Access) -> Table:
                 _BEFORE,
                 *([f'iifname "{MESH_LINK}" {_PASS}'] if access.mesh else []),
                 *(f"{protocol} dport {port} goto callers" for protocol, port in access.ports),
+                *(f"tcp dport {port} goto callers" for port in access.monitoring),
                 *(f"{protocol} dport {port} {_PASS}" for protocol, port in access.open_ports),
                 *_relayed(access),
             ),
@@ -137,7 +139,7 @@ def _callers(access: Access) -> Iterator[str]:
     for family, subnets in allowed.items():
         yield f"{family} saddr @former_{family} tcp dport {names.CLUSTER_PORT} {_PASS}"
         if merged := tuple(ipaddress.collapse_addresses(subnets)):  # a set refuses overlaps
-            yield f"{family} saddr {_listed(merged)} tcp dport {_listed(MANAGER_PORTS)} {_PASS}"
+            yield f"{family} saddr {_listed(merged)} tcp dport {_listed(MANAGER_PORTS + access.monitoring)} {_PASS}"
     yield "drop"
 
 

@@ -69,6 +69,7 @@ class Meter:
         self._releasing: set[str] = set()  # ids of the services with two revisions
         self._steps: dict[str, deque[_Step]] = {}  # by service id, the oldest first
         self._totals: dict[str, Responses] = {}  # by backend
+        self._untaken: dict[str, Responses] = {}  # by service id
         proxy.before_reload.append(self.read)
 
     async def run(self) -> None:
@@ -101,6 +102,12 @@ class Meter:
                 _sum(steps, found.services[service_id])
                 await asyncio.sleep(0)
         return found
+
+    async def take_responses(self) -> dict[str, Responses]:
+        """The responses since the last call, by service id."""
+        await self.read(MAX_AGE)
+        taken, self._untaken = self._untaken, {}
+        return taken
 
     async def add_metrics(self, page: Page) -> None:
         """Adds the totals of the routes that exist."""
@@ -170,6 +177,7 @@ class Meter:
             self._step(route.service_id, now).counts[key] += number
             if not is_cause:
                 _count(self._totals.setdefault(backend, Responses()), status_class, bucket, number)
+                _count(self._untaken.setdefault(route.service_id, Responses()), status_class, bucket, number)
 
     def _step(self, service_id: str, now: float) -> _Step:
         """The step that ends now. Frequent readings share one, which bounds the memory."""

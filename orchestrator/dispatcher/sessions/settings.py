@@ -41,7 +41,7 @@ class SettingsSource:
         if cluster is not None:
             common.ca_pem = cluster.ca.certificate_pem
             common.default_registry = cluster.spec.default_registry
-            common.firewall.CopyFrom(firewall_settings(cluster.spec))
+            common.firewall.CopyFrom(firewall_settings(cluster))
         for rule in sorted(snapshot.table(kinds.TRUST_RULE), key=lambda rule: rule.id):
             common.trust.rules.append(rule.spec)
         logins = sorted((login.spec for login in snapshot.table(kinds.LOGIN)), key=lambda spec: spec.name)

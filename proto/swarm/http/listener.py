@@ -36,27 +36,19 @@ class HttpListener:
         self._pages = pages
         check_reach(address, token_file)
         self._tls = None if is_loopback(self._host) else tls
-        self._token = _read_token(token_file) if token_file is not None and self._tls is not None else None
+        self._token_file = None if self._tls is None else token_file
+        self._token()
         self._server = HttpServer(self._handle)
         self._context: ssl.SSLContext | None = None  # with the certificate that was written at `_certificate_written`
         self._certificate_written = 0
 
     async def start(self) -> None:
         """Raises InternalError if the address is taken."""
-        try:
-            if self._tls is None:
-                await self._server.start(self._host, self._port)
-            else:
-                family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
-                context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-                context.sni_callback = self._choose_certificate
-                listening = socket.create_server(
-                    (self._host, self._port), family=family, dualstack_ipv6=self._host == "::"
-                )
-                await self._server.start_socket(listening, context)
-        except OSError as error:
-            address = join_address(self._host, self._port)
-            raise InternalError(f"metrics cannot be served on {address}: {error.strerror}") from error
+        context = None
+        if self._tls is not None:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.sni_callback = self._choose_certificate
+        await self._server.start_socket(listen(self._host, self._port), context)
 
     def _choose_certificate(self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> int | None:
         """Sets the certificate of a new connection. A node renews its certificate, and has none before it joins."""
@@ -81,18 +73,37 @@ class HttpListener:
         await self._server.stop()
 
     async def _handle(self, request: Request) -> Document:
-        if self._token is not None and not self._has_token(request):
-            return plain("401 Unauthorized", "a bearer token is needed", **{"WWW-Authenticate": "Bearer"})
-        if request.method not in ("GET", "HEAD"):
-            return plain("405 Method Not Allowed", "only GET")
-        page = self._pages.get(request.path)
-        if page is None:
-            return plain("404 Not Found", f"there is {', '.join(self._pages)}")
-        return await page(request.query)
+        try:
+            token = self._token()
+        except FailedPrecondition:
+            return plain("503 Service Unavailable", "the file of --metrics-token holds no usable token")
+        return await respond(request, self._pages, token)
 
-    def _has_token(self, request: Request) -> bool:
-        assert self._token is not None
-        return hmac.compare_digest(request.headers.get("authorization", "").encode(), b"Bearer " + self._token)
+    def _token(self) -> bytes | None:
+        """Reads the file each time, because a manager outlives the restarts of `swarmd`."""
+        return None if self._token_file is None else _read_token(self._token_file)
+
+
+def listen(host: str, port: int) -> socket.socket:
+    """Raises InternalError if the address is taken."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        return socket.create_server((host, port), family=family, dualstack_ipv6=host == "::")
+    except OSError as error:
+        raise InternalError(f"metrics cannot be served on {join_address(host, port)}: {error.strerror}") from error
+
+
+async def respond(request: Request, pages: Mapping[str, Page], token: bytes | None) -> Document:
+    """The requested page, or a refusal. With None as the `token`, everybody may read."""
+    sent = request.headers.get("authorization", "").encode()
+    if token is not None and not hmac.compare_digest(sent, b"Bearer " + token):
+        return plain("401 Unauthorized", "a bearer token is needed", **{"WWW-Authenticate": "Bearer"})
+    if request.method not in ("GET", "HEAD"):
+        return plain("405 Method Not Allowed", "only GET")
+    page = pages.get(request.path)
+    if page is None:
+        return plain("404 Not Found", f"there is {', '.join(pages)}")
+    return await page(request.query)
 
 
 def is_loopback(host: str) -> bool:

@@ -6,7 +6,7 @@ import contextlib
 import ipaddress
 
 from swarm.errors import InvalidArgument
-from swarm.v1.types_pb2 import ClusterSpec, FirewallSettings
+from swarm.v1.types_pb2 import Cluster, FirewallSettings
 
 MAX_SOURCES = 1000
 
@@ -21,6 +21,12 @@ def parse_source(text: str, where: str) -> str:
     )
 
 
-def firewall_settings(spec: ClusterSpec) -> FirewallSettings:
-    """The part of the spec that nodes get."""
-    return FirewallSettings(enabled=spec.firewall, allow_from=spec.allow_from, data_path_port=spec.data_path_port)
+def firewall_settings(cluster: Cluster) -> FirewallSettings:
+    """The part of the cluster that nodes get."""
+    spec = cluster.spec
+    return FirewallSettings(
+        enabled=spec.firewall,
+        allow_from=spec.allow_from,
+        data_path_port=spec.data_path_port,
+        monitoring=cluster.HasField("monitoring"),
+    )

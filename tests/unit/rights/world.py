@@ -160,6 +160,7 @@ async def _plant(api: Api) -> None:
     cluster.join_secrets.worker = cluster.join_secrets.manager = FOR_ADMINS
     cluster.unlock_key = FOR_NO_ROLE.encode().ljust(32)
     cluster.site_keys.ca_key_pem = cluster.site_keys.acme_key_pem = FOR_NO_ROLE.encode()
+    cluster.monitoring.token, cluster.monitoring.key_pem = FOR_ADMINS, FOR_NO_ROLE.encode()
     cluster.site_keys.ca_pem = b"public"
     cluster.lists_all_certificates = False  # so any name can be revoked
     node.spec.name, node.status.state = NAME, types.NODE_STATE_READY

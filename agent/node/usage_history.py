@@ -1,0 +1,84 @@
+"""Remembers for some hours what each service used on this node, and what the proxy counted for it.
+
+The history stays in this process until a manager asks for it, so it causes no traffic and no writes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping
+
+from swarm.clock import Clock
+from swarm.errors import SwarmError
+from swarm.monitoring.usage import KEPT, PERIOD
+from swarm.v1.monitoring_pb2 import UsageHistory, UsagePoint
+from swarm.v1.traffic_pb2 import Responses
+
+from agent.runtime.interface import ContainerStats
+
+HOUR = 3600
+
+
+class UsageRecorder:
+    """`running` returns the service ids of the running tasks, by task id.
+
+    `take_responses` returns the responses since its last call, by service id."""
+
+    def __init__(
+        self,
+        running: Callable[[], Mapping[str, str]],
+        stats: Callable[[str], Awaitable[ContainerStats]],
+        take_responses: Callable[[], Awaitable[Mapping[str, Responses]]],
+        clock: Clock,
+    ) -> None:
+        self._running, self._stats, self._take_responses, self._clock = running, stats, take_responses, clock
+        self._cpu_seconds: dict[str, float] = {}  # by task id, at the last sample
+        # By hour and service id. A serialized point takes about 20 bytes, and a message many times as much.
+        self._hours: dict[int, dict[str, bytes]] = {}
+
+    async def run(self) -> None:
+        """Samples at each full minute, so that the points of all nodes can be added."""
+        await self._next_period()
+        await self._sample()  # adopted tasks have used their CPU time at unknown times
+        while True:
+            await self._next_period()
+            began = (round(self._clock.wall() / PERIOD) - 1) * PERIOD
+            self._keep(began, await self._sample())
+
+    def history(self, service_id: str, seconds: float) -> UsageHistory:
+        """The points of the last `seconds`; 0 means all."""
+        since = self._clock.wall() - (seconds if 0 < seconds < KEPT * PERIOD else KEPT * PERIOD)
+        kept = UsageHistory.FromString(b"".join(hour.get(service_id, b"") for hour in self._hours.values()))
+        latest = {point.at: point for point in kept.points}  # a clock that was set back repeats minutes
+        return UsageHistory(points=[latest[at] for at in sorted(latest) if at + PERIOD > since])
+
+    async def _next_period(self) -> None:
+        """Waits at least half a period: a timer may fire early, and a new daemon first adopts its tasks."""
+        now = self._clock.wall()
+        await asyncio.sleep((round(now / PERIOD) + 1) * PERIOD - now)
+
+    async def _sample(self) -> Mapping[str, UsagePoint]:
+        """The usage since the last sample, by service id."""
+        points: dict[str, UsagePoint] = defaultdict(UsagePoint)
+        for service_id, responses in (await self._take_responses()).items():
+            points[service_id].responses.CopyFrom(responses)
+        before, self._cpu_seconds = self._cpu_seconds, {}
+        for task_id, service_id in self._running().items():
+            try:
+                stats = await self._stats(task_id)
+            except SwarmError:  # it has just exited
+                continue
+            self._cpu_seconds[task_id] = stats.cpu_seconds
+            points[service_id].cpu_seconds += max(0.0, stats.cpu_seconds - before.get(task_id, 0.0))
+            points[service_id].memory_bytes += stats.memory_bytes
+            await asyncio.sleep(0)
+        return points
+
+    def _keep(self, began: int, points: Mapping[str, UsagePoint]) -> None:
+        hour = self._hours.setdefault(began // HOUR, {})
+        for service_id, point in points.items():
+            point.at = began
+            hour[service_id] = hour.get(service_id, b"") + UsageHistory(points=[point]).SerializeToString()
+        recent = range((began - KEPT * PERIOD) // HOUR, began // HOUR + 1)
+        self._hours = {number: self._hours[number] for number in recent if number in self._hours}

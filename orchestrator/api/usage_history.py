@@ -1,0 +1,42 @@
+"""Adds up what the nodes remember of a service's usage. As with `traffic`, a manager keeps nothing."""
+
+from __future__ import annotations
+
+import asyncio
+
+from swarm.errors import SwarmError
+from swarm.monitoring.usage import PERIOD, summed
+from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest
+from swarm.v1.monitoring_pb2_grpc import NodeUsageStub
+
+from orchestrator.api.lookup import find
+from orchestrator.api.nodes.agents import AgentChannel, call_agents
+from orchestrator.findings.proxies import proxy_nodes
+from orchestrator.store import Snapshot, kinds
+from orchestrator.store.tables import node_name
+
+TIMEOUT = 3.0  # seconds for one node
+SAMPLING = 5.0  # seconds after the end of a period in which only some nodes may have its point
+
+
+async def read_usage(
+    snapshot: Snapshot, agent_channel: AgentChannel, request: UsageHistoryRequest, now: float
+) -> UsageHistory:
+    """Asks the proxies, and the nodes of the service's tasks, also of finished ones. Raises NotFound."""
+    service = find(snapshot, kinds.SERVICE, request.service_id)
+    node_ids = {task.node_id for task in snapshot.tasks.of_service(service.id)}
+    if service.spec.routes:
+        node_ids.update(node.id for node in proxy_nodes(snapshot))
+    asked = UsageHistoryRequest(service_id=service.id, seconds=request.seconds)
+    responses, missing = await call_agents(
+        filter(None, map(snapshot.nodes.get, node_ids)),
+        lambda node: NodeUsageStub(agent_channel(node)).GetUsageHistory(asked, timeout=TIMEOUT),
+    )
+    histories = []
+    for node, response in responses:
+        if isinstance(response, SwarmError):
+            missing.append(f'node "{node_name(node)}" does not answer: {response}')
+        else:
+            histories.append(response)
+    points = (point for history in histories for point in history.points if point.at + PERIOD + SAMPLING <= now)
+    return UsageHistory(points=await asyncio.to_thread(summed, points), missing=missing)

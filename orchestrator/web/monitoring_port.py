@@ -1,0 +1,93 @@
+"""The monitoring port: one address at which Prometheus reads the metrics of all nodes.
+
+It is open on every manager while the cluster has `MonitoringKeys`, and needs no leader. The manager fetches each page
+over the ports that the swarm uses anyway. So nodes need no option and no firewall rule, and may be behind NAT.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+from collections.abc import Callable, Mapping
+from functools import partial
+
+import grpc
+from swarm.errors import SwarmError
+from swarm.http.listener import Page, listen, respond
+from swarm.http.messages import Document, Limits, Request, plain
+from swarm.http.server import HttpServer
+from swarm.v1.monitoring_pb2 import ScrapeRequest
+from swarm.v1.monitoring_pb2_grpc import MetricsStub
+from swarm.v1.types_pb2 import MonitoringKeys, Node
+
+from orchestrator.api.nodes.agents import call_agent
+from orchestrator.store import Store, kinds
+from orchestrator.web import discovery
+from orchestrator.web.server import discovery_page
+
+SCRAPE_TIMEOUT = 9.0  # seconds; Prometheus waits for 10
+LIMITS = Limits(connections=256, response=SCRAPE_TIMEOUT + 1, idle=60.0)
+
+Channel = Callable[[Node], grpc.aio.Channel]
+
+
+class MonitoringPort:
+    def __init__(self, host: str, port: int, store: Store, *, to_agent: Channel, to_manager: Channel) -> None:
+        self._host = "::" if host == "0.0.0.0" and socket.has_dualstack_ipv6() else host  # as gRPC's ports do
+        self._port = port
+        self._store = store
+        self._pages: dict[str, Page] = {
+            **{path: discovery_page(store, targets) for path, targets in discovery.PAGES.items()},
+            discovery.RELAYED[discovery.AGENT_JOB]: partial(self._relay, to_agent, lambda _: True),
+            discovery.RELAYED[discovery.MANAGER_JOB]: partial(self._relay, to_manager, _is_manager),
+        }
+
+    async def run(self) -> None:
+        """Follows the cluster's keys until cancelled. Raises InternalError if the port is taken."""
+        with self._store.changes(kinds.CLUSTER) as watch:
+            while True:
+                keys = self._keys()
+                server = HttpServer(self._handle, LIMITS)
+                try:
+                    if keys.token:
+                        await server.start_socket(listen(self._host, self._port), _tls(keys))
+                    while self._keys() == keys:
+                        await watch.next()
+                finally:
+                    await server.stop()
+
+    def _keys(self) -> MonitoringKeys:
+        cluster = self._store.snapshot().cluster
+        return MonitoringKeys() if cluster is None else cluster.monitoring
+
+    async def _handle(self, request: Request) -> Document:
+        token = self._keys().token  # a connection may outlive its keys
+        if not token:
+            return plain("503 Service Unavailable", "monitoring is disabled")
+        nodes = partial(discovery.nodes, relay=request.headers.get("host", ""))
+        return await respond(request, {**self._pages, "/sd/nodes": discovery_page(self._store, nodes)}, token.encode())
+
+    async def _relay(self, channel: Channel, has_daemon: Callable[[Node], bool], query: Mapping[str, str]) -> Document:
+        node = self._store.snapshot().nodes.get(query.get("node", ""))
+        if node is None or not has_daemon(node):
+            return plain("404 Not Found", "no such target; /sd/nodes lists the values of the parameter `node`")
+        try:
+            response = await call_agent(
+                node, lambda node: MetricsStub(channel(node)).Scrape(ScrapeRequest(), timeout=SCRAPE_TIMEOUT)
+            )
+        except SwarmError as error:
+            return plain("502 Bad Gateway", str(error))
+        return Document(response.page, headers={"Content-Encoding": "gzip"})
+
+
+def _is_manager(node: Node) -> bool:
+    return bool(node.manager.address)
+
+
+def _tls(keys: MonitoringKeys) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    with os.fdopen(os.memfd_create("monitoring"), "wb", buffering=0) as file:  # `ssl` reads keys only from files
+        file.write(keys.key_pem + keys.certificate_pem)
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+    return context

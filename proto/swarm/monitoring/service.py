@@ -1,0 +1,20 @@
+"""The gRPC service `Metrics` of agents and managers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from swarm.v1.monitoring_pb2 import ScrapeRequest, ScrapeResponse
+from swarm.v1.monitoring_pb2_grpc import MetricsServicer
+
+
+class MetricsService(MetricsServicer):
+    def __init__(self, page: Callable[[], Awaitable[bytes]]) -> None:
+        self._page = page
+
+    async def Scrape(self, request: ScrapeRequest, context: Any) -> ScrapeResponse:
+        import gzip  # many daemons are never asked for their metrics
+
+        return ScrapeResponse(page=await asyncio.to_thread(gzip.compress, await self._page(), compresslevel=1))
