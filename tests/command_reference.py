@@ -130,7 +130,7 @@ def _limits() -> Iterator[str]:
 
 def _metrics() -> Iterator[str]:
     yield "## Metrics\n"
-    yield "[Observing](../guides/observing.md#metrics) says how to read them.\n"
+    yield "[Monitoring](../guides/monitoring.md) says how to read them.\n"
     for section in table.SECTIONS:
         yield f"### {section.title}\n\n{section.text}\n"
         yield "| metric | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |"

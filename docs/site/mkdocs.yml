@@ -43,6 +43,7 @@ nav:
           - guides/access.md
           - guides/encryption.md
           - guides/observing.md
+          - guides/monitoring.md
           - guides/backups.md
           - guides/upgrading.md
           - guides/troubleshooting.md
@@ -71,6 +72,7 @@ nav:
       - reference/identity.md
       - reference/observing.md
       - reference/audit.md
+      - reference/monitoring.md
       - reference/performance.md
       - reference/glossary.md
   - Internals:

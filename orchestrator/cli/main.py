@@ -236,6 +236,16 @@ GROUPS: dict[str, Group] = {
             "show": Entry(".contexts:show", "Print the name of the context in use"),
         },
     ),
+    "monitoring": Group(
+        "Watch the swarm with Prometheus and Grafana",
+        {
+            "enable": Entry(".monitoring:enable", "Run Prometheus with alert rules for all nodes"),
+            "open": Entry(".monitoring:open_", "Make Prometheus available to a browser on this machine"),
+            "config": Entry(".monitoring:config", "Print the Compose file of the monitoring stack"),
+            "scrape-config": Entry(".monitoring:scrape_config", "Print what a Prometheus outside the swarm needs"),
+            "disable": Entry(".monitoring:disable", "Remove the monitoring stack, and revoke its token"),
+        },
+    ),
     "cert": Group(
         "Manage certificates for users and external servers",
         {

@@ -15,11 +15,19 @@ groups:
   - name: cluster
     rules:
       - alert: QuorumLost
-        expr: absent(swarm_raft_is_leader == 1)
+        expr: max(swarm_raft_is_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: No manager leads. Services run on, but nothing can be changed or replaced.
+
+      - alert: ManagersUnreachable
+        expr: absent(swarm_raft_is_leader)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus can read no manager, so it misses the swarm's problems.
+          action: "`swarmctl status` says whether a manager is down, or a firewall is in the way."
 
       - alert: SwarmProblem # every problem that `swarmctl status` reports
         expr: max by (type, name, finding, severity) (swarm_finding{severity!="note"})

@@ -30,7 +30,6 @@ ELSEWHERE = {
     "first-site",
     "guestbook",
     "hello",
-    "monitoring",
     "traefik",
 }  # parts of the others, and what other tests deploy
 
@@ -117,7 +116,7 @@ def deploy(lab: TestLab, examples: Path, name: str, *flags: str) -> None:
 
 
 def test_every_example_works(lab: TestLab, examples: Path) -> None:
-    assert {path.name for path in SOURCE.iterdir()} - ELSEWHERE == set(EXAMPLES)
+    assert {path.parent.name for path in SOURCE.glob("*/*") if path.is_file()} - ELSEWHERE == set(EXAMPLES)
     try:
         for name in EXAMPLES:
             deploy(lab, examples, name, "--detach")

@@ -42,10 +42,26 @@ def test_hosts_with_only_ipv6_form_an_encrypted_swarm_behind_firewalls(tmp_path:
         # The image goes from host to host, and the requests go through the overlay.
         lab.build_web()
         there = "--constraint=node.hostname==w1"
-        lab.swarmctl("service", "create", "--quiet", "--name=echo", there, "-p", "8000:7", "-p", "8000:7/udp", *ECHO)
+        lab.swarmctl(
+            "service",
+            "create",
+            "--quiet",
+            "--name=echo",
+            there,
+            "--host=node:host-gateway",
+            "-p",
+            "8000:7",
+            "-p",
+            "8000:7/udp",
+            *ECHO,
+        )
         eventually(lambda: answers(second, first.address, 8000) and answers(second, first.address, 8000, UDP))
         [task] = lab.running("echo")
         assert lab.swarmctl("exec", task.id, "echo", "inside", node="m1") == "inside\n"
+
+        # A task has only IPv4, and still reaches its node, as Prometheus must.
+        lab.swarmctl("monitoring", "scrape-config")
+        eventually(lambda: lab.run("exec", task.id, "nc", "-w", "3", "node", "9325").returncode == 0)
 
         https = HttpsLab(lab)
         https.deploy(

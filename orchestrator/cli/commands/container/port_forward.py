@@ -5,6 +5,7 @@ from __future__ import annotations
 import selectors
 import socket
 import threading
+from collections.abc import Callable, Sequence
 from typing import Annotated
 
 import typer
@@ -28,9 +29,25 @@ def port_forward(
     node: OnNode = "",
 ) -> None:
     """Forward local ports to a running container or task, until Ctrl-C."""
+
+    def announcement(local: str, remote: int) -> str:
+        return f"Forwarding {local} to port {remote} of {target}"
+
+    forward_ports(context, target, [ports_of(word) for word in ports], announcement, address=address, node=node)
+
+
+def forward_ports(
+    context: typer.Context,
+    target: str,
+    pairs: Sequence[tuple[int, int]],
+    announcement: Callable[[str, int], str],
+    *,
+    address: str = "127.0.0.1",
+    node: str = "",
+) -> None:
+    """Forwards each pair of a local and a remote port. `announcement` gets the local HOST:PORT and the remote port."""
     from swarm.v1 import inside_pb2 as inside
 
-    pairs = [ports_of(word) for word in ports]
     # Fails now if no such task runs, not only at the first connection.
     opening = inside.Opening(reference=target)
     managers = session_caller(session(context), opening, node)
@@ -41,7 +58,7 @@ def port_forward(
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
             listener = socket.create_server((address, local), family=family)
             waiting.register(listener, selectors.EVENT_READ, remote)
-            output.note(f"Forwarding {join_address(address, listener.getsockname()[1])} to port {remote} of {target}")
+            output.note(announcement(join_address(address, listener.getsockname()[1]), remote))
         while True:
             for key, _ in waiting.select():
                 assert isinstance(key.fileobj, socket.socket)

@@ -69,6 +69,11 @@ def deploy(context: typer.Context, name: ProjectName = "", *, options: DeployFla
         raise InvalidArgument(
             "the files name nothing to deploy; if their services have profiles, choose one with --profile"
         )
+    deploy_stack(context, stack, options)
+
+
+def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags) -> None:
+    """All steps after the files were read."""
     made = session(context)
     managers = made.control()
     present, cluster = read_swarm(managers)

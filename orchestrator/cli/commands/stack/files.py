@@ -77,6 +77,13 @@ def read_stack(context: typer.Context, options: FileFlags, name: str, *, builds:
         return converted(project, os.environ, user_files(), problems, builds=builds, deployed=deployed)
 
 
+def stack_of_text(text: str) -> Stack:
+    """The stack of a Compose file that needs no other file and no variable. Raises InvalidArgument."""
+    with reported_problems() as problems:
+        project = load(["compose.yaml"], Workspace(Path(), {}, {"compose.yaml": text}.get), problems)
+        return converted(project, {}, user_files(), problems)
+
+
 def _check_context(project: Project, target: Target, problems: Problems) -> None:
     """`x-context` names the only contexts in which the stack may be deployed."""
     node, value = project.model.value.get("x-context"), project.model.get("x-context")

@@ -26,8 +26,9 @@ from agent.proxy.traffic.access_log import AccessLines, AccessLog
 from agent.proxy.traffic.counters import Series, increase
 from agent.proxy.traffic.meter import Meter
 from orchestrator.findings.traffic import failing_services
+from orchestrator.monitoring.settings import RULES
 from tests.integration.agent.proxy.support import Node, reserved_port, service, snapshot, task
-from tests.integration.orchestrator.web.test_example import EXAMPLE, promtool
+from tests.integration.orchestrator.monitoring.test_rules import promtool
 from tests.support.clock import ManualClock
 from tests.support.metrics import check_format, samples
 from tests.support.waiting import eventually
@@ -114,11 +115,13 @@ def test_counters_survive_reloads_and_go_with_their_routes(node: Node, one: int,
         statuses(node, "shop.test", "/", "/")
     page = metered.page()
     check_format(page)
+    assert node.call(metered.meter.take_responses())["shop"].classes == {2: 6}
+    assert not node.call(metered.meter.take_responses())
     assert samples(page)[GOOD] == 6 and samples(page)["swarm_proxy_up"] == 1
     assert samples(page)['swarm_route_latency_seconds_count{route="shop.test",service="shop"}'] == 6
     assert set(re.findall(r'route="(.*?)"', page.decode())) == {"shop.test", "3.test"}
 
-    panels = json.loads((EXAMPLE / "dashboards/requests.json").read_text())["panels"]
+    panels = json.loads((RULES.parent / "dashboards/requests.json").read_text())["panels"]
     queries = [target["expr"] for panel in panels for target in panel["targets"]]
     test = {
         "input_series": [{"series": name, "values": f"0+{value:f}x5"} for name, value in samples(page).items()],

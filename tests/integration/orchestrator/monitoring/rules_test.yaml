@@ -1,5 +1,5 @@
-# promtool test rules compose-examples/monitoring/rules_test.yaml
-rule_files: [rules.yaml]
+# promtool test rules tests/integration/orchestrator/monitoring/rules_test.yaml
+rule_files: [../../../../orchestrator/monitoring/rules.yaml]
 evaluation_interval: 15s
 
 tests:
@@ -21,6 +21,7 @@ tests:
     interval: 15s
     input_series:
       - {series: 'swarm_raft_is_leader{instance="m1"}', values: "1x20 stale"}
+      - {series: 'swarm_raft_is_leader{instance="m2"}', values: "0x40"}
     alert_rule_test:
       - {alertname: QuorumLost, eval_time: 2m}
       - alertname: QuorumLost
@@ -29,6 +30,13 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: No manager leads. Services run on, but nothing can be changed or replaced.
+
+  - name: A Prometheus without targets does not claim that the quorum is lost
+    interval: 15s
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="ManagersUnreachable"}', value: 1}]
 
   - name: A node is down while the leadership changes, and comes back; a service has a problem for a moment
     interval: 15s

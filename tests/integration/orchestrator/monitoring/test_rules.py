@@ -1,4 +1,4 @@
-"""The example compose-examples/monitoring: its rules, its settings and its dashboards."""
+"""The alert rules and the dashboards."""
 
 from __future__ import annotations
 
@@ -13,21 +13,20 @@ from swarm.monitoring import table
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.findings.services import service_findings
+from orchestrator.monitoring.settings import DASHBOARDS, RULES
 from orchestrator.scheduler.volumes.primaries import waits_for
 from orchestrator.store import Create
 from orchestrator.web.counters import TaskCounters
 from orchestrator.web.metrics import manager_page
-from tests import ROOT
 from tests.support.metrics import PROMTOOL, samples
 from tests.unit.orchestrator.dispatcher.worlds import BACK, service, task
 from tests.unit.orchestrator.web.test_metrics import cluster
 
-EXAMPLE = ROOT / "compose-examples/monitoring"
-DASHBOARDS = sorted((EXAMPLE / "dashboards").glob("*.json"))
-
 
 def promtool(*words: str) -> None:
-    done = subprocess.run([PROMTOOL, *words], cwd=EXAMPLE, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(
+        [PROMTOOL, *words], cwd=Path(__file__).parent, capture_output=True, text=True, timeout=60, check=False
+    )
     assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -59,15 +58,11 @@ async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path) ->
         "interval": "1m",
     }
     file = tmp_path / "test.json"
-    file.write_text(json.dumps({"rule_files": [str(EXAMPLE / "rules.yaml")], "tests": [test]}))
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
     promtool("test", "rules", str(file))
 
 
-def test_prometheus_accepts_the_settings() -> None:
-    promtool("check", "config", "--syntax-only", "prometheus.yaml")
-
-
-@pytest.mark.parametrize("path", [EXAMPLE / "rules.yaml", *DASHBOARDS], ids=lambda path: path.name)
+@pytest.mark.parametrize("path", [RULES, *DASHBOARDS], ids=lambda path: path.name)
 def test_every_metric_exists(path: Path) -> None:
     known = {metric.name for section in table.SECTIONS for metric in section.metrics}
     text = path.read_text()

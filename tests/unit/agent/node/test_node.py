@@ -280,7 +280,7 @@ class Managed:
         self.options = Options(state=tmp_path / "state", run=tmp_path / "run")
         self.options.run.mkdir()
         program = (sys.executable, "-c", script, str(self.options.run / manager_process.PID_FILE))
-        self.make = lambda: ManagerProcess(self.options, lambda: [], random.Random(1), program=program)
+        self.make = lambda *words: ManagerProcess(self.options, lambda: words, random.Random(1), program=program)
 
 
 async def test_the_manager_is_watched_restarted_adopted_and_stopped(
@@ -307,6 +307,21 @@ async def test_the_manager_is_watched_restarted_adopted_and_stopped(
         await second.stop()
         await running
     assert processes.is_zombie(survivor)
+
+
+async def test_a_new_daemon_restarts_a_manager_with_other_options(tmp_path: Path) -> None:
+    managed, pids = Managed(tmp_path, LOCKED_MANAGER), []
+    try:
+        for words in ("--join a", "--join a,b", "--metrics-token /a", "--metrics-token /b", ""):
+            manager = managed.make("--metrics", "", *words.split())
+            running = asyncio.create_task(manager.run())
+            await until(manager.ready.is_set)
+            pids.append(manager.pid)
+            running.cancel()
+            await asyncio.gather(running, return_exceptions=True)
+    finally:
+        await managed.make().stop()
+    assert pids[0] == pids[1] and len(set(pids)) == 4
 
 
 async def test_a_manager_that_cannot_start_says_why(tmp_path: Path) -> None:

@@ -14,6 +14,8 @@ from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import LogRecord, ServiceLogsRequest
+from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest, UsagePoint
+from swarm.v1.monitoring_pb2_grpc import add_NodeUsageServicer_to_server
 from swarm.v1.node_pb2 import TaskLogsRequest
 from swarm.v1.node_pb2_grpc import NodeAgentServicer, add_NodeAgentServicer_to_server
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequest
@@ -28,6 +30,10 @@ class Agent(NodeAgentServicer, NodeProxyServicer):
         counted = ServiceTraffic(revisions={"r": Responses(classes={2: 3}, latency={5: 3})})
         return Traffic(services={"s1": counted}, seconds=request.seconds)
 
+    async def GetUsageHistory(self, request: UsageHistoryRequest, context: Any) -> UsageHistory:
+        used = {"cpu_seconds": 1, "memory_bytes": 10, "responses": Responses(classes={2: 3})}
+        return UsageHistory(points=[UsagePoint(at=at, **used) for at in (60, 1_700_000_000 - 61)])
+
     async def TaskLogs(self, request: TaskLogsRequest, context: Any) -> AsyncIterator[LogRecord]:
         yield LogRecord(
             at=timestamp(1), task_id="s1", line=f"{request.access.service_id}|{request.access.domain}".encode()
@@ -41,6 +47,7 @@ async def api(tmp_path: Path) -> AsyncIterator[Api]:
         server = RpcServer()
         add_NodeAgentServicer_to_server(Agent(), server.server)
         add_NodeProxyServicer_to_server(Agent(), server.server)
+        add_NodeUsageServicer_to_server(Agent(), server.server)
         server.listen_unix(tmp_path / "agent")
         await server.start()
         stack.push_async_callback(server.stop, 0)
@@ -62,6 +69,14 @@ async def test_a_proxy_that_is_down_is_named_and_the_others_are_summed(api: Api)
     traffic = await api.overview.GetTraffic(TrafficRequest(seconds=7), CONTEXT)
     assert traffic.services["s1"].revisions["r"] == Responses(classes={2: 6}, latency={5: 6})
     assert (traffic.seconds, traffic.missing) == (7, ['node "m3" does not answer: it is down'])
+
+
+async def test_the_usage_history_sums_the_minutes_that_all_nodes_have_finished(api: Api) -> None:
+    history = await api.overview.GetUsageHistory(UsageHistoryRequest(service_id="s1"), CONTEXT)
+    assert history.points == [UsagePoint(at=60, cpu_seconds=2, memory_bytes=20, responses=Responses(classes={2: 6}))]
+    assert history.missing == ['node "m3" does not answer: it is down']
+    with pytest.raises(NotFound):
+        await api.overview.GetUsageHistory(UsageHistoryRequest(service_id="other"), CONTEXT)
 
 
 async def test_access_logs_by_domain_or_service(api: Api) -> None:

@@ -107,5 +107,10 @@ async def test_beyond_loopback_it_is_tls_and_a_bearer_token(tmp_path: Path) -> N
             assert b"401" in await ask(listener.port, request + b"Authorization: Bearer wrong\r\n\r\n", context)
             answer = await ask(listener.port, request + f"Authorization: Bearer {TOKEN}\r\n\r\n".encode(), context)
             assert answer.endswith(b"swarm_up 1\n")
+        for content, status in ((TOKEN + "2", b" 401 "), ("", b" 503 ")):
+            token.write_text(content)
+            assert status in await ask(
+                listener.port, request + f"Authorization: Bearer {TOKEN}\r\n\r\n".encode(), context
+            )
     finally:
         await listener.stop()

@@ -104,3 +104,9 @@ def test_tunnels_come_from_the_data_path_addresses() -> None:
     node = replace(WORKER, data_paths=Addresses.of("172.16.0.2"), tunnel_link="eth1")
     assert reported(ufw(["ip saddr 192.0.2.0/24 accept"], ROUTED), node) == "(ufw) that blocks port 4789/udp"
     assert reported(ufw(["ip saddr 192.0.2.0/24 accept", 'iifname "eth1" accept'], ROUTED), node) == ""
+
+
+def test_own_rules_must_admit_containers_to_the_monitoring_port() -> None:
+    manager, rules = replace(WORKER, monitoring=(9325,)), [TUNNELS, "tcp dport 7946 accept"]
+    assert reported(ufw(rules, ROUTED), manager) == "(ufw) that blocks the monitoring port 9325/tcp"
+    assert not reported(ufw([*rules, 'iifname "sw*" tcp dport 9325 accept'], ROUTED), manager)

@@ -1,0 +1,203 @@
+"""`swarmctl monitoring`: runs Prometheus in the swarm, or lets one outside read the metrics."""
+
+from __future__ import annotations
+
+import ipaddress
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from swarm.addresses import join_address, split_address, with_default_port
+from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.names import MONITORING_PORT, MONITORING_STACK, is_domain
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+from swarm.v1.monitoring_pb2 import SetMonitoringRequest, SetMonitoringResponse
+
+from orchestrator.cli.commands.container.port_forward import forward_ports
+from orchestrator.cli.commands.files import SECRETS
+from orchestrator.cli.commands.stack import removal
+from orchestrator.cli.commands.stack.deploy import DeployFlags, deploy_stack
+from orchestrator.cli.commands.stack.files import stack_of_text
+from orchestrator.cli.commands.stack.present import of_stack
+from orchestrator.cli.formatting import output
+from orchestrator.cli.generic import NewFlags
+from orchestrator.cli.invocation import Managers, session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.client.objects import get_node, get_service, list_services, self_id
+from orchestrator.monitoring import settings
+from orchestrator.monitoring.stack import CERTIFICATE, GRAFANA, PROMETHEUS, TOKEN, compose_file
+
+
+@dataclass
+class StackFlags:
+    """What the stack contains."""
+
+    image: Annotated[str, typer.Option("--image", metavar="IMAGE", help="Image of Prometheus")] = PROMETHEUS.image
+    domain: Annotated[
+        str,
+        typer.Option("--domain", metavar="NAME[,OPTION…]", help="Serve Prometheus here, behind the console's login"),
+    ] = ""
+    grafana: Annotated[bool, typer.Option("--grafana", help="Also run Grafana with the swarm's dashboards")] = False
+    grafana_image: Annotated[
+        str, typer.Option("--grafana-image", metavar="IMAGE", help="Image of Grafana; implies --grafana")
+    ] = ""
+    grafana_domain: Annotated[
+        str, typer.Option("--grafana-domain", metavar="NAME[,OPTION…]", help="As --domain; implies --grafana")
+    ] = ""
+
+    @property
+    def has_grafana(self) -> bool:
+        return bool(self.grafana or self.grafana_image or self.grafana_domain)
+
+    def compose_file(self) -> str:
+        """Raises InvalidArgument."""
+        grafana = GRAFANA.chosen(self.grafana_image or GRAFANA.image, self.grafana_domain, "--grafana-domain")
+        return compose_file(
+            PROMETHEUS.chosen(self.image, self.domain, "--domain"), grafana if self.has_grafana else None
+        )
+
+
+@dataclass
+class EnableFlags(StackFlags, WaitFlags):
+    pass
+
+
+@takes(EnableFlags)
+def enable(context: typer.Context, *, options: EnableFlags) -> None:
+    """Run Prometheus with alert rules for all nodes, as the stack swarm-monitoring.
+
+    It publishes no port. If you run the command again, repeat the flags that you want to keep.
+    """
+    wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+    stack, managers = stack_of_text(options.compose_file()), session(context).control()
+    cluster = _cluster(managers)
+    if not cluster.spec.console.domain and any(route.login for spec in stack.services for route in spec.routes):
+        raise FailedPrecondition(
+            "a domain needs the console for its login; run `swarmctl console enable --domain NAME` first"
+        )
+    access = _set_monitoring(context, enabled=True)
+    try:
+        _write_secret(context, TOKEN, access.token.encode())
+        _write_secret(context, CERTIFICATE, access.certificate_pem)
+        flags = DeployFlags(detach=options.detach, quiet=options.quiet, wait_timeout=options.wait_timeout)
+        deploy_stack(context, stack, flags)
+    except Exception:
+        with suppress(SwarmError):  # the first error matters
+            if not list_services(managers, [of_stack(MONITORING_STACK)]):
+                _remove_secrets(managers)
+                _set_monitoring(context, enabled=bool(cluster.monitoring.certificate_pem))
+        raise
+    output.note("To see Prometheus, run: swarmctl monitoring open")
+    if options.has_grafana:
+        output.note("To see Grafana, run: swarmctl monitoring open --grafana")
+
+
+def disable(context: typer.Context) -> None:
+    """Remove the monitoring stack, and revoke the token of every Prometheus. The volumes stay."""
+    _set_monitoring(context, enabled=False)
+    output.note("The monitoring port is closed, and its token is revoked.")
+    try:
+        removal.rm(context, [MONITORING_STACK])
+    finally:  # also if other services still use the network
+        _remove_secrets(session(context).control())
+
+
+@takes(StackFlags)
+def config(*, options: StackFlags) -> None:
+    """Print the Compose file that `monitoring enable` deploys. You can change it, and use `stack deploy`."""
+    sys.stdout.write(options.compose_file())
+
+
+def open_(
+    context: typer.Context,
+    *,
+    grafana: Annotated[bool, typer.Option("--grafana", help="Open Grafana instead")] = False,
+    port: Annotated[
+        int | None,
+        typer.Option(
+            "--port", min=0, max=65535, metavar="PORT", help="Local port; 0 picks one (default: 9090 or 3000)"
+        ),
+    ] = None,
+) -> None:
+    """Make Prometheus available to a browser on this machine, until Ctrl-C."""
+    program = GRAFANA if grafana else PROMETHEUS
+    title = program.name.capitalize()
+    try:
+        get_service(session(context).control(), program.service)
+    except NotFound:
+        raise NotFound(f"{title} is not deployed; run `swarmctl monitoring enable{' --grafana' * grafana}`") from None
+    ports = [(program.port if port is None else port, program.port)]
+    forward_ports(context, program.service, ports, lambda local, _: f"{title} is at http://{local}/ until Ctrl-C")
+
+
+def scrape_config(
+    context: typer.Context,
+    *,
+    address: Annotated[
+        str,
+        typer.Option(
+            "--address", metavar="HOST[:PORT]", help="Where Prometheus reaches a manager (default: this one's)"
+        ),
+    ] = "",
+    directory: Annotated[
+        Path | None,
+        typer.Option("--output", "-o", metavar="DIR", help="Write files to a new directory, with rules and dashboards"),
+    ] = None,
+) -> None:
+    """Print the settings and the token for a Prometheus outside the swarm.
+
+    Opens the managers' monitoring port if it is closed.
+    """
+    managers = session(context).control()
+    address = _checked_address(address or get_node(managers, self_id(managers)).description.address)
+    if directory is not None and (directory.exists() or not directory.parent.is_dir()):
+        raise InvalidArgument(f"--output {directory}: name a new directory inside an existing one")
+    access = _set_monitoring(context, enabled=True)
+    credentials = access.token, access.certificate_pem.decode()
+    if directory is None:
+        job = settings.nodes_job(address, settings.access_inline(*credentials))
+        sys.stdout.write(settings.as_yaml({"scrape_configs": [job]}))
+    else:
+        directory.mkdir(0o700)
+        for name, content in settings.outside_files(address, *credentials).items():
+            (directory / name).parent.mkdir(exist_ok=True)
+            (directory / name).write_text(content, "utf-8")
+            output.line(str(directory / name))
+    output.note(f"The token lets its holder read all metrics at {address}.")
+    if _cluster(managers).spec.firewall:
+        output.note("Admit Prometheus's host with: swarmctl swarm update --allow-from ADDRESS")
+
+
+def _checked_address(text: str) -> str:
+    """HOST:PORT. Raises InvalidArgument."""
+    with suppress(InvalidArgument, ValueError):
+        host, port = split_address(with_default_port(text, MONITORING_PORT))
+        return join_address(host if is_domain(host) else str(ipaddress.ip_address(host)), port)
+    raise InvalidArgument(f"--address {text!r} is not HOST[:PORT]; write a manager's name or IP address")
+
+
+def _cluster(managers: Managers) -> types.Cluster:
+    return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
+
+
+def _set_monitoring(context: typer.Context, *, enabled: bool) -> SetMonitoringResponse:
+    return session(context).overview().call(lambda stub: stub.SetMonitoring, SetMonitoringRequest(enabled=enabled))
+
+
+def _write_secret(context: typer.Context, name: str, content: bytes) -> None:
+    spec = types.FileSpec(data=content)
+    try:
+        SECRETS.new(context, name, NewFlags(), spec)
+    except AlreadyExists:
+        SECRETS.change(session(context).control(), name, lambda stored: stored.MergeFrom(spec))
+
+
+def _remove_secrets(managers: Managers) -> None:
+    for name in (TOKEN, CERTIFICATE):
+        with suppress(NotFound):
+            managers.call(lambda stub: stub.RemoveObject, control.RemoveRequest(kind="secret", reference=name))

@@ -1,0 +1,78 @@
+"""The files that Prometheus needs to watch a swarm through a manager's monitoring port."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import yaml
+from swarm.names import MONITORING_SERVER_NAME
+
+RULES = Path(__file__).with_name("rules.yaml")
+DASHBOARDS = sorted(Path(__file__).with_name("dashboards").glob("*.json"))
+INTERVAL = "15s"  # the rules take rates over a minute
+
+Yaml = dict[str, Any]
+
+
+def access_by_files(token: str, certificate: str) -> Yaml:
+    """The credentials of the monitoring port, by their paths."""
+    return _access({"credentials_file": token}, {"ca_file": certificate})
+
+
+def access_inline(token: str, certificate: str) -> Yaml:
+    """The credentials themselves. The Prometheus of Debian 12 is too old for this form."""
+    return _access({"credentials": token}, {"ca": certificate})
+
+
+def _access(token: Yaml, certificate: Yaml) -> Yaml:
+    return {
+        "authorization": {"type": "Bearer", **token},
+        "tls_config": {"server_name": MONITORING_SERVER_NAME, **certificate},
+    }
+
+
+def nodes_job(address: str, access: Yaml) -> Yaml:
+    """Scrapes every manager and agent at `address` (HOST:PORT)."""
+    return {**_job("swarm", f"https://{address}/sd/nodes", access), "scheme": "https", **access}
+
+
+def tasks_job(address: str, access: Yaml, network: str) -> Yaml:
+    """Scrapes the tasks on `network` that have the label `prometheus.port`. They do not get the token."""
+    return _job("tasks", f"https://{address}/sd/tasks?network={network}", access)
+
+
+def _job(name: str, url: str, access: Yaml) -> Yaml:
+    discovery = {"url": url, "refresh_interval": INTERVAL, **access}
+    return {"job_name": name, "scrape_interval": INTERVAL, "http_sd_configs": [discovery]}
+
+
+def prometheus_file(*jobs: Yaml) -> str:
+    """A whole configuration. The rules must be in its directory."""
+    return as_yaml(
+        {"global": {"evaluation_interval": INTERVAL}, "rule_files": [RULES.name], "scrape_configs": list(jobs)}
+    )
+
+
+def outside_files(address: str, token: str, certificate: str) -> dict[str, str]:
+    """All files for a Prometheus and a Grafana outside the swarm, by their relative paths."""
+    return {
+        "prometheus.yml": prometheus_file(nodes_job(address, access_by_files("token", "certificate.pem"))),
+        "token": f"{token}\n",
+        "certificate.pem": certificate,
+        **{str(path.relative_to(RULES.parent)): path.read_text("utf-8") for path in (RULES, *DASHBOARDS)},
+    }
+
+
+class _Dumper(yaml.SafeDumper):
+    """Writes YAML that users can edit: without anchors, and with texts of several lines as blocks."""
+
+    def ignore_aliases(self, data: Any) -> bool:
+        return True
+
+    def represent_scalar(self, tag: str, value: Any, style: str | None = None) -> yaml.ScalarNode:
+        return super().represent_scalar(tag, value, "|" if "\n" in value else style)
+
+
+def as_yaml(document: Yaml) -> str:
+    return yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=120)

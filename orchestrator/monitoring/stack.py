@@ -1,0 +1,133 @@
+"""The Compose file of the monitoring stack. It holds all settings, and no credential.
+
+Prometheus and Grafana have no passwords. So they publish no port, join only their own network, and their routes need a login.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import PurePosixPath
+from typing import NamedTuple
+
+from swarm.errors import InvalidArgument
+from swarm.names import HOST_GATEWAY, MONITORING_PORT, MONITORING_STACK
+from swarm.specs.routes import ADMINS, parse_route, show_route
+
+from orchestrator.monitoring import settings
+from orchestrator.monitoring.settings import Yaml, as_yaml
+
+NETWORK = MONITORING_STACK
+TOKEN, CERTIFICATE = f"{MONITORING_STACK}-token", f"{MONITORING_STACK}-certificate"  # secrets
+
+
+class Program(NamedTuple):
+    """A service of the stack."""
+
+    name: str
+    port: int
+    image: str
+    route: str = ""
+
+    @property
+    def service(self) -> str:
+        return f"{MONITORING_STACK}_{self.name}"
+
+    def chosen(self, image: str, domain: str, flag: str) -> Program:
+        """With the user's image and route. The route gets a login unless it has a password. Raises InvalidArgument."""
+        if not domain:
+            return self._replace(image=image)
+        route = parse_route(domain, flag)
+        if route.path or route.redirect or route.port or route.domain.startswith("*"):
+            raise InvalidArgument(f"{flag} {domain!r}: write a domain without a wildcard, path, port or redirect")
+        route.port = self.port
+        if not route.HasField("basic_auth"):
+            route.login = route.login or ADMINS
+        return self._replace(image=image, route=show_route(route))
+
+
+PROMETHEUS = Program("prometheus", 9090, "docker.io/prom/prometheus:v3.5.0")
+GRAFANA = Program("grafana", 3000, "docker.io/grafana/grafana:12.1.0")
+
+
+def compose_file(prometheus: Program, grafana: Program | None) -> str:
+    model: Yaml = {
+        "name": MONITORING_STACK,
+        "services": {},
+        "networks": {"default": {"name": NETWORK}},
+        "volumes": {},
+        "secrets": {name: {"external": True} for name in (TOKEN, CERTIFICATE)},
+        "configs": {},
+    }
+    _add(model, prometheus, "/prometheus", _prometheus(prometheus), _prometheus_files())
+    if grafana is not None:
+        _add(model, grafana, "/var/lib/grafana", _grafana(grafana), _grafana_files())
+    return f"# `swarmctl monitoring enable` creates the external secrets.\n{as_yaml(model)}".replace("$", "$$")
+
+
+def _add(model: Yaml, program: Program, data: str, keys: Yaml, files: Mapping[str, str]) -> None:
+    """Adds a service with a volume at `data`, and a config for each of `files`, which has the contents by path."""
+    names = {path: PurePosixPath(path).stem for path in files}
+    model["services"][program.name] = {
+        "image": program.image,
+        **keys,
+        **({"x-domains": [program.route]} if program.route else {}),
+        "volumes": [f"{program.name}:{data}"],
+        "configs": [{"source": name, "target": path} for path, name in names.items()],
+        "cap_drop": ["ALL"],
+    }
+    model["volumes"][program.name] = {}
+    model["configs"] |= {name: {"content": files[path]} for path, name in names.items()}
+
+
+def _prometheus(program: Program) -> Yaml:
+    return {
+        "command": [
+            "--config.file=/etc/prometheus/prometheus.yml",
+            "--storage.tsdb.path=/prometheus",
+            "--storage.tsdb.retention.time=15d",
+            "--storage.tsdb.retention.size=2GB",  # it shares its disk with a manager
+            *([f"--web.external-url={_url(program)}"] if program.route else []),
+        ],
+        "extra_hosts": [f"manager={HOST_GATEWAY}"],
+        "deploy": {"placement": {"constraints": ["node.role == manager"]}},
+        "secrets": [TOKEN, CERTIFICATE],
+    }
+
+
+def _prometheus_files() -> dict[str, str]:
+    address = f"manager:{MONITORING_PORT}"
+    access = settings.access_by_files(f"/run/secrets/{TOKEN}", f"/run/secrets/{CERTIFICATE}")
+    jobs = settings.nodes_job(address, access), settings.tasks_job(address, access, NETWORK)
+    return {
+        "/etc/prometheus/prometheus.yml": settings.prometheus_file(*jobs),
+        f"/etc/prometheus/{settings.RULES.name}": settings.RULES.read_text("utf-8"),
+    }
+
+
+def _grafana(program: Program) -> Yaml:
+    return {
+        "environment": {
+            "GF_AUTH_ANONYMOUS_ENABLED": "true",
+            "GF_AUTH_ANONYMOUS_ORG_ROLE": "Editor",
+            "GF_AUTH_BASIC_ENABLED": "false",  # this and the next line disable the account admin/admin
+            "GF_AUTH_DISABLE_LOGIN_FORM": "true",
+            "GF_ANALYTICS_REPORTING_ENABLED": "false",
+            "GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH": "/etc/grafana/dashboards/cluster.json",
+            **({"GF_SERVER_ROOT_URL": _url(program)} if program.route else {}),
+        }
+    }
+
+
+def _grafana_files() -> dict[str, str]:
+    url = f"http://{PROMETHEUS.service}:{PROMETHEUS.port}"
+    source = {"name": "Prometheus", "type": "prometheus", "access": "proxy", "url": url, "isDefault": True}
+    provider = {"name": "swarm", "type": "file", "options": {"path": "/etc/grafana/dashboards"}}
+    return {
+        "/etc/grafana/provisioning/datasources/datasources.yaml": as_yaml({"apiVersion": 1, "datasources": [source]}),
+        "/etc/grafana/provisioning/dashboards/dashboards.yaml": as_yaml({"apiVersion": 1, "providers": [provider]}),
+        **{f"/etc/grafana/dashboards/{path.name}": path.read_text("utf-8") for path in settings.DASHBOARDS},
+    }
+
+
+def _url(program: Program) -> str:
+    return f"https://{parse_route(program.route).domain}/"

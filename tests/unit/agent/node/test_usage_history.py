@@ -1,0 +1,59 @@
+"""What a node remembers of its services."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from swarm.errors import NotFound
+from swarm.monitoring.usage import KEPT
+from swarm.rpc.cancellation import cancelled
+from swarm.v1.traffic_pb2 import Responses
+
+from agent.node.usage_history import HOUR, UsageRecorder
+from agent.runtime.interface import ContainerStats
+
+
+class Host:
+    """Each task uses half a CPU. The clock starts at second 10."""
+
+    def __init__(self) -> None:
+        self._zero = asyncio.get_running_loop().time() - 10
+        self.started = {"adopted": -1e6}
+        self.responses: dict[str, Responses] = {}
+
+    def wall(self) -> float:
+        return asyncio.get_running_loop().time() - self._zero
+
+    monotonic = wall
+
+    def running(self) -> dict[str, str]:
+        return dict.fromkeys((*self.started, "exited"), "web")
+
+    async def stats(self, task_id: str) -> ContainerStats:
+        if task_id not in self.started:
+            raise NotFound("no such container")
+        return ContainerStats((self.wall() - self.started[task_id]) / 2, 1000, 1)
+
+    async def take_responses(self) -> dict[str, Responses]:
+        taken, self.responses = self.responses, {}
+        return taken
+
+
+@pytest.mark.virtual_time
+async def test_each_minute_has_its_own_usage_and_old_minutes_are_dropped() -> None:
+    host = Host()
+    recorder = UsageRecorder(host.running, host.stats, host.take_responses, host)
+    running = asyncio.create_task(recorder.run())
+    await asyncio.sleep(150)
+    host.started["new"], host.responses["web"] = host.wall(), Responses(classes={5: 7})
+    await asyncio.sleep(90)
+    points = recorder.history("web", 0).points
+    found = [(each.at, round(each.cpu_seconds), each.memory_bytes, each.responses.classes[5]) for each in points]
+    assert found == [(60, 30, 1000, 0), (120, 40, 2000, 7), (180, 60, 2000, 0)]
+    assert [each.at for each in recorder.history("web", 60).points] == [180]
+    assert not recorder.history("other", 0).points
+
+    await asyncio.sleep(8 * HOUR)
+    assert len(recorder.history("web", 1e9).points) == KEPT
+    await cancelled(running)

@@ -1,0 +1,61 @@
+"""`swarmctl monitoring` against the real API."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+
+from orchestrator.store import Update, copy_of, features, kinds
+from tests.unit.orchestrator.api.support import ServedApi
+from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
+
+
+@pytest.fixture
+def swarm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Swarm]:
+    with ServedApi(tmp_path / "api", lambda _: SilentAgent()) as served:
+        yield Swarm(served, tmp_path, capsys)
+
+
+def test_the_printed_stack_is_the_deployed_one_and_shows_no_token(swarm: Swarm) -> None:
+    swarm.run("monitoring enable --detach --grafana")
+    first = swarm.api.snapshot
+    token = first.cluster.monitoring.token
+    assert [len(each.spec.ports) + len(each.spec.routes) for each in first.services] == [0, 0]
+    swarm.file.write_text(swarm.run("monitoring config --grafana"))
+    assert token not in swarm.file.read_text()
+    assert b"{{ $labels.name }}" in first.table(kinds.CONFIG).by_name("swarm-monitoring_rules").spec.data
+    assert "Changed" not in swarm.run(f"stack diff -c {swarm.file}")
+
+    swarm.run("monitoring enable --detach --grafana")
+    assert list(swarm.api.snapshot.table(kinds.SECRET)) == list(first.table(kinds.SECRET))
+    assert token in swarm.run("monitoring scrape-config")
+
+
+def test_a_domain_always_has_a_login_or_a_password(swarm: Swarm) -> None:
+    printed = swarm.run("monitoring config --domain a.test --grafana-domain b.test,login=ops")
+    assert "a.test,port=9090,login=@admins" in printed and "b.test,port=3000,login=ops" in printed
+    assert "login=" not in swarm.run("monitoring config --domain a.test,basic-auth=users")
+
+
+def test_a_refused_command_leaves_nothing_behind(swarm: Swarm, tmp_path: Path) -> None:
+    swarm.api.images["typo"] = NotFound("there is no image typo")
+    for line, error, text in (
+        ("enable --image typo", NotFound, "typo"),
+        ("enable --domain a.test", FailedPrecondition, "console enable"),
+        ("enable --domain a.test/metrics", InvalidArgument, "without a wildcard, path"),
+        ("scrape-config --address https://a.test/", InvalidArgument, "is not HOST[:PORT]"),
+        (f"scrape-config --output {tmp_path}", InvalidArgument, "new directory"),
+        ("open --grafana", NotFound, "monitoring enable --grafana"),
+    ):
+        assert text in swarm.run(f"monitoring {line}", error.exit_code)
+        assert not swarm.api.snapshot.cluster.HasField("monitoring") and not swarm.api.snapshot.table(kinds.SECRET)
+
+
+def test_older_managers_get_no_token(swarm: Swarm) -> None:
+    cluster = copy_of(swarm.api.snapshot.cluster)
+    cluster.feature_level = features.MONITORING - 1
+    swarm.served.commit([Update(cluster)])
+    assert "--finish" in swarm.run("monitoring enable", FailedPrecondition.exit_code)
