@@ -108,7 +108,9 @@ class OverviewService(OverviewServicer):
     async def GetUsageHistory(
         self, request: monitoring_pb2.UsageHistoryRequest, context: Context
     ) -> monitoring_pb2.UsageHistory:
-        return await read_usage(self.store.snapshot(), self.agent_channel, request, self.clock.wall())
+        snapshot = self.store.snapshot()
+        service = find_service(seen_by(snapshot, current_peer()), request.service_id)
+        return await read_usage(snapshot, self.agent_channel, service, request.seconds, self.clock.wall())
 
     async def SetMonitoring(
         self, request: monitoring_pb2.SetMonitoringRequest, context: Context

@@ -8,11 +8,11 @@ from swarm.errors import SwarmError
 from swarm.monitoring.usage import PERIOD, summed
 from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest
 from swarm.v1.monitoring_pb2_grpc import NodeUsageStub
+from swarm.v1.types_pb2 import Service
 
-from orchestrator.api.lookup import find
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
 from orchestrator.findings.proxies import proxy_nodes
-from orchestrator.store import Snapshot, kinds
+from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
 TIMEOUT = 3.0  # seconds for one node
@@ -20,14 +20,13 @@ SAMPLING = 5.0  # seconds after the end of a period in which only some nodes may
 
 
 async def read_usage(
-    snapshot: Snapshot, agent_channel: AgentChannel, request: UsageHistoryRequest, now: float
+    snapshot: Snapshot, agent_channel: AgentChannel, service: Service, seconds: float, now: float
 ) -> UsageHistory:
-    """Asks the proxies, and the nodes of the service's tasks, also of finished ones. Raises NotFound."""
-    service = find(snapshot, kinds.SERVICE, request.service_id)
+    """Asks the proxies, and the nodes of the service's tasks, also of finished ones."""
     node_ids = {task.node_id for task in snapshot.tasks.of_service(service.id)}
     if service.spec.routes:
         node_ids.update(node.id for node in proxy_nodes(snapshot))
-    asked = UsageHistoryRequest(service_id=service.id, seconds=request.seconds)
+    asked = UsageHistoryRequest(service_id=service.id, seconds=seconds)
     responses, missing = await call_agents(
         filter(None, map(snapshot.nodes.get, node_ids)),
         lambda node: NodeUsageStub(agent_channel(node)).GetUsageHistory(asked, timeout=TIMEOUT),

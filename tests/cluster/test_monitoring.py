@@ -16,7 +16,7 @@ from tests.support.waiting import eventually
 
 VARIABLES = {"service": "web", "node": "m1", "__rate_interval": "1m"}  # of the dashboards
 PUBLISHED = "services: {prometheus: {ports: ['9090:9090']}}"
-EXPORTER = "mkdir /tmp/www; echo umbrellas 3 >/tmp/www/metrics; exec httpd -f -p 9100 -h /tmp/www"
+EXPORTER = "echo umbrellas 3 >/www/metrics; exec httpd -f -p 9100 -h /www"
 
 
 def queries() -> set[str]:
@@ -40,7 +40,7 @@ def test_a_changed_stack_finds_everything_and_alerts_fire_and_clear(lab: TestLab
         # The dashboard of a node shows its containers, so the chosen one needs one.
         lab.swarmctl(
             "service", "create", "--name=web", "--detach", f"--constraint=node.hostname=={VARIABLES['node']}",
-            "--network=swarm-monitoring", "--label=prometheus.port=9100", "--stop-signal=KILL", "web", "sh", "-c", EXPORTER,
+            "--network=swarm-monitoring", "--label=prometheus.port=9100", "web", "sh", "-c", EXPORTER,
         )  # fmt: skip
         targets = {"web web.1", *(f"swarm-agent {host.name}" for host in lab.layout.hosts)}
         targets |= {f"swarm-manager {host.name}" for host in lab.layout.managers}

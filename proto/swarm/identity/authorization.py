@@ -206,7 +206,7 @@ _MEMBERS_VIEW = frozenset((
         )
     ),
     *("/swarm.v1.Overview/" + method for method in ("GetStatus", "GetTraffic", "ExplainService", "ListEvents")),
-    "/swarm.v1.Inside/Look",
+    "/swarm.v1.Overview/GetUsageHistory", "/swarm.v1.Inside/Look",
 ))  # fmt: skip
 # Of `Control`. Each needs a check in `orchestrator.api.members`.
 DEPLOYING_CALLS = (

@@ -71,6 +71,7 @@ def test_every_field_that_sounds_sensitive_was_considered() -> None:
     hidden = {
         "CertificateAuthorityState.private_key_pem", "Cluster.unlock_key", "Notifications.url", "LocalContainerSpec.document",
         "TaskProcess.command", "SiteKeys.acme_key_pem", "SiteKeys.ca_key_pem", "LoginSpec.password",
+        "MonitoringKeys.token",
     }  # fmt: skip
     public = {
         "BackupPlan.secret", "BackupStatus.secret_id", "AcmeSpec.dns_secret",  # which secret, not its data
@@ -87,7 +88,7 @@ def requests_of(method: str) -> list[bytes]:
     """Requests for the planted objects. Those that could change something are empty."""
     kind = message_factory.GetMessageClass(METHODS[method].input_type)
     wanted = (
-        {"reference": NAME, "references": [NAME], "processes": True, "stack": NAME, "number": 1}
+        {"reference": NAME, "references": [NAME], "processes": True, "stack": NAME, "number": 1, "service_id": NAME}
         if method in FOR_VIEWERS
         else {}
     )

@@ -41,7 +41,7 @@ HARMLESS = {  # an answer
 NOT_FOUND = {
     "Control": """GetService WatchService ServiceLogs GetTask ListRevisions GetNetwork GetObject GetStack WatchRelease
         UpdateService RemoveService SetServiceStopped CreateOneOff RemoveNetwork UpdateObject RemoveObject""",
-    "Overview": "ExplainService",
+    "Overview": "ExplainService GetUsageHistory",
     "Inside": "Connect Look",
 }
 NOT_THEIRS = {  # a refusal of the name
@@ -53,7 +53,7 @@ CLOSED = {  # a refusal of the method
     "Control": """UpdateCluster GetJoinTokens RotateJoinToken RotateAuthority GetUnlockKey RotateUnlockKey IssueCertificate
         RevokeCertificate RenewSiteCertificate SaveSnapshot UpdateNode RemoveNode TransferLeadership RebalanceServices
         MoveService CheckLogin VerifyImage RemoveVolumeCopy TransferVolume PromoteVolume""",
-    "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring GetUsageHistory",
+    "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring",
     "BuildHost": "Build Pull List Prune Import Load Save Resolve",
     "Users": "Invite ListCredentials RevokeCredentials",
 }
@@ -93,7 +93,7 @@ def request_for(method: str, kind: str) -> bytes:
     message = message_factory.GetMessageClass(METHODS[method].input_type)
     name = IMAGE if "Image" in method or "BuildHost" in method else "host" if method.endswith("GetNode") else NAME
     wanted: dict[str, Any] = {
-        **dict.fromkeys(("reference", "name", "stack", "volume", "source", "target"), name),
+        **dict.fromkeys(("reference", "name", "stack", "volume", "source", "target", "service_id"), name),
         **{key: [name] for key in ("references", "names", "images")},
         "kind": kind,
         "number": 1,
