@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager
 from copy import deepcopy
 from pathlib import Path
 
+from swarm.audit.calls import note_name
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.names import is_volume_name
@@ -177,6 +178,7 @@ class StandaloneContainers:
         if request.name:
             names.check_name(request.name)
         name = request.name or names.new_name(self._rng, self._names().keys() | self._creating)
+        note_name(request.name, name)
         names.check_free(name, self._names())
         if name in self._creating:
             raise FailedPrecondition(f'Conflict. The container name "/{name}" is being created')
