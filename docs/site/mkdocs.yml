@@ -70,6 +70,7 @@ nav:
       - reference/upgrades.md
       - reference/teams.md
       - reference/identity.md
+      - reference/users.md
       - reference/observing.md
       - reference/audit.md
       - reference/monitoring.md

@@ -117,7 +117,7 @@ class ClusterCalls(Calls):
             cluster = copy_of(require_cluster(snapshot))
             if cluster.ca != before.ca:
                 raise FailedPrecondition("the CA was rotated meanwhile")
-            cluster.ca.CopyFrom(ca)
+            rotation.install(snapshot, cluster, ca)
             return [Update(cluster)]
 
         written = require_written(await self._write(types_pb2.Cluster, request.request_id, decide))

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -26,6 +26,8 @@ from orchestrator.api.listing import Predicate, matching, page
 from orchestrator.api.lists import COMMON_FILTERS, by_name
 from orchestrator.api.lookup import find
 from orchestrator.api.volumes import backups, declarations
+from orchestrator.identity.users import specs as user_specs
+from orchestrator.identity.users.rights import users_of
 from orchestrator.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.validation import trust
 from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_SECRET_BYTES, check_file_spec
@@ -56,6 +58,7 @@ class Checks:
     creation: Callable[[Snapshot, Any], None] = _accept  # takes the spec of a new object
     update: Callable[[Snapshot, Any, Any], None] = _accept  # takes the stored spec and the new one
     removal: Callable[[Snapshot, Any], None] = _accept  # takes the object to remove
+    dependents: Callable[[Snapshot, Any], Sequence[Any]] = lambda *_: ()  # the objects that are removed with it
     filters: Mapping[str, Predicate[Any]] = field(default_factory=dict)  # in addition to id, name and label
 
 
@@ -73,8 +76,20 @@ PLAIN: dict[Kind[Any], Checks] = {
         update=declarations.check_update,
         removal=declarations.check_removal,
     ),
-    kinds.TEAM: Checks(check_team_name, spec=check_team_spec),
+    kinds.TEAM: Checks(check_team_name, spec=check_team_spec, removal=user_specs.check_no_members),
     kinds.LOGIN: Checks(credentials.check_registry, spec=credentials.check_login_spec, creation=credentials.check_room),
+    kinds.USER: Checks(
+        user_specs.check_user_name,
+        spec=user_specs.check_user_spec,
+        creation=user_specs.check_teams_exist,
+        update=lambda snapshot, _, spec: user_specs.check_teams_exist(snapshot, spec),
+    ),
+    kinds.PROVIDER: Checks(
+        spec=user_specs.check_provider_spec,
+        creation=user_specs.check_teams_exist,
+        update=user_specs.check_provider_update,
+        dependents=users_of,
+    ),
 }
 
 
@@ -143,7 +158,7 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
     keys = {(kind, version.id) for version in versions}
     check_unused(snapshot, f'{kind.name} "{obj.spec.name}"', lambda spec: not keys.isdisjoint(kinds.used_by(spec)))
     PLAIN[kind].removal(snapshot, obj)
-    return [Remove(kind, version.id) for version in versions]
+    return [Remove(*kinds.key_of(each)) for each in (*versions, *PLAIN[kind].dependents(snapshot, obj))]
 
 
 def spec_of(kind: Kind[Any], spec: Packed) -> Any:

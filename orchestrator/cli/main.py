@@ -246,6 +246,21 @@ GROUPS: dict[str, Group] = {
             "disable": Entry(".monitoring:disable", "Remove the monitoring stack, and revoke its token"),
         },
     ),
+    "user": Group(
+        "Invite users, and log in",
+        {
+            "login": Entry(".user.login:login", "Log in to a swarm"),
+            "logout": Entry(".user.login:logout", "End your session"),
+            "whoami": Entry(".user.login:whoami", "Show your name and rights"),
+            "invite": Entry(".user.invitations:invite", "Create a user, and print an invitation"),
+            "token": Entry(".user.invitations:token", "Create a user, and print a token for CI"),
+            "address": Entry(".user.invitations:address", "Print the address for logins with OIDC"),
+            **object_group("", ".user.users", "user").commands,
+            "sessions": Entry(".user.invitations:sessions", "List a user's sessions, invitations and tokens"),
+            "revoke": Entry(".user.invitations:revoke", "End a user's sessions, invitations and tokens"),
+        },
+    ),
+    "provider": object_group("Manage identity providers (OIDC)", ".user.providers", "provider"),
     "cert": Group(
         "Manage certificates for users and external servers",
         {

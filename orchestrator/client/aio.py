@@ -15,7 +15,7 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 from swarm.audit.accounts import Account, own_account
-from swarm.errors import SwarmError, Unavailable, from_rpc
+from swarm.errors import SwarmError, Unauthenticated, Unavailable, from_rpc
 from swarm.identity.peers import TlsFiles
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.cancellation import raise_if_cancelled
@@ -34,6 +34,7 @@ from orchestrator.client.failover import (
     classify,
     is_from_server,
 )
+from orchestrator.client.login import renewal
 from orchestrator.client.target import Endpoint
 
 Method = Callable[[grpc.aio.Channel], Any]  # returns a method of a stub on that channel
@@ -77,11 +78,11 @@ class AsyncCaller:
         is_write = isinstance(request, Message) and assign_request_id(request, self._effects.new_id)
         failover = Failover(self._policy, self.endpoints, self._effects, timeout=timeout, is_write=is_write)
         while True:
-            attempt = await _next_attempt(failover)
+            attempt = await self._next_attempt(failover)
             try:
                 response = await start_call(method(self.channel(attempt.endpoint)), request, timeout=attempt.timeout)
             except grpc.aio.AioRpcError as error:
-                self._failed(failover, attempt, error, can_repeat=isinstance(request, Message))
+                await self._failed(failover, attempt, error, can_repeat=isinstance(request, Message))
             else:
                 self._preferred = attempt.endpoint
                 return response
@@ -90,7 +91,7 @@ class AsyncCaller:
         """Yields the responses of a stream. After the first response, a lost connection is an error; see `resumed`."""
         failover = Failover(self._policy, self.endpoints, self._effects, timeout=timeout)
         while True:
-            attempt = await _next_attempt(failover)
+            attempt = await self._next_attempt(failover)
             call = start_call(method(self.channel(attempt.endpoint)), request, timeout=timeout)
             can_repeat = isinstance(request, Message)  # a stream of requests can be read only once
             try:
@@ -99,24 +100,36 @@ class AsyncCaller:
                     yield response
                 return
             except grpc.aio.AioRpcError as error:
-                self._failed(failover, attempt, error, can_repeat=can_repeat)
+                await self._failed(failover, attempt, error, can_repeat=can_repeat)
             finally:
                 call.cancel()
 
-    def _failed(self, failover: Failover, attempt: Attempt, error: grpc.aio.AioRpcError, *, can_repeat: bool) -> None:
+    async def _failed(
+        self, failover: Failover, attempt: Attempt, error: grpc.aio.AioRpcError, *, can_repeat: bool
+    ) -> None:
         raise_if_cancelled()
-        if not is_from_server(error):
+        failure = classify(error, attempt, self._policy)
+        is_outdated = isinstance(failure, Unauthenticated) or not is_from_server(error)
+        if failover.may_renew(failure):
+            failure = await asyncio.to_thread(renewal.renew_after, failure, attempt.endpoint)
+        if is_outdated:
             # The next call reconnects and reads the certificate again. The channel stays open for calls in progress.
             self._channels.pop((attempt.endpoint, served_account.get()), None)
         if not can_repeat:
             raise from_rpc(error, self._policy.describe(attempt.endpoint)) from error
-        failover.failed(classify(error, attempt, self._policy))
+        failover.failed(failure)
 
-
-async def _next_attempt(failover: Failover) -> Attempt:
-    while isinstance(step := failover.next(), Wait):  # noqa: ASYNC110 – backoff, not polling
-        await asyncio.sleep(step.seconds)
-    return step
+    async def _next_attempt(self, failover: Failover) -> Attempt:
+        while isinstance(step := failover.next(), Wait):  # noqa: ASYNC110 – backoff, not polling
+            await asyncio.sleep(step.seconds)
+        if renewal.is_due(step.endpoint):
+            try:
+                await asyncio.to_thread(renewal.renew_if_due, step.endpoint)
+            except SwarmError as error:
+                failover.failed(error)
+                return await self._next_attempt(failover)
+            self._channels.pop((step.endpoint, served_account.get()), None)
+        return step
 
 
 async def resumed(

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 import grpc
 from swarm.audit.accounts import own_account
 from swarm.errors import (
+    CertificateOutdated,
     FailedPrecondition,
     InvalidArgument,
     OutcomeUnknown,
@@ -160,7 +161,8 @@ class Caller(Generic[StubT]):
                 return
             except grpc.RpcError as error:
                 failure = from_rpc(error, self._endpoints[0].name)
-                if self._policy.at_most_once or self._closed or not isinstance(failure, Unavailable | OutcomeUnknown):
+                resumable = isinstance(failure, Unavailable | OutcomeUnknown | CertificateOutdated)
+                if self._policy.at_most_once or self._closed or not resumable:
                     raise failure from error
             finally:
                 call.cancel()
@@ -218,12 +220,21 @@ class Caller(Generic[StubT]):
             except grpc.RpcError as error:
                 if not is_from_server(error) and isinstance(from_rpc(error), Unavailable):
                     self._disconnect(step.endpoint)
-                failover.failed(classify(error, step, self._policy))
+                failure = classify(error, step, self._policy)
+                if failover.may_renew(failure) and step.endpoint.tls:
+                    failure = self._renewed(step.endpoint, failure)
+                failover.failed(failure)
             except SwarmError as error:
                 failover.failed(error)
             else:
                 self._endpoints = (step.endpoint, *(each for each in self._endpoints if each != step.endpoint))
                 return response
+
+    def _renewed(self, endpoint: Endpoint, refusal: SwarmError) -> SwarmError:
+        from orchestrator.client.login.renewal import renew_after
+
+        self._disconnect(endpoint)
+        return renew_after(refusal, endpoint)
 
     def _stub(self, endpoint: Endpoint) -> StubT:
         found = self._open.get(endpoint)
@@ -236,6 +247,9 @@ class Caller(Generic[StubT]):
             elif endpoint.tls is not None:
                 from swarm.identity.peers import TlsFiles  # most commands use the local socket
 
+                from orchestrator.client.login.renewal import renew_if_due
+
+                renew_if_due(endpoint)
                 channel = open_blocking_channel(endpoint.address, TlsFiles(endpoint.tls).read(), MANAGER_TLS_NAME)
             else:
                 raise FailedPrecondition(f"{endpoint.name} needs a certificate; give its directory with --tls")

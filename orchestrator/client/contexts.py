@@ -9,10 +9,11 @@ import json
 import os
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from swarm.errors import InvalidArgument, NotFound
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 
 DEFAULT = "default"  # this host, or a lab on it; it has no file
 VARIABLE = "SWARM_CONTEXT"
@@ -74,6 +75,8 @@ def use(name: str) -> None:
 
 def remove(name: str) -> None:
     """Raises NotFound, InvalidArgument."""
+    import shutil
+
     path = _file(name)
     if name == chosen():
         use(DEFAULT)
@@ -81,6 +84,20 @@ def remove(name: str) -> None:
         path.unlink()
     except FileNotFoundError:
         raise _missing(name) from None
+    shutil.rmtree(login_directory(name), ignore_errors=True)
+
+
+def login_directory(name: str) -> Path:
+    """Where `user login` keeps the certificate of a context."""
+    return _file(name).with_suffix(".login").absolute()
+
+
+def check_writable() -> None:
+    """Raises FailedPrecondition."""
+    with suppress(OSError):
+        _directory().mkdir(parents=True, exist_ok=True, mode=0o700)
+    if not os.access(_directory(), os.W_OK):
+        raise FailedPrecondition(f"{_directory()} cannot be written; set XDG_CONFIG_HOME to a directory of yours")
 
 
 def _directory() -> Path:

@@ -6,6 +6,7 @@ carry the same request id, so the managers apply it only once.
     failure                                          managers    with `at_most_once`
     the request was not sent                         retried     retried
     the manager is locked or was demoted             retried     retried
+    a user's certificate had to be renewed           retried     retried
     the connection broke, or the attempt timed out   retried     final
     the server reports Unavailable, OutcomeUnknown   retried     final
     any other error                                  final       final
@@ -25,6 +26,7 @@ from typing import Any, NamedTuple
 
 from swarm.errors import (
     KIND_METADATA_KEY,
+    CertificateOutdated,
     DeadlineExceeded,
     ManagerLocked,
     NotManager,
@@ -43,6 +45,7 @@ from orchestrator.client.target import THIS_HOST, Endpoint
 FAILOVER_TIMEOUT = 12.0  # seconds to find a working server
 NO_LEADER_DELAY = 3.5  # seconds until a manager reports that there is no leader
 RECONNECT_DELAY = 0.2  # seconds before a broken stream is resumed
+MAX_RENEWALS = 3  # of a user's certificate, in one call
 BACKOFF = Backoff(first=0.05, maximum=1.0)
 FIREWALL_HINT = (
     "the host is down, or a firewall blocks this machine: run `swarmctl swarm update --allow-from ADDRESS` on a manager, "
@@ -91,6 +94,10 @@ class ConnectionLost(OutcomeUnknown):
     """The connection broke or the attempt timed out. The server may have executed the request."""
 
 
+class Untrusted(PermissionDenied):
+    """The client and the server do not trust each other's certificates."""
+
+
 _NOT_EXECUTED = (NotSent, ManagerLocked, NotManager)
 _TLS_WORDS = ("ssl", "handshake", "certificate", "tls")
 _NO_SERVER = (NoListener, ManagerLocked, NotManager)
@@ -128,6 +135,7 @@ class Failover:
         self._round: list[SwarmError] = []  # the failures of the current round
         self._reported: SwarmError | None = None  # by a server, which explains more than a connection error
         self._unknown: SwarmError | None = None  # after this failure, the write may have been applied
+        self._renewals = 0
         self._steps = self._plan()
 
     def next(self) -> Attempt | Wait:
@@ -176,6 +184,13 @@ class Failover:
         if self._policy.at_most_once and not isinstance(error, _NOT_EXECUTED):
             raise self._error() if isinstance(error, ConnectionLost) else error
 
+    def may_renew(self, error: SwarmError) -> bool:
+        """Whether a new certificate may cure this failure. A call tries that only a few times."""
+        if not isinstance(error, Untrusted | CertificateOutdated):
+            return False
+        self._renewals += 1
+        return self._renewals <= MAX_RENEWALS
+
     def _error(self) -> SwarmError:
         if self._unknown:
             cause = self._reported or self._unknown
@@ -204,7 +219,10 @@ class Outage:
         """The seconds to wait before reconnecting. Raises `error` if it is final."""
         if self._since is None:
             self._since = self._now()
-        if not isinstance(error, Unavailable | OutcomeUnknown) or self._now() - self._since > self._timeout:
+        if (
+            not isinstance(error, Unavailable | OutcomeUnknown | CertificateOutdated)
+            or self._now() - self._since > self._timeout
+        ):
             raise error
         return RECONNECT_DELAY
 
@@ -239,7 +257,7 @@ def classify(error: Any, attempt: Attempt, policy: Policy) -> SwarmError:
     reason = connection_reason(details)
     timed_out = "Endpoint closing" in reason  # our side closed the connection, because the server hangs
     if endpoint.tls and not timed_out and any(word in reason.lower() for word in _TLS_WORDS):
-        return PermissionDenied(
+        return Untrusted(
             f"{peer} and the certificate in {endpoint.tls} do not trust each other ({reason}); "
             "check that it belongs to this swarm and has not expired"
         )

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
+from swarm.addresses import split_address
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable
 
 from orchestrator.client import labs
@@ -15,6 +16,7 @@ from orchestrator.client.failover import FAILOVER_TIMEOUT, Effects, Policy
 from orchestrator.client.target import THIS_HOST, Endpoint, Endpoints
 
 if TYPE_CHECKING:
+    from swarm.identity.peers import Peer
     from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub
     from swarm.v1.inside_pb2_grpc import InsideStub
     from swarm.v1.node_pb2 import LocalState
@@ -83,16 +85,35 @@ class Session:
 
         return self.managers(SystemStub)
 
+    def peer(self) -> Peer:
+        """This client as the managers see it. Asks them for the rights of a user who logged in."""
+        from swarm.identity.peers import LOCAL_PEER, TlsFiles, peer_from_certificate
+        from swarm.identity.users import holding
+        from swarm.v1.users_pb2 import WhoAmIRequest
+        from swarm.v1.users_pb2_grpc import UsersStub
+
+        directory = next((manager.tls for manager in self._endpoints.control), None)
+        peer = peer_from_certificate(TlsFiles(directory).certificate.read_bytes()) if directory else LOCAL_PEER
+        if not peer.session:
+            return peer
+        return holding(peer, [self.managers(UsersStub).call(lambda stub: stub.WhoAmI, WhoAmIRequest()).rights])
+
     def may_change(self) -> bool:
         """Whether the managers accept changes from this user. They refuse them from viewers."""
         from swarm.identity.authorization import Action, allowed
-        from swarm.identity.peers import TlsFiles, peer_from_certificate
 
-        directories = {manager.tls for manager in self._endpoints.control if manager.tls is not None}
-        return all(
-            allowed(peer_from_certificate(TlsFiles(directory).certificate.read_bytes()), Action.CHANGE)
-            for directory in directories
-        )
+        return allowed(self.peer(), Action.CHANGE)
+
+    def manager_hosts(self) -> list[str]:
+        """The names or addresses by which this client reaches managers over the network."""
+        from orchestrator.client import ssh
+
+        hosts = [
+            split_address(each.address)[0] if each.tls else ssh.parse(each.name).hostname()
+            for each in self._endpoints.control
+            if each.tls or each.name.startswith("ssh://")
+        ]
+        return [host for host in hosts if host]
 
     def manager_lock(self) -> Caller[ManagerLockStub]:
         """For the manager of one host, which may be locked. Raises FailedPrecondition if there are several."""

@@ -39,6 +39,11 @@ class Destination:
         """What the user types to log in."""
         return " ".join(("ssh", *self.options, self.host))
 
+    def hostname(self) -> str:
+        """The host's real name or address; `host` may be an alias. Empty if ssh does not say."""
+        found = re.search(rb"^hostname (\S+)", self.settings(), re.MULTILINE)
+        return found[1].decode(errors="replace") if found else ""
+
     def settings(self) -> bytes:
         """What the user's configuration says about the host, as `ssh -G` prints it. Empty if that fails."""
         words = ["ssh", "-G", *self.options, "--", self.host]

@@ -35,7 +35,7 @@ from orchestrator.dispatcher.liveness import LEADERLESS_CHECKS, LeaderContact
 from orchestrator.dispatcher.sessions.outbox import Outbox
 from orchestrator.dispatcher.sessions.send_queue import BATCH, SendQueue
 from orchestrator.dispatcher.sessions.session import NO_MANAGER, Session, wanted_of
-from orchestrator.dispatcher.sessions.settings import SettingsSource, period_of
+from orchestrator.dispatcher.sessions.settings import SETTINGS_KINDS, SettingsSource, period_of
 from orchestrator.dispatcher.sessions.statuses import StatusQueue
 from orchestrator.dispatcher.sessions.uplink import Uplink, for_leadership
 from orchestrator.store import Events, Snapshot, Store, Watch, kinds
@@ -333,7 +333,7 @@ class Dispatcher:
             self._samples_changed |= diff.sampled
         if self._samples_changed and self.mirrors.stopping_nodes:
             self._implicit_acks_due.set()
-        if keys is None or any(kind in (kinds.CLUSTER, kinds.NODE, kinds.LOGIN, kinds.TRUST_RULE) for kind, _ in keys):
+        if keys is None or any(kind in SETTINGS_KINDS for kind, _ in keys):
             node_ids = None if keys is None else [id_ for kind, id_ in keys if kind is kinds.NODE]
             self._update_settings(node_ids)
             self._end_removed(node_ids)

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from swarm.v1.node_pb2 import LocalState
     from swarm.v1.node_pb2_grpc import ImagesAsyncStub, LocalNodeAsyncStub, NodeAgentAsyncStub, NodeVolumesAsyncStub
     from swarm.v1.overview_pb2_grpc import OverviewAsyncStub
+    from swarm.v1.users_pb2_grpc import UsersAsyncStub
 
 
 class Service:
@@ -128,6 +129,7 @@ class Managers:
 
     control: ControlAsyncStub = _lazy("control_pb2_grpc", "ControlStub")
     overview: OverviewAsyncStub = _lazy("overview_pb2_grpc", "OverviewStub")  # events
+    users: UsersAsyncStub = _lazy("users_pb2_grpc", "UsersStub")
     # Commands in tasks on any node, and what tasks use.
     inside: InsideAsyncStub = _lazy("inside_pb2_grpc", "InsideStub")
     # Of a manager on this host that waits for the unlock key.

@@ -20,11 +20,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from swarm.errors import SwarmError, Unauthenticated, Unavailable
+from swarm.errors import PermissionDenied, SwarmError, Unauthenticated, Unavailable
 from swarm.http.messages import PIECE, Document, Request
 from swarm.http.server import HttpServer
 from swarm.identity.authorization import Action, authorize
 from swarm.identity.peers import (
+    LOCAL_PEER,
     Peer,
     TlsFiles,
     check_authority,
@@ -32,9 +33,11 @@ from swarm.identity.peers import (
     check_not_revoked,
     peer_from_certificate,
 )
+from swarm.identity.users import holding
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.v1.control_pb2 import GetClusterRequest
 from swarm.v1.types_pb2 import Cluster
+from swarm.v1.users_pb2 import RightsRequest
 
 from orchestrator.docker_api.audit import report_refusal
 from orchestrator.docker_api.remote import Managers, acting
@@ -117,14 +120,14 @@ class TlsListener:
 
         async def answer(request: Request) -> Document:
             try:
-                authorize(peer, Action.USE_DOCKER_PORT)
-                await self._certificates.check(peer)
+                acting.set(LOCAL_PEER)  # not the client of the previous request
+                current = await self._certificates.check(peer)
             except SwarmError as error:
                 log.warning("a client of Docker's API is refused: %s", error)
                 await report_refusal(self._managers, peer, request, error)
                 return replace(error_response_for(error), headers={"Connection": "close"})
             admitted.set()
-            acting.set(peer)
+            acting.set(current)
             return await self._server.handler(request)
 
         async def watch() -> None:
@@ -156,9 +159,9 @@ class _Certificates:
         self._asking = asyncio.Lock()
         self._cluster, self._asked_at = Cluster(), float("-inf")
 
-    async def check(self, peer: Peer, max_age: float = 0.0) -> None:
-        """Raises Unauthenticated, or another SwarmError if no manager responds. The list of revoked certificates may be
-        `max_age` seconds old."""
+    async def check(self, peer: Peer, max_age: float = 0.0) -> Peer:
+        """Returns the client with its current rights. Raises Unauthenticated or PermissionDenied, or another SwarmError if no
+        manager responds. The list of revoked certificates may be `max_age` seconds old."""
         check_not_expired(peer, time.time())
         oldest = time.monotonic() - max_age
         try:
@@ -167,20 +170,29 @@ class _Certificates:
                     asked_at = time.monotonic()
                     self._cluster = (await self._managers.control.GetCluster(GetClusterRequest())).cluster
                     self._asked_at = asked_at
+                if peer.session:
+                    request = RightsRequest(name=peer.name, session_id=peer.session)
+                    peer = holding(peer, [await self._managers.users.GetRights(request)])
         except TimeoutError as error:
             raise Unavailable("no manager can confirm whether the certificate was revoked; try again later") from error
         check_not_revoked(self._cluster, peer)
         check_authority(self._cluster, peer, time.time())
+        authorize(peer, Action.USE_DOCKER_PORT)
+        return peer
 
     async def watch(self, peer: Peer) -> None:
         """Checks periodically. Never returns; raises the error of `check`."""
+        grace_period = self._times.timeout if peer.session else self._times.grace_period
         while True:
             await asyncio.sleep(self._times.period)
             try:
                 await self.check(peer, self._times.period)
             except SwarmError as error:
                 raise_if_cancelled()
-                if isinstance(error, Unauthenticated) or time.monotonic() - self._asked_at > self._times.grace_period:
+                if (
+                    isinstance(error, Unauthenticated | PermissionDenied)
+                    or time.monotonic() - self._asked_at > grace_period
+                ):
                     raise
 
 

@@ -33,11 +33,13 @@ from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.identity.revocation import longest_validity
+from orchestrator.identity.users.rights import has_users
 from orchestrator.store import Decision, Snapshot, Store, Transactions, Update, copy_of, features, kinds
 
 log = logging.getLogger(__name__)
 
 MAX_NAMED = 10  # nodes that are named as waiting
+MAX_SUCCESSIONS = 5
 RETRY = 1.0  # seconds to wait after a failed write
 
 
@@ -77,6 +79,20 @@ def check_may_rotate(snapshot: Snapshot) -> None:
             f"the CA is being rotated: {in_progress.renewed} of {in_progress.nodes} nodes have renewed their certificates; "
             f"wait for {some_of(in_progress.waiting_for) or 'the rest'}, or remove nodes that will not come back"
         )
+
+
+def install(snapshot: Snapshot, cluster: types_pb2.Cluster, ca: types_pb2.CertificateAuthorityState) -> None:
+    """Begins a rotation. `cluster` must be a copy, because it is modified. Users do not delay a rotation: they verify the
+    new CA later, by its succession."""
+    latest = types_pb2.Succession(
+        former_pem=cluster.ca.certificate_pem,
+        cross_signed_pem=ca.cross_signed_pem,
+        successor_pem=pem_of(ders_of(ca.certificate_pem)[0]),
+    )
+    successions = [*cluster.ca.successions, latest][-MAX_SUCCESSIONS:] if has_users(snapshot) else []
+    state = types_pb2.CertificateAuthorityState(successions=successions)
+    state.MergeFrom(ca)
+    cluster.ca.CopyFrom(state)
 
 
 def step(snapshot: Snapshot, now: float, new_secret: Callable[[], str]) -> Decision:

@@ -52,6 +52,8 @@ from orchestrator.api.nodes.proxy import NodeCalls
 from orchestrator.api.nodes.system import SystemService
 from orchestrator.api.overview import EventRecorder, OverviewService
 from orchestrator.api.traffic import read_traffic
+from orchestrator.api.users.login import LoginService
+from orchestrator.api.users.sessions import UsersService
 from orchestrator.consensus import Leadership, Member
 from orchestrator.controllers.loop import ControlLoop
 from orchestrator.dispatcher.service import DispatcherService
@@ -61,7 +63,7 @@ from orchestrator.identity.certificates import UnlistedCertificates
 from orchestrator.identity.enrolment import CertificatesService, EnrolmentService
 from orchestrator.identity.revocation import check_history, is_demoted, is_revoked
 from orchestrator.identity.rotation import RotationKeeper
-from orchestrator.identity.users.rights import with_rights
+from orchestrator.identity.users.rights import check_informed, with_rights
 from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, is_bootstrapping
@@ -282,13 +284,19 @@ class Manager:
             is_current=self.consensus.is_current,
         )
         renewing = CertificatesService(self.store, self._transactions, clock=self._clock)
+        users = UsersService(self.store, self._transactions, clock=self._clock, ids=id_source())
+        logins = LoginService(
+            self.store, self._transactions, clock=self._clock, ids=id_source(), cluster_port=self._options.cluster_port
+        )
         for server in (cluster, local):
+            users.register(server, forwarder)
             self._control.register(server)
             overview.register(server, forwarder)
             add_InsideServicer_to_server(inside, server.server)
             add_SystemServicer_to_server(system, server.server)
             server.server.add_generic_rpc_handlers((node_calls,))
         for server in (cluster, enrolment):
+            logins.register(server, forwarder)
             forwarder.register(
                 server, add_EnrolmentServicer_to_server, joining, {"GetSource": Route.ANYWHERE}, admit=joining.admit
             )
@@ -303,6 +311,7 @@ class Manager:
     def _is_revoked(self, peer: Peer) -> bool:
         """Whether the peer is refused. Raises HistoryCut or Unauthenticated if there is a more specific reason."""
         snapshot, now = self.store.snapshot(), self._informed_until()
+        check_informed(peer, 0.0 if self.consensus.is_current() else self._clock.wall() - now)
         check_not_revoked(snapshot.cluster, peer)
         self._unlisted.notice(peer)
         check_authority(snapshot.cluster, peer, now)

@@ -95,9 +95,9 @@ class Server:
 
     def login_address(self) -> str:
         """The IPv4 address of the name that ssh connects to, after the user's configuration. Empty if it has none here."""
-        found = re.search(rb"^hostname (\S+)", self._destination.settings(), re.MULTILINE)
+        name = self._destination.hostname()
         try:
-            return socket.gethostbyname(found[1].decode()) if found else ""
+            return socket.gethostbyname(name) if name else ""
         except (OSError, UnicodeError):
             return ""
 

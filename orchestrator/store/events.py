@@ -197,6 +197,7 @@ _DESCRIBED: Mapping[Kind[Any], Callable[[Any, Any, Snapshot], Described]] = {
     kinds.RELEASE: _of_release,
     kinds.RELEASE_FILE: _nothing,
     kinds.VERIFIED_IMAGE: _nothing,
+    kinds.CREDENTIAL: _nothing,
     kinds.IMAGE: _of_image,
     kinds.NODE: _of_node,
     kinds.SERVICE: _of_service,

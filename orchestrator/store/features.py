@@ -12,7 +12,7 @@ the option `known_since` of their field holds them back (`swarm.feature_levels`)
 from __future__ import annotations
 
 from swarm.errors import FailedPrecondition, InternalError
-from swarm.feature_levels import FINISH_UPGRADE, OWN_IMAGES, STACK_RELEASES
+from swarm.feature_levels import FINISH_UPGRADE, OWN_IMAGES, STACK_RELEASES, USER_LOGINS
 from swarm.v1.types_pb2 import Cluster
 
 FIRST = 1
@@ -29,7 +29,7 @@ RESTORE_STOPS = 6  # `Service.restore_stop`: an older manager would keep it when
 TEAMS = 6  # objects of the kind `team`
 BUILD_INPUTS = 6  # `ImageName.last_build` and `Image.bases`
 RELEASES = STACK_RELEASES  # objects of the kinds `stack`, `release` and `release_file`, and `JobRun.skipped`
-USERS = 6  # objects of the kinds `user`, `credential` and `provider`
+USERS = USER_LOGINS  # objects of the kinds `user`, `credential` and `provider`
 TRUST = 6  # objects of the kinds `trust-rule` and `verified_image`
 AUDIT = 6  # `Command.actor` and `Command.audit`
 MONITORING = 6  # `Cluster.monitoring`: an older manager would show the token to viewers

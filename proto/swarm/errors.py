@@ -132,6 +132,10 @@ class Unauthenticated(SwarmError):
     exit_code = 6
 
 
+class CertificateOutdated(Unauthenticated):
+    """The certificate of a user who logged in has expired, or its CA was replaced. The client can renew it."""
+
+
 class NodeRemoved(Unauthenticated):
     """This manager does not know the caller as a member. Only a majority of managers can confirm that it was
     removed."""

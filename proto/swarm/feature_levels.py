@@ -23,6 +23,7 @@ FIREWALL = 5  # agents apply `ClusterSpec.firewall`
 ENCRYPTED_NETWORKS = 5  # older managers store the option `encrypted`, and ignore it
 CREATES_BIND_SOURCES = 4  # `Mount.create_source`
 STACK_RELEASES = 6  # managers store the releases of stacks, and carry them out
+USER_LOGINS = 6  # managers store users, and let them log in
 VOLUME_OWNERS = 6  # older agents store the label `swarm.owner`, and ignore it
 SAFE_UPDATES = 6  # `ClusterSpec.safe_updates`
 TAKES_ROUTES = 6  # managers move a route to another service in one transaction

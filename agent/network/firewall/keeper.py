@@ -158,6 +158,7 @@ class Firewall:
             known.address,
             known.others,
             allowed=tuple(settings.allow_from),
+            has_users=settings.has_users,
             tunnel_port=settings.data_path_port or VXLAN_PORT,
             is_manager=known.is_manager,
             former=former,

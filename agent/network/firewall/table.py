@@ -48,6 +48,7 @@ class Access:
     tunnel_link: str = ""  # the interface with its own data path address, if it has one
     mesh: bool = False
     plain: bool = True  # some network is not encrypted
+    has_users: bool = False  # they log in from any address
     behind_nat: bool = False
     local_address: str = ""  # of its interface, if 1:1 NAT translates that to `address`
     relayed: tuple[Listener, ...] = ()  # published ports on IPv6; they end at a process, unlike those on IPv4
@@ -57,7 +58,7 @@ class Access:
     def has_ipv6(self) -> bool:
         """Whether other nodes or machines call this one over IPv6."""
         others = self.members.ip6 or self.data_paths.ip6
-        return bool(others) or any(":" in each for each in (self.address, *self.allowed))
+        return bool(others) or self.has_users or any(":" in each for each in (self.address, *self.allowed))
 
     @property
     def has_peers_behind_nat(self) -> bool:
@@ -131,6 +132,8 @@ def _callers(access: Access) -> Iterator[str]:
     ):
         yield f"{caller} {_PASS}"
     yield f"{_bridge('iif')} meta l4proto tcp {_PASS}"  # on other nodes, our containers have this host's address
+    if access.is_manager and access.has_users:
+        yield f"tcp dport {_listed(MANAGER_PORTS)} {_PASS}"
     if access.is_manager and access.has_peers_behind_nat:
         yield f"tcp dport {names.CLUSTER_PORT} {_PASS}"
     allowed: dict[str, list[Any]] = {"ip": [], "ip6": []}

@@ -12,7 +12,11 @@ from swarm.specs.sources import firewall_settings
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.liveness import MINIMUM_PERIOD, heartbeat_period
+from orchestrator.identity.users.rights import has_users
 from orchestrator.store import Snapshot, kinds
+
+# The settings depend on these.
+SETTINGS_KINDS = (kinds.CLUSTER, kinds.NODE, kinds.LOGIN, kinds.TRUST_RULE, kinds.USER, kinds.PROVIDER)
 
 
 class SettingsSource:
@@ -42,6 +46,7 @@ class SettingsSource:
             common.ca_pem = cluster.ca.certificate_pem
             common.default_registry = cluster.spec.default_registry
             common.firewall.CopyFrom(firewall_settings(cluster))
+            common.firewall.has_users = has_users(snapshot)
         for rule in sorted(snapshot.table(kinds.TRUST_RULE), key=lambda rule: rule.id):
             common.trust.rules.append(rule.spec)
         logins = sorted((login.spec for login in snapshot.table(kinds.LOGIN)), key=lambda spec: spec.name)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
-from swarm.clock import seconds_of
 from swarm.errors import Unauthenticated, Unavailable
 from swarm.identity.peers import JOINING_GRACE, Peer, Role
-from swarm.v1.users_pb2 import Rights, User
+from swarm.identity.users import holding, rights_of
+from swarm.v1.users_pb2 import Identity, IdentityProvider, Rights, User
 
+from orchestrator.identity.users.credentials import owner
 from orchestrator.store import Snapshot, kinds
+
+MAX_BEHIND = 10.0  # seconds; enough for an election
 
 
 def granted(snapshot: Snapshot, user: User) -> list[Rights]:
@@ -30,16 +31,35 @@ def with_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
     credential = snapshot.table(kinds.CREDENTIAL).get(peer.session)
     if credential is None and snapshot.index < peer.session_index and now < peer.issued_at + JOINING_GRACE:
         raise Unavailable("this manager has not received your login yet; try again")
-    user = None
-    if credential is not None and now < seconds_of(credential.expires_at):
-        user = snapshot.table(kinds.USER).get(credential.user_id)
+    user = owner(snapshot, credential, now)
     if user is None or user.spec.disabled:
         raise Unauthenticated(f"the session of {peer.name!r} has ended; log in again with `swarmctl user login`")
-    rights = granted(snapshot, user)
-    memberships = [membership for each in rights for membership in each.teams]
-    return replace(
-        peer,
-        role=Role.ADMIN if any(each.admin for each in rights) else Role.USER,
-        teams=frozenset(each.team for each in memberships),
-        deploys=frozenset(each.team for each in memberships if each.deploy),
+    return holding(peer, granted(snapshot, user))
+
+
+def check_informed(peer: Peer, seconds_behind: float) -> None:
+    """Raises Unavailable for a user if this manager has been without a leader for too long to know of removals."""
+    if peer.session and seconds_behind > MAX_BEHIND:
+        raise Unavailable(
+            "this manager has no leader, so it cannot confirm your rights; try again, or run `swarmctl status` on its host"
+        )
+
+
+def identity_of(snapshot: Snapshot, peer: Peer) -> Identity:
+    session = snapshot.table(kinds.CREDENTIAL).get(peer.session)
+    return Identity(
+        name=peer.name,
+        rights=rights_of(peer),
+        role=peer.role.name.lower(),
+        session_id=peer.session,
+        session_expires_at=session.expires_at if session else None,
     )
+
+
+def users_of(snapshot: Snapshot, provider: IdentityProvider) -> list[User]:
+    return [user for user in snapshot.table(kinds.USER) if user.account.provider_id == provider.id]
+
+
+def has_users(snapshot: Snapshot) -> bool:
+    """Whether anybody can log in."""
+    return len(snapshot.table(kinds.USER)) + len(snapshot.table(kinds.PROVIDER)) > 0

@@ -143,7 +143,9 @@ ALLOWED: dict[str, frozenset[Role]] = {
     **{"/swarm.v1.RaftMembership/" + method: _MANAGER for method in ("Join", "Leave", "List")},
     "/swarm.v1.Enrolment/Join": _ANONYMOUS,
     **{"/swarm.v1.UserLogin/" + method: _ANONYMOUS for method in ("GetLoginOptions", "StartLogin", "LogIn")},
-    **{"/swarm.v1.Users/" + method: _READ | {Role.USER} for method in ("WhoAmI", "CreateLink", "LogOut")},
+    "/swarm.v1.Users/WhoAmI": _READ | {Role.USER},
+    "/swarm.v1.Users/GetRights": _LOCAL,
+    **{"/swarm.v1.Users/" + method: _WRITE | {Role.USER} for method in ("CreateLink", "LogOut")},
     **{"/swarm.v1.Users/" + method: _WRITE for method in ("Invite", "ListCredentials", "RevokeCredentials")},
     "/swarm.v1.Enrolment/GetSource": _NODE,
     "/swarm.v1.NodeAgent/TaskLogs": _MANAGER_OR_LOCAL,
@@ -192,6 +194,7 @@ ALLOWED_KINDS: dict[tuple[str, str], frozenset[Role]] = {
     for kind in ("secret", "config", "volume", "login", "team", "trust-rule")
     for row, roles in plain_calls(kind).items()
 }
+ALLOWED_KINDS |= dict.fromkeys((*plain_calls("user"), *plain_calls("provider")), _WRITE)
 
 
 # Their handlers show only the objects of the caller's teams.

@@ -16,7 +16,14 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, PermissionDenied, ResourceExhausted, Unauthenticated, is_disk_full
+from swarm.errors import (
+    CertificateOutdated,
+    FailedPrecondition,
+    PermissionDenied,
+    ResourceExhausted,
+    Unauthenticated,
+    is_disk_full,
+)
 from swarm.host import durable
 
 if TYPE_CHECKING:
@@ -154,7 +161,9 @@ def check_rights_kept(admitted: Peer, current: Peer) -> None:
 def check_not_expired(peer: Peer, now: float) -> None:
     """Raises Unauthenticated. TLS checks this only when a connection opens."""
     if peer.expires_at <= now:
-        raise Unauthenticated(f"the certificate of {peer.name!r} has expired")
+        raise (CertificateOutdated if peer.session else Unauthenticated)(
+            f"the certificate of {peer.name!r} has expired"
+        )
 
 
 def check_authority(cluster: Cluster | None, peer: Peer, now: float) -> None:
@@ -166,6 +175,8 @@ def check_authority(cluster: Cluster | None, peer: Peer, now: float) -> None:
     if cluster is None or not peer.authority or peer.issued_at + JOINING_GRACE >= now:
         return
     if peer.authority not in authorities(cluster.ca.certificate_pem):
+        if peer.session:
+            raise CertificateOutdated("the swarm has replaced its CA; `swarmctl user whoami` renews your certificate")
         remedy = (
             "it connects again with its new one"
             if peer.is_node

@@ -95,6 +95,12 @@ def open_blocking_channel(address: str, tls: TlsMaterial, expected_name: str) ->
     )
 
 
+def open_blocking_enrolment(address: str, ca_pem: bytes, expected_name: str) -> grpc.Channel:
+    """Like `open_enrolment_channel`, for programs without an event loop."""
+    options = [*_OPTIONS, ("grpc.ssl_target_name_override", expected_name)]
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(ca_pem), options=options)
+
+
 def open_blocking_local(socket: Path, account: Account | None = None) -> grpc.Channel:
     """Like `open_local`, for programs without an event loop."""
     return grpc.insecure_channel(f"unix:{socket}", options=_local_options(account))

@@ -358,12 +358,19 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         request = current_call().request = await first_request(requests, self.request_timeout)
         return request
 
+    async def _requests(self, method: str, peers: tuple[Peer, ...], requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        """Checks a user at each request too, because the checks between responses stop if the client reads none."""
+        async for request in current_call().noting_first(requests):
+            if peers[-1].is_user:
+                self._check_allowed(method, peers)
+            yield request
+
     def _unary(self, method: str, handler: Any) -> Any:
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
             async with _ErrorHandler(method, context):
                 with self._admitted(method, context) as peers, self.call_priority.serving():
                     if handler.request_streaming:
-                        response = await handler.stream_unary(current_call().noting_first(requests), context)
+                        response = await handler.stream_unary(self._requests(method, peers, requests), context)
                     else:
                         response = await handler.unary_unary(await self._request(requests), context)
                     return redacted(peers[-1], method, response)
@@ -377,7 +384,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
             async with _ErrorHandler(method, context):
                 with self._admitted(method, context) as peers:
                     if handler.request_streaming:
-                        responses = handler.stream_stream(current_call().noting_first(requests), context)
+                        responses = handler.stream_stream(self._requests(method, peers, requests), context)
                     else:
                         responses = handler.unary_stream(await self._request(requests), context)
                     async with contextlib.aclosing(self._while_allowed(method, peers, responses)) as checked:

@@ -48,6 +48,7 @@ def test_only_one_module_decides_by_the_roles_of_users() -> None:
     assert found == {
         "proto/swarm/identity/authorization.py",
         "proto/swarm/identity/peers.py",
+        "proto/swarm/identity/users.py",
         # These issue and list certificates.
         "orchestrator/api/cluster_calls.py",
         "orchestrator/identity/authority.py",

@@ -33,6 +33,7 @@ from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.trust_pb2 import TrustRule
+from swarm.v1.users_pb2 import IdentityProvider, User
 
 from orchestrator.api.nodes.inside import InsideService
 from orchestrator.api.nodes.proxy import NodeCalls
@@ -167,6 +168,8 @@ async def _plant(api: Api) -> None:
     hidden = types.FileSpec(name=NAME, data=FOR_NO_ROLE.encode())
     objects = (
         types.Secret(id="s1", number=1, spec=hidden),
+        User(id="u1", spec={"name": NAME}),
+        IdentityProvider(id="p1", spec={"name": NAME, "client_secret": FOR_NO_ROLE}),
         types.Config(id="c1", number=1, spec=types.FileSpec(name=NAME)),
         types.Login(id="l1", spec=types.LoginSpec(name=NAME, username="ann", password=FOR_NO_ROLE)),
         types.Volume(id="v1", spec=types.VolumeSpec(name=NAME, options=OPTIONS)),
@@ -208,6 +211,7 @@ async def running_world(directory: Path) -> AsyncIterator[World]:
         world, manager, agent = World(api, directory), RpcServer(with_rights=with_rights), RpcServer()
         own = world.certificate(Role.MANAGER, "own")
         api.service.register(manager)
+        api.users.register(manager, api.forwarder)
         api.overview.register(manager, api.forwarder)
         system = SystemService(api.store, lambda _: to_agent, clock=api.clock, ids=api.ids)
         add_SystemServicer_to_server(system, manager.server)

@@ -26,6 +26,7 @@ from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.nodes.inside import InsideService
 from orchestrator.api.nodes.system import SystemService
 from orchestrator.api.overview import EventRecorder, OverviewService
+from orchestrator.api.users.sessions import UsersService
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.findings.observer import Observer
@@ -110,6 +111,7 @@ class Api:
             audit=self.audit,
             agent_channel=agent_channel,
         )
+        self.users = UsersService(self.store, self.transactions, clock=self.clock, ids=self.ids)
         self.health = HealthHistory()
         self.service = ControlService(
             self.store,
@@ -191,6 +193,7 @@ class ServedApi:
         self.api = await Api(self._agent_channel).start()
         self._server = RpcServer(audit=self.api.audit.add)
         self.api.service.register(self._server)
+        self.api.users.register(self._server, self.api.forwarder)
         self.api.overview.register(self._server, self.api.forwarder)
         system = SystemService(self.api.store, self._agent_channel, clock=self.api.clock, ids=self.api.ids)
         add_SystemServicer_to_server(system, self._server.server)

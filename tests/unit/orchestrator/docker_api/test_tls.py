@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
@@ -14,17 +15,21 @@ import pytest
 from swarm.errors import Unavailable
 from swarm.http.messages import Document, RawStream
 from swarm.http.server import HttpServer
+from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role, TlsFiles
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import GetClusterResponse
+from swarm.v1.users_pb2 import Credential, User
 
 from orchestrator.client.target import Endpoint
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import Managers, Node
 from orchestrator.docker_api.router import DockerApi, Routes, raw_stream
 from orchestrator.docker_api.tls import DEFAULT_TIMES, CheckTimes, TlsListener
+from orchestrator.identity.authority import Subject
 from orchestrator.identity.certificates import revoke_certificates
-from orchestrator.store import Update, copy_of
+from orchestrator.identity.users.credentials import DAY, new_credential
+from orchestrator.store import Create, Update, copy_of, kinds
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.identity.certificates import TestAuthority
 
@@ -237,3 +242,24 @@ async def test_a_client_may_half_close_its_connection(served: ServedApi, tmp_pat
                 return answer
 
         assert (await asyncio.to_thread(typed)).endswith(b"\r\n\r\n60000 bytes")
+
+
+@pytest.mark.parametrize(("later", "status"), [({}, b" 403 "), ({"disabled": True}, b" 401 ")])
+async def test_a_user_who_logged_in_loses_connections_with_the_rights(
+    served: ServedApi, tmp_path: Path, later: dict[str, Any], status: bytes
+) -> None:
+    user, now = User(id="u1", spec={"name": "ann", "rights": {"admin": True}}), time.time()
+    served.commit([Create(user), Create(new_credential("s1", user, Credential.SESSION, now + DAY))])
+    files, keys, authority = TlsFiles(tmp_path / "ann"), new_key_and_request(""), served.api.authority
+    chain = authority.issue(keys.csr_pem, Subject("ann", Role.USER, session="s1.0"), now=now)
+    files.write(keys.key_pem, chain, authority.certificate_pem)
+    async with serving(served, tmp_path, CheckTimes(period=0.01)) as api:
+        reader, writer = await api.send(files, "POST /attach")
+        with closing(writer):
+            assert b" 200 " in await reader.readuntil(b"\r\n\r\n")
+            assert b"SWMTKN" in await api.ask(files, "GET /swarm")
+            meta = served.api.snapshot.table(kinds.USER)["u1"].meta
+            served.commit([Update(User(id="u1", meta=meta, spec={"name": "ann", **later}))])
+            with suppress(ConnectionError):
+                await reader.read()
+        assert status in await api.ask(files, "GET /_ping")

@@ -1,0 +1,1 @@
+"""The gRPC services for users. `orchestrator.identity.users` makes their decisions."""

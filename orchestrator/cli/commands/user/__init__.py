@@ -1,0 +1,1 @@
+"""`swarmctl user` and `swarmctl provider`."""

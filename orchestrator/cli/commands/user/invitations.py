@@ -1,0 +1,159 @@
+"""`swarmctl user invite | token | address | sessions | revoke`: administrators let users in, and end their sessions."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import dataclass, replace
+from typing import Annotated
+
+import typer
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.addresses import join_address, split_address
+from swarm.errors import AlreadyExists, FailedPrecondition
+from swarm.feature_levels import FINISH_UPGRADE, USER_LOGINS
+from swarm.specs.checks import check_duration
+from swarm.specs.quantities import duration
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import users_pb2 as users
+from swarm.v1.types_pb2 import Cluster
+from swarm.v1.users_pb2_grpc import UsersStub
+
+from orchestrator.cli import completion
+from orchestrator.cli.commands.user.users import USERS, RightsFlags
+from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.invocation import session
+from orchestrator.cli.lazy import takes
+from orchestrator.client.calls import listed
+from orchestrator.client.login.addresses import LoginAddress, digest_of, parse_manager
+from orchestrator.client.session import Session
+from orchestrator.wording import words
+
+UserName = Annotated[str, typer.Argument(metavar="USER", help="Name", autocompletion=completion.names_of("user"))]
+Addresses = Annotated[
+    list[str] | None,
+    typer.Option("--address", metavar="HOST", help="Where users reach a manager (default: all known addresses)"),
+]
+
+
+@dataclass
+class InviteFlags(RightsFlags):
+    expires: Annotated[
+        str, typer.Option("--expires", metavar="DURATION", help="How long it is valid, as in 12h or 30d")
+    ] = ""
+    address: Addresses = None
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print only the word for `user login`")] = False
+
+
+@takes(InviteFlags)
+def invite(context: typer.Context, name: UserName, *, options: InviteFlags) -> None:
+    """Create a user, and print an invitation. It works once, within 3 days.
+
+    For a user that exists, give only the name. Example: swarmctl user invite ann --team shop"""
+    invitation, expires_at, cluster = _invite(context, name, options, reusable=False)
+    if options.quiet:
+        output.line(str(invitation))
+        return
+    output.line(f"Send this command to {name}. It works once, and expires {when(expires_at)}:\n")
+    output.line(f"    swarmctl user login {shlex.quote(str(invitation))}\n")
+    _note_firewall(cluster)
+
+
+@takes(InviteFlags)
+def token(context: typer.Context, name: UserName, *, options: InviteFlags) -> None:
+    """Create a user, and print a token for CI. It works any number of times, for 90 days.
+
+    For a user that exists, give only the name. Example: swarmctl user token shop-ci --team shop"""
+    invitation, expires_at, cluster = _invite(context, name, options, reusable=True)
+    output.line(str(invitation))
+    if not options.quiet:
+        output.note(f"Store it as a secret of your CI system. It expires {when(expires_at)}. A job runs:")
+        output.note('  echo "$SWARM_TOKEN" | swarmctl user login -')
+        _note_firewall(cluster)
+
+
+def address(context: typer.Context, address: Addresses = None) -> None:
+    """Print the address for logins with OIDC. It is no secret."""
+    found, cluster = _login_address(session(context), address)
+    output.line(str(found))
+    output.note("Users of an identity provider run: swarmctl user login ADDRESS")
+    output.note(f"CI jobs add --job-token, with a token for the audience {cluster.id}")
+
+
+def _invite(
+    context: typer.Context, name: str, options: InviteFlags, *, reusable: bool
+) -> tuple[LoginAddress, Timestamp, Cluster]:
+    request = users.InviteRequest(user=name, reusable=reusable)
+    if options.expires:
+        request.validity.CopyFrom(duration(options.expires, "--expires"))
+        check_duration("--expires", request.validity, minimum=1.0)  # before the user is created
+    client = session(context)
+    found, cluster = _login_address(client, options.address)
+    _ensure_user(context, client, name, options)
+    response = client.managers(UsersStub).call(lambda stub: stub.Invite, request)
+    return replace(found, token=response.token), response.expires_at, cluster
+
+
+def _ensure_user(context: typer.Context, client: Session, name: str, options: InviteFlags) -> None:
+    """Looks for the exact name: a short one may also be the beginning of another user's id."""
+    pages = listed(client.control(), lambda stub: stub.ListObjects, kind="user")
+    known = (users.User.FromString(each.value).spec for page in pages for each in page.objects)
+    spec = next((each for each in known if each.name == name), None)
+    if spec is None:
+        USERS.new(context, name, options, options.spec())
+    elif options.label or ((options.team or options.admin) and options.spec().rights != spec.rights):
+        raise AlreadyExists(
+            f'user "{name}" exists with other settings; give only the name, or run `swarmctl user update`'
+        )
+
+
+def _login_address(client: Session, given: list[str] | None) -> tuple[LoginAddress, Cluster]:
+    """Managers often advertise private addresses. So the one by which this client reaches the swarm comes first."""
+    managers = client.control()
+    cluster = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
+    if cluster.feature_level < USER_LOGINS:
+        raise FailedPrecondition(f"the swarm is too old for users; {FINISH_UPGRADE}")
+    if not given:
+        advertised = managers.call(lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest()).addresses
+        port = split_address(advertised[0])[1]
+        given = [*(join_address(host, port) for host in client.manager_hosts()), *advertised]
+    return LoginAddress(tuple(dict.fromkeys(map(parse_manager, given))), digest_of(cluster.ca.certificate_pem)), cluster
+
+
+def _note_firewall(cluster: Cluster) -> None:
+    if cluster.spec.firewall:
+        output.note("While the swarm has users, its ports 2377 and 2378 are open to all addresses.")
+
+
+@takes(output.ListOptions)
+def sessions(context: typer.Context, name: UserName, *, options: output.ListOptions) -> None:
+    """List a user's sessions, invitations and tokens."""
+    request = users.ListCredentialsRequest(user=name)
+    output.print_list(
+        options,
+        ("ID", "TYPE", "CREATED", "EXPIRES"),
+        session(context).managers(UsersStub).call(lambda stub: stub.ListCredentials, request).credentials,
+        row=lambda each: (
+            words.short_id(each.id, options.no_trunc),
+            users.Credential.Type.Name(each.type).lower(),
+            words.ago(output.since(each.meta.created_at)),
+            when(each.expires_at),
+        ),
+        identity=lambda each: words.short_id(each.id, options.no_trunc),
+        document=as_json,
+    )
+
+
+def revoke(
+    context: typer.Context,
+    name: UserName,
+    identity: Annotated[str, typer.Argument(metavar="[ID]", help="From `user sessions`; default: all")] = "",
+) -> None:
+    """End a user's sessions, invitations and tokens."""
+    request = users.RevokeCredentialsRequest(user=name, id=identity)
+    session(context).managers(UsersStub).call(lambda stub: stub.RevokeCredentials, request)
+    output.line(identity or name)
+
+
+def when(moment: Timestamp) -> str:
+    return f"{moment.ToDatetime():%Y-%m-%d %H:%M} UTC"

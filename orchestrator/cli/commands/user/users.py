@@ -1,0 +1,133 @@
+"""`swarmctl user create | ls | inspect | update | rm`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+from swarm.errors import InvalidArgument
+from swarm.specs.fields import assignments
+from swarm.v1.control_pb2 import RemoveRequest
+from swarm.v1.users_pb2 import User, UserSpec
+
+from orchestrator.cli import completion
+from orchestrator.cli.commands.user.rights import TEAM, change_teams, described
+from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.tables import Cell
+from orchestrator.cli.generic import ChangeFlags, NewFlags, ObjectCommands
+from orchestrator.cli.invocation import for_each, session
+from orchestrator.cli.text_files import read_text
+
+_TEAMS = completion.names_of("team")
+
+
+def _rights(user: User) -> str | Cell:
+    if user.spec.disabled:
+        return Cell("disabled", "red")
+    return ", ".join([*described(user.spec.rights), *(f"group {group}" for group in user.account.groups)]) or "none"
+
+
+USERS = ObjectCommands("user", {"RIGHTS": _rights})
+
+
+@dataclass
+class RightsFlags(NewFlags):
+    team: Annotated[
+        list[str] | None,
+        typer.Option("--team", metavar=TEAM, help="Let the user deploy in a team, or only view", autocompletion=_TEAMS),
+    ] = None
+    admin: Annotated[bool, typer.Option("--admin", help="Make the user an administrator: root on all hosts")] = False
+
+    def spec(self) -> UserSpec:
+        if not self.team and not self.admin:
+            raise InvalidArgument("a new user needs rights; add --team TEAM or --admin")
+        spec = UserSpec()
+        spec.rights.admin = self.admin
+        change_teams(spec.rights, self.team or (), "--team")
+        return spec
+
+
+@dataclass
+class JobFlags:
+    job_issuer: Annotated[
+        str | None,
+        typer.Option(
+            "--job-issuer", metavar="URL", help="Let CI jobs log in with this issuer's OIDC tokens; '' for none"
+        ),
+    ] = None
+    job_claim: Annotated[
+        list[str] | None,
+        typer.Option("--job-claim", metavar="NAME=VALUE", help="The claims that a job must have; * matches any text"),
+    ] = None
+    job_issuer_ca: Annotated[
+        str, typer.Option("--job-issuer-ca", metavar="FILE", help="CA of the issuer's HTTPS server")
+    ] = ""
+
+    def apply_jobs(self, spec: UserSpec) -> None:
+        if self.job_issuer == "":
+            spec.ClearField("jobs")
+        elif self.job_issuer:
+            spec.jobs.issuer = self.job_issuer
+        if self.job_claim:
+            spec.jobs.claims.clear()
+            spec.jobs.claims.update(assignments(self.job_claim, "--job-claim"))
+        if self.job_issuer_ca:
+            spec.jobs.ca_pem = read_text(self.job_issuer_ca)
+
+
+@dataclass
+class CreateFlags(JobFlags, RightsFlags):
+    def spec(self) -> UserSpec:
+        spec = super().spec()
+        self.apply_jobs(spec)
+        return spec
+
+
+@dataclass
+class UpdateFlags(JobFlags, ChangeFlags):
+    team_add: Annotated[
+        list[str] | None,
+        typer.Option("--team-add", metavar=TEAM, help="Add or change a membership", autocompletion=_TEAMS),
+    ] = None
+    team_rm: Annotated[
+        list[str] | None, typer.Option("--team-rm", metavar="TEAM", help="Remove a membership", autocompletion=_TEAMS)
+    ] = None
+    admin: Annotated[bool | None, typer.Option("--admin/--no-admin", help="Whether the user is an administrator")] = (
+        None
+    )
+    disable: Annotated[
+        bool | None, typer.Option("--disable/--enable", help="Refuse all logins and calls of the user")
+    ] = None
+
+
+def _change(spec: UserSpec, flags: UpdateFlags) -> None:
+    change_teams(spec.rights, flags.team_add or (), "--team-add", flags.team_rm or ())
+    flags.apply_jobs(spec)
+    if flags.admin is not None:
+        spec.rights.admin = flags.admin
+    if flags.disable is not None:
+        spec.disabled = flags.disable
+
+
+def rm(
+    context: typer.Context,
+    users: Annotated[
+        list[str], typer.Argument(metavar="USER…", help="Names or ids", autocompletion=completion.names_of("user"))
+    ],
+) -> None:
+    """Remove users. Their sessions, tokens and open streams end."""
+    managers = session(context).control()
+
+    def remove(reference: str) -> None:
+        user = USERS.get(managers, reference)
+        managers.call(lambda stub: stub.RemoveObject, RemoveRequest(kind="user", reference=user.id))
+        output.line(reference)
+        if user.HasField("account"):
+            output.note(f"Warning: {reference} can log in again, until the identity provider refuses that.")
+
+    for_each(users, remove)
+
+
+create, update = USERS.create(CreateFlags, CreateFlags.spec), USERS.update(UpdateFlags, _change)
+ls, inspect = USERS.ls(), USERS.inspect()

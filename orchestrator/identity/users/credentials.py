@@ -1,0 +1,95 @@
+"""Creates, finds and ends credentials: invitations, sessions and tokens. Pure.
+
+A token is the id of its credential, followed by a secret. Each new credential removes those that have become useless.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+
+from swarm.clock import seconds_of, timestamp
+from swarm.errors import Unauthenticated
+from swarm.ids import ID_LENGTH
+from swarm.v1.users_pb2 import Credential, User
+
+from orchestrator.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
+
+HOUR = 3600.0
+DAY = 24 * HOUR
+INVITATION_VALIDITY = 3 * DAY
+LINK_VALIDITY = 300.0
+TOKEN_VALIDITY = 90 * DAY
+JOB_VALIDITY = HOUR
+IDLE_TIMEOUT = 30 * DAY  # of a session
+MAX_PER_TYPE = 100  # for one user; a further credential ends the one that would expire first
+MAX_SWEPT = 500  # in one transaction
+
+
+def new_credential(
+    token: str, user: User, type_: Credential.Type.ValueType, expires_at: float, ends_at: float = 0.0
+) -> Credential:
+    """`ends_at` is 0 if a session may last as long as it is used."""
+    return Credential(
+        id=token[:ID_LENGTH],
+        user_id=user.id,
+        type=type_,
+        secret_hash=_hash(token),
+        expires_at=timestamp(min(expires_at, ends_at or expires_at)),
+        ends_at=timestamp(ends_at) if ends_at else None,
+    )
+
+
+def _hash(token: str) -> bytes:
+    return hashlib.sha256(token.encode()).digest()
+
+
+def owner(snapshot: Snapshot, credential: Credential | None, now: float) -> User | None:
+    """The credential's user. None if it has expired, or the user was removed."""
+    if credential is None or seconds_of(credential.expires_at) <= now:
+        return None
+    return snapshot.table(kinds.USER).get(credential.user_id)
+
+
+def proven_by(snapshot: Snapshot, token: str, now: float) -> tuple[User, Credential]:
+    """Raises Unauthenticated."""
+    credential = snapshot.table(kinds.CREDENTIAL).get(token[:ID_LENGTH])
+    user = owner(snapshot, credential, now)
+    if credential is None or user is None or not hmac.compare_digest(credential.secret_hash, _hash(token)):
+        raise Unauthenticated(
+            "the invitation or token was used already, has expired or was revoked; ask an administrator for a new one"
+        )
+    return user, credential
+
+
+def valid_credentials(snapshot: Snapshot, now: float) -> list[Credential]:
+    """Those that expire first come first."""
+    valid = (each for each in snapshot.table(kinds.CREDENTIAL) if owner(snapshot, each, now))
+    return sorted(valid, key=lambda each: (seconds_of(each.expires_at), each.id))
+
+
+def add(snapshot: Snapshot, new: Credential, now: float) -> list[Change]:
+    useless = [
+        Remove(kinds.CREDENTIAL, each.id)
+        for each in snapshot.table(kinds.CREDENTIAL)
+        if not owner(snapshot, each, now) and seconds_of(each.kept_until) <= now
+    ]
+    alike = [each for each in valid_credentials(snapshot, now) if (each.user_id, each.type) == (new.user_id, new.type)]
+    return [*useless[:MAX_SWEPT], *map(end, alike[: 1 - MAX_PER_TYPE]), Create(new)]
+
+
+def end(credential: Credential) -> Change:
+    """The transaction fails if another one has changed or ended the credential meanwhile. A removal would not."""
+    ended = copy_of(credential)
+    ended.ClearField("expires_at")
+    return Update(ended)
+
+
+def extended(credential: Credential, now: float) -> Credential:
+    """The credential after a use. It changes at most once a day."""
+    until = min(now + IDLE_TIMEOUT, seconds_of(credential.ends_at) or float("inf"))
+    if credential.type != Credential.SESSION or until < seconds_of(credential.expires_at) + DAY:
+        return credential
+    longer = copy_of(credential)
+    longer.expires_at.CopyFrom(timestamp(until))
+    return longer
