@@ -274,6 +274,12 @@ class Container:
         self._on(Event.CLEANED_UP)
         self.output_complete.set()
 
+    async def reset(self) -> None:
+        """Removes the process, the root filesystem and the secrets, for a run of another image. Network and volumes stay."""
+        await self._runtime.delete(self.id)
+        await self._backends.images.discard(self.id)
+        await remove_tree(self._backends.directories.files / self.id)
+
     async def release(self) -> None:
         """Removes the root filesystem and the secrets, and releases the volumes. The log stays."""
         backends = self._backends

@@ -30,7 +30,7 @@ from agent.images.interface import Image
 from agent.network.interface import ContainerNetwork
 from agent.runtime.devices import find_devices
 from agent.runtime.interface import ContainerSettings
-from agent.volumes.subpaths import pinned_subpaths
+from agent.volumes.subpaths import create_subpath, pinned_subpaths
 
 
 class Launch(ABC):
@@ -101,7 +101,8 @@ class Launch(ABC):
 
     async def provide_volume(self, volume: VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
         """`content` fills the volume if it is new."""
-        await self.backends.volumes.provide(self.id, spec, content, writes=self.will_start and not volume.read_only)
+        writes = self.will_start and not volume.read_only
+        await self.backends.volumes.provide(self.id, spec, content, writes=writes, mode=volume.options.mode)
 
     async def write_secrets(self) -> None:  # noqa: B027 – only tasks have any
         """Writes secrets and configs to `paths.files`."""
@@ -149,6 +150,8 @@ async def provide_mounts(launch: Launch) -> None:
         await launch.provide_volume(volume, spec, content)
         source = launch.paths.volumes / volume.name
         await host_files.check_source(f"the volume {volume.name}", source, advice, timeout)
+        if volume.options.create_subpath:
+            await asyncio.to_thread(create_subpath, source, volume.options.subpath)
 
 
 async def provide_etc_and_secrets(launch: Launch) -> None:

@@ -199,8 +199,8 @@ def volumes_of(container_id: str, container: types.ContainerSpec, image: ImageCo
     return tuple(named + own)
 
 
-def anonymous_volume(container_id: str, position: int) -> str:
-    return f"anonymous.{container_id}.{position}"
+def anonymous_volume(container_id: str, key: int | str) -> str:
+    return f"anonymous.{container_id}.{key}"
 
 
 def mounts_of(

@@ -1,6 +1,7 @@
 """The states of a container and all transitions between them. Pure.
 
-A container has any number of *runs*. A task's container has one; a standalone container has one for each start:
+A container has any number of *runs*. A task's container has one, after those of its steps; a standalone container has one
+for each start:
 
     IDLE → CREATING → CREATED → RUNNING ⇄ PAUSED → EXITED → IDLE → … → REMOVED
 

@@ -71,6 +71,7 @@ class PrepareProgress:
     message: str
     delay: str = ""
     urgent: bool = False  # see `Report`
+    state: types.TaskState.ValueType = types.TASK_STATE_PREPARING  # READY while steps wait for the task's turn
 
 
 @dataclass(frozen=True)

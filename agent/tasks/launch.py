@@ -6,6 +6,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
+from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from swarm.names import HOST_GATEWAY, RAW_SOCKETS, STACK_LABEL
 from swarm.specs import devices
 from swarm.specs.networks import partner_of
 from swarm.specs.ports import port_key
-from swarm.specs.templates import expand_container, has_placeholders, values_of
+from swarm.specs.templates import Values, expand_container, has_placeholders, values_of
 from swarm.specs.volumes import binds
 from swarm.v1 import types_pb2 as types
 
@@ -48,10 +49,10 @@ class TaskLaunch(Launch):
         progress: Callable[[str, str], None],
         find_partner: Callable[[str], sidecars.Partner | None],
     ) -> None:
-        self._service = _filled_in(task, service, host)
-        super().__init__(task.id, self._service.task, host.backends)
+        self._service = service
         self._task, self._host, self._progress, self._find_partner = task, host, progress, find_partner
         self._partner: sidecars.Partner | None = None
+        super().__init__(task.id, self._filled_in(), host.backends)
         self.slot = host.starts
 
     @asynccontextmanager
@@ -86,6 +87,7 @@ class TaskLaunch(Launch):
         if name := partner_of(self.spec):
             async with self.hold_image():  # first, because the partner may exit during a long pull
                 self._partner = await sidecars.join(self.id, name, self._find_partner, self.backends, self._progress)
+            self.spec = self._filled_in()
             return self._partner.namespace
         return await self._host.data_plane.reserve(self.id)
 
@@ -100,6 +102,12 @@ class TaskLaunch(Launch):
             extra_hosts = tuple(re.sub(rf"^{HOST_GATEWAY}\b", address, line) for line in extra_hosts)
         if settings.uses_host_network(self.spec):
             return await asyncio.to_thread(on_host, hostname, extra_hosts, container.dns)
+        domains = {each.network: each.task_aliases[0] for each in self.spec.networks if each.task_aliases}
+        extra_hosts += tuple(  # for `hostname -f`
+            f"{each.address.partition('/')[0]} {hostname}.{domains[each.network_id]} {hostname}"
+            for each in task.attachments
+            if container.hostname and each.network_id in domains
+        )
         await host.networks.holds(frozenset(each.network_id for each in task.attachments), NETWORK_TIMEOUT)
         if task.host_ports:
             conflicts = await host.data_plane.port_conflicts({port_key(port) for port in task.host_ports})
@@ -145,18 +153,21 @@ class TaskLaunch(Launch):
             volumes.swarm.changed()
 
     async def write_secrets(self) -> None:
-        values = values_of(self._task, self._service, self._host.node())
-        await files.provide(self.paths.files, self.spec.container, values, self._host.objects)
+        await files.provide(self.paths.files, self.spec.container, self._values(), self._host.objects)
 
+    def _values(self) -> Values:
+        return values_of(self._task, self._service, self._host.node(), self._partner.task if self._partner else None)
 
-def _filled_in(task: types.Task, spec: types.ServiceSpec, host: TaskHost) -> types.ServiceSpec:
-    """The spec with its placeholders filled in for this task. With the host's network, it also gets the host's name."""
-    needs_name = settings.uses_host_network(spec.task) and not spec.task.container.hostname
-    if not has_placeholders(spec.task.container) and not needs_name:
+    def _filled_in(self) -> types.TaskSpec:
+        """The spec with its placeholders filled in, and names for its shared volumes. With the host's network, it also gets
+        the host's name."""
+        spec = deepcopy(self._service.task)
+        container = spec.container
+        if has_placeholders(container):
+            container.CopyFrom(expand_container(container, self._values()))
+        if settings.uses_host_network(spec) and not container.hostname:
+            container.hostname = self._host.node().hostname
+        for mount in container.mounts:
+            if key := mount.volume.shared_as:
+                mount.source = settings.anonymous_volume((self._partner or self).id, f"shared-{key}")
         return spec
-    filled = types.ServiceSpec()
-    filled.CopyFrom(spec)
-    filled.task.container.CopyFrom(expand_container(spec.task.container, values_of(task, spec, host.node())))
-    if needs_name:
-        filled.task.container.hostname = host.node().hostname
-    return filled

@@ -178,9 +178,7 @@ class TaskMachine:
     # ------------------------------------------------------------------------------------------------ preparation
 
     def _on_progress(self, event: PrepareProgress) -> list[Command]:
-        return [
-            Report(max(self.state, types.TASK_STATE_PREPARING), event.message, _short(event.delay), urgent=event.urgent)
-        ]
+        return [Report(max(self.state, event.state), event.message, _short(event.delay), urgent=event.urgent)]
 
     def _on_prepared(self, event: Prepared) -> list[Command]:
         self._has_health, self._has_readiness = event.has_health, event.has_readiness

@@ -7,10 +7,11 @@ successor looks for a new partner. A file beside the sidecar's log names the par
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarm.errors import NotFound
+from swarm.v1.types_pb2 import Task
 
 from agent.containers.backends import Backends
 from agent.host import processes
@@ -28,6 +29,7 @@ class Partner:
 
     id: str
     pid: int
+    task: Task | None = field(default=None, compare=False)
 
     @property
     def namespace(self) -> Path:

@@ -264,7 +264,7 @@ class TaskSupervisor:
                 return Partner(container.id, container.view.pid)
         running = {worker.task_id: worker.status.container.pid for worker in self.running()}
         partners = [
-            Partner(worker.task_id, running.get(worker.task_id, 0))
+            Partner(worker.task_id, running.get(worker.task_id, 0), worker.task)
             for worker in self.workers.values()
             if name in (worker.task.service_name, worker.name, worker.task_id)
             and not worker.machine.finished

@@ -48,6 +48,7 @@ from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop
 from agent.tasks.one_off import AwaitedClient
 from agent.tasks.ports import AwaitedPorts
+from agent.tasks.pre_start import StepLaunch, Steps, step_spec
 from agent.tasks.readiness import Readiness
 from agent.tasks.records import TaskRecord, next_status
 from agent.volumes import guard
@@ -86,6 +87,7 @@ class TaskWorker:
         self.client = AwaitedClient()  # of a one-off task
         self.finished = asyncio.Event()  # the task has a final state, and has released its volumes
         self._networks: dict[str, types.Network] = {}
+        self._may_start = asyncio.Event()
         self._stops_with_host = False
         self._stop_index = 0  # the index at which the managers decided to stop the task
         self._host, self._backends, self._others, self._rng = host, host.backends, others, rng
@@ -101,6 +103,8 @@ class TaskWorker:
         if is_stop(task.desired_state) and not is_stop(desired_before):
             self._stop_index = min(task.meta.version or mirror.index, mirror.index)
         self.task, self.spec = task, mirror.spec_of(task) or self.spec
+        if task.desired_state == types.TASK_STATE_RUNNING:
+            self._may_start.set()
         attached = (attachment.network_id for attachment in task.attachments)
         self._networks |= {id_: mirror.networks[id_] for id_ in attached if id_ in mirror.networks}
         if desired_before != task.desired_state and desired_before and not self._stops_with_host:
@@ -123,6 +127,8 @@ class TaskWorker:
         if not self.status.state:
             self._post(events.Assigned(self.task.desired_state))
             return
+        if self.spec is not None and self.spec.task.pre_start and self.status.state < types.TASK_STATE_STARTING:
+            found = None  # it may be a step
         self.container.adopt(self._view(), found)
         desired = self.task.desired_state or types.TASK_STATE_REMOVE
         phase = found.phase if found is not None else None
@@ -233,13 +239,16 @@ class TaskWorker:
     async def _prepare(self) -> None:
         if self.spec is None:
             raise InternalError("the managers did not send the task's spec")
-        launch = TaskLaunch(
-            self.task,
-            self.spec,
-            self._host,
-            lambda message, delay: self._post(events.PrepareProgress(message, delay)),
-            partial(self._others.partner, self.task),
-        )
+
+        def progress(message: str, delay: str) -> None:
+            self._post(events.PrepareProgress(message, delay))
+
+        task, find_partner = self.task, partial(self._others.partner, self.task)
+        launch = TaskLaunch(task, self.spec, self._host, progress, find_partner)
+        if specs := [step_spec(task.id, self.spec, step) for step in self.spec.task.pre_start]:
+            steps = Steps(self.container, self._post, partial(self._others.wait_for_old_writers, task), self._last_line)
+            launches = [StepLaunch(task, spec, self._host, progress, find_partner) for spec in specs]
+            await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
         if launch.spec.HasField("one_off"):
             self._post(events.PrepareProgress(AWAITS_CLIENT, urgent=True))

@@ -96,10 +96,11 @@ class VolumeStore:
     # ------------------------------------------------------------------------------------------------------ for containers
 
     async def provide(
-        self, container_id: str, spec: types.VolumeSpec, image: Path | None, *, writes: bool = True
+        self, container_id: str, spec: types.VolumeSpec, image: Path | None, *, writes: bool = True, mode: int = 0
     ) -> None:
         """Makes the volume `spec.name` ready for a container. A new one is filled with the directory `image`, with that
-        directory's owner and mode. `writes`: the container is about to start, and may write to it. Raises SwarmError."""
+        directory's owner and mode, unless `mode` is set. `writes`: the container is about to start, and may write to it.
+        Raises SwarmError."""
         async with self._lock(spec.name):
             try:
                 if writes:
@@ -109,7 +110,7 @@ class VolumeStore:
                 # `Path.exists` would hang if the volume is mounted and its file server is gone.
                 if spec.name not in await asyncio.to_thread(self._names):
                     await self._create(
-                        spec, None if spec.options else image, standalone=self.is_standalone(container_id)
+                        spec, None if spec.options else image, standalone=self.is_standalone(container_id), mode=mode
                     )
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
@@ -204,7 +205,8 @@ class VolumeStore:
                     await self._unmount(name)
         self._provided.discard(container_id)
         for volume in self._directory.glob("anonymous.*"):  # a pattern with the id would be compiled for each container
-            if not volume.name.startswith(f"anonymous.{container_id}."):
+            is_own = volume.name.startswith(f"anonymous.{container_id}.")
+            if not is_own and (volume.name not in used or self.users(volume.name)):  # a sidecar uses its partner's
                 continue
             await self._unmount(volume.name)  # before anything below it is removed
             self._spec_file(volume.name).unlink(missing_ok=True)
@@ -426,7 +428,7 @@ class VolumeStore:
         durable.make_directory(self._directory)
         durable.write_atomically(self._spec_file(spec.name), spec.SerializeToString())
 
-    async def _create(self, spec: types.VolumeSpec, image: Path | None, *, standalone: bool) -> None:
+    async def _create(self, spec: types.VolumeSpec, image: Path | None, *, standalone: bool, mode: int = 0) -> None:
         if binds(spec):
             self.expected.check_new(spec.name, self.swarm.node_id)
         async with self.scratch() as directory:
@@ -436,7 +438,9 @@ class VolumeStore:
                 await _copy(image, content)
             if owner := owner_of(spec):  # -P follows none of the image's links; + means a number, not a name
                 await run(["chown", "-hRP", f"+{owner[0]}:+{owner[1]}", content], timeout=COPY_TIMEOUT)
-            if (image or owner) and not spec.name.startswith("anonymous."):  # those of tasks do not outlive a boot
+            if mode:
+                content.chmod(mode)
+            if (image or owner or mode) and not spec.name.startswith("anonymous."):  # those do not outlive a boot
                 await durable.sync_trees(content)
             await carried_through(asyncio.to_thread(self._write_spec, spec))
             if (lost := self.history.read(spec.name)) is not None and lost.version.branches:

@@ -1,4 +1,4 @@
-"""Directories inside volumes, as mounts of containers.
+"""Directories and files inside volumes, as mounts of containers.
 
 A container that has the whole volume could put a symbolic link in place of such a directory, and another container would then
 get a directory of the host. So this module opens each directory without following links, and mounts it at a path that no
@@ -8,8 +8,9 @@ container can change. The runtime mounts it from there.
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -36,11 +37,29 @@ def pinned_subpaths(mounts: Mounts, volumes: Path, places: Path) -> Iterator[tup
         release_subpaths(places)
 
 
+def create_subpath(volume: Path, subpath: str) -> None:
+    """Creates the missing directories with the volume's owner and mode. If that fails, `pinned_subpaths` reports it."""
+    with suppress(OSError), ExitStack() as opened:
+        descriptor = os.open(volume, os.O_DIRECTORY)
+        opened.callback(os.close, descriptor)
+        top = os.fstat(descriptor)
+        for part in Path(subpath).parts:
+            is_new = False
+            with suppress(FileExistsError):
+                os.mkdir(part, dir_fd=descriptor)
+                is_new = True
+            descriptor = os.open(part, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=descriptor)
+            opened.callback(os.close, descriptor)
+            if is_new:
+                os.fchown(descriptor, top.st_uid, top.st_gid)
+                os.fchmod(descriptor, stat.S_IMODE(top.st_mode))
+
+
 def release_subpaths(places: Path) -> None:
-    """Unmounts everything at `places`. Removes only directories that are empty then: these are mounts of users' data."""
+    """Unmounts everything at `places`. Removes no directory with content: these are mounts of users' data."""
     for place in places.glob("*"):
         unmount(place)
-        place.rmdir()
+        (place.rmdir if place.is_dir() else place.unlink)()
     if places.exists():
         places.rmdir()
 
@@ -52,10 +71,14 @@ def _pinned(source: Path, volumes: Path, place: Path) -> Path:
         opened.callback(os.close, descriptor)
         for part in parts:
             try:
-                descriptor = os.open(part, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=descriptor)
+                descriptor = os.open(part, os.O_PATH | os.O_NOFOLLOW, dir_fd=descriptor)
             except OSError as error:
                 raise NotFound(f"the volume {name} has no directory {'/'.join(parts)}: {error.strerror}") from error
             opened.callback(os.close, descriptor)
-        place.mkdir(parents=True)
+        mode = os.fstat(descriptor).st_mode
+        if not (stat.S_ISDIR(mode) or stat.S_ISREG(mode)):
+            raise NotFound(f"the volume {name} has no directory {'/'.join(parts)}: it is a link or a special file")
+        place.parent.mkdir(parents=True, exist_ok=True)
+        (place.mkdir if stat.S_ISDIR(mode) else place.touch)()
         bind(Path(f"/proc/self/fd/{descriptor}"), place)
     return place

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from swarm.specs.networks import partner_of
 from swarm.v1.types_pb2 import (
     DEPENDENCY_CONDITION_COMPLETED,
     DEPENDENCY_CONDITION_HEALTHY,
     DEPENDENCY_CONDITION_STARTED,
     TASK_STATE_COMPLETE,
     TASK_STATE_RUNNING,
+    TASK_STATE_STARTING,
     DependencyCondition,
     Service,
     ServiceDependency,
@@ -41,7 +43,10 @@ def unmet_dependency(snapshot: Snapshot, service: Service, now: float) -> Servic
     """The first dependency that the service still waits for. Ignores removed services. `now` is the wall-clock time."""
     for dependency in service.spec.depends_on:
         other = snapshot.services.by_name(dependency.service)
-        if other is not None and not _is_met(snapshot, other, dependency.condition, now):
+        met = _MET[dependency.condition or DEPENDENCY_CONDITION_STARTED]
+        if met is _MET[DEPENDENCY_CONDITION_STARTED] and dependency.service == partner_of(service.spec.task):
+            met = _has_process  # the partner's checks may need its sidecar
+        if other is not None and not _is_met(snapshot, other, met, now):
             return dependency
     return None
 
@@ -51,12 +56,15 @@ def describe(dependency: ServiceDependency) -> str:
     return f"{dependency.service} {_WORDS[dependency.condition or DEPENDENCY_CONDITION_STARTED]}"
 
 
-def _is_met(snapshot: Snapshot, other: Service, condition: DependencyCondition.ValueType, now: float) -> bool:
+def _has_process(task: Task) -> bool:
+    return TASK_STATE_STARTING <= task.status.state <= TASK_STATE_COMPLETE
+
+
+def _is_met(snapshot: Snapshot, other: Service, met: Callable[[Task], bool], now: float) -> bool:
     revision = snapshot.revisions.get(other.revision_id)
     if revision is None or other.waiting or other.stopped:
         return False
     state = ServiceState(snapshot, other, revision, now)
-    met = _MET[condition or DEPENDENCY_CONDITION_STARTED]
     slots, mode = state.slots(), mode_of(other)
     awaited = mode.awaited(state, slots)
     arrived = [

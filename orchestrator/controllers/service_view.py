@@ -17,6 +17,7 @@ from swarm.clock import timestamp
 from swarm.specs.modes import MAX_REPLICAS, is_job
 from swarm.specs.ports import port_key
 from swarm.specs.secret_variables import secrets_of
+from swarm.specs.task_parts import containers_of
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -249,10 +250,10 @@ def _without_new_declarations(after: TaskSpec, before: TaskSpec) -> TaskSpec:
 def _to_compare(revision: ServiceRevision) -> TaskSpec:
     """The task spec. For a job without the versions of secrets, because a new password must not repeat what is done."""
     spec = revision.spec
-    if not is_job(spec) or not secrets_of(spec.task.container):
+    if not is_job(spec) or not secrets_of(*containers_of(spec.task)):
         return spec.task
     task = deepcopy(spec.task)
-    for secret in secrets_of(task.container):
+    for secret in secrets_of(*containers_of(task)):
         secret.ClearField("id")
     return task
 

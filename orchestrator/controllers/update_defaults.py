@@ -125,7 +125,8 @@ def clients_of(snapshot: Snapshot, service: types.Service) -> Iterator[types.Ser
 def _address_pattern(spec: types.ServiceSpec, ports: Collection[int]) -> re.Pattern[bytes]:
     """Matches `web:8000` and `http://web/`."""
     names = "|".join(map(re.escape, (spec.name, *(alias for each in spec.task.networks for alias in each.aliases))))
-    numbers = "|".join(map(str, ports))
+    mapped = (one.port for each in spec.task.networks for one in each.port_mappings if one.target_port in ports)
+    numbers = "|".join(map(str, (*ports, *mapped)))
     return re.compile(rf"(?<![\w.-])({names}):({numbers})\b|://({names})(?![\w.:-])".encode())
 
 

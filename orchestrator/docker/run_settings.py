@@ -317,6 +317,8 @@ def _apply(spec: Any, chosen: Iterable[Setting], given: Given, around: SettingCo
         setting.apply(spec, given, around)
     for variable in spec.task.container.secret_variables:
         raise InvalidArgument(f"--env {variable.target}: only services can use secrets; try `swarmctl service run`")
+    if any(mount.volume.shared_as for mount in spec.task.container.mounts):
+        raise InvalidArgument("--mount: only services can use volume-shared-as; give the volume a name")
     for setting in chosen:
         try:
             setting.check(spec)

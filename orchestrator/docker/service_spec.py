@@ -192,9 +192,19 @@ def _keep_options_of_items(spec: types.ServiceSpec, before: types.ServiceSpec) -
     addresses = {port_key(port): port.host_ip for port in before.ports}
     for port in spec.ports:
         port.host_ip = addresses.get(port_key(port), "")
-    virtual_ips = {each.network: each.virtual_ip for each in before.task.networks}
+    networks = {each.network: each for each in before.task.networks}
     for attachment in spec.task.networks:
-        attachment.virtual_ip = virtual_ips.get(attachment.network, "")
+        old = networks.get(attachment.network, types.NetworkAttachmentConfig())
+        attachment.virtual_ip, attachment.task_aliases[:] = old.virtual_ip, old.task_aliases
+        del attachment.port_mappings[:]
+        attachment.port_mappings.extend(old.port_mappings)
+    volumes = {(each.type, each.source, each.target): each.volume for each in before.task.container.mounts}
+    for mount in spec.task.container.mounts:
+        options = volumes.get((mount.type, mount.source, mount.target), types.VolumeOptions())
+        if options.shared_as or options.mode or options.create_subpath:
+            mount.volume.shared_as, mount.volume.mode = options.shared_as, options.mode
+            mount.volume.subpath = mount.volume.subpath or options.subpath
+            mount.volume.create_subpath = options.create_subpath
     compressed = {file.id for _, file in files_of(before.task.container) if file.gzip}
     for _, file in files_of(spec.task.container):
         file.gzip = file.id in compressed

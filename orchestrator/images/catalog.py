@@ -12,6 +12,7 @@ from typing import cast
 
 from swarm.feature_levels import level_of_node
 from swarm.specs.references import swarm_name, tagged_name
+from swarm.specs.task_parts import image_users
 from swarm.v1.types_pb2 import NODE_STATE_READY, Image, ImageVariant, Node, Service, ServiceRevision
 
 from orchestrator.store import Snapshot, features, kinds
@@ -107,7 +108,8 @@ def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
 
 def runs(snapshot: Snapshot, service: Service, image: Image) -> bool:
     """Whether the service's current spec or its canary uses the image."""
-    return not digests_of(image).isdisjoint(spec.task.container.image_digest for spec in snapshot.specs_of(service))
+    used = (each.image_digest for spec in snapshot.specs_of(service) for each in image_users(spec.task))
+    return not digests_of(image).isdisjoint(used)
 
 
 def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
@@ -122,7 +124,8 @@ def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
 
 def used_as(snapshot: Snapshot, image: Image) -> str:
     """The name under which a revision or a release uses the image. Empty if none does."""
-    references = [each.spec.task.container.image for each in revisions_of(snapshot, image)]
+    containers = (each for revision in revisions_of(snapshot, image) for each in image_users(revision.spec.task))
+    references = [each.image for each in containers if each.image_digest in digests_of(image)]
     for digest in digests_of(image):
         released = (each for release in snapshot.releases.with_image(digest) for each in release.images)
         references += [each.name for each in released if each.digest == digest]

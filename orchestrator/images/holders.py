@@ -17,6 +17,7 @@ from itertools import chain, islice
 
 from swarm.clock import seconds_of, timestamp
 from swarm.names import DISK_FULL
+from swarm.specs.task_parts import image_users
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -219,7 +220,7 @@ def _set_holders(variant: ImageVariant, holders: Sequence[ImageHolder]) -> None:
 def _digests(obj: object) -> list[str]:
     if isinstance(obj, Release):
         return [image.digest for image in obj.images]
-    return [obj.spec.task.container.image_digest] if isinstance(obj, ServiceRevision) else []
+    return [each.image_digest for each in image_users(obj.spec.task)] if isinstance(obj, ServiceRevision) else []
 
 
 def _traits(obj: object) -> object:

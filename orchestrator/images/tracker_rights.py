@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.specs.platforms import architecture_of, runs_on
+from swarm.specs.task_parts import image_users
 from swarm.v1.types_pb2 import (
     NODE_ROLE_MANAGER,
     TASK_STATE_COMPLETE,
@@ -39,7 +40,7 @@ def likely_holders(snapshot: Snapshot, node: Node, digest: str) -> set[str]:
         task.node_id
         for service_id in {task.service_id for task in _tasks_with(snapshot, node, digest)}
         for task in snapshot.tasks.of_service(service_id)
-        if TASK_STATE_READY <= task.status.state <= TASK_STATE_RUNNING and _pinned(snapshot, task) == digest
+        if TASK_STATE_READY <= task.status.state <= TASK_STATE_RUNNING and digest in _pinned(snapshot, task)
     }
     return {each.id for each in map(snapshot.nodes.get, found) if each is not None and is_alike(each, node)}
 
@@ -64,10 +65,10 @@ def _tasks_with(snapshot: Snapshot, node: Node, digest: str) -> Iterator[Task]:
     """The node's unfinished tasks that are pinned to the digest, or to an index of the swarm that lists it."""
     digests = {digest, *(image.id for image in catalog.table(snapshot).with_variant(digest))}
     for task in snapshot.tasks.on_node(node.id):
-        if task.status.state < TASK_STATE_COMPLETE and _pinned(snapshot, task) in digests:
+        if task.status.state < TASK_STATE_COMPLETE and _pinned(snapshot, task) & digests:
             yield task
 
 
-def _pinned(snapshot: Snapshot, task: Task) -> str | None:
+def _pinned(snapshot: Snapshot, task: Task) -> set[str]:
     revision = snapshot.revisions.get(task.revision_id)
-    return None if revision is None else revision.spec.task.container.image_digest or None
+    return set() if revision is None else {each.image_digest for each in image_users(revision.spec.task)} - {""}

@@ -18,6 +18,7 @@ from swarm.specs.route_conflicts import RouteConflict, route_conflicts
 from swarm.specs.route_guards import Prefix
 from swarm.specs.routes import needs_default_port, route_secrets, without_routes
 from swarm.specs.secret_variables import secrets_of
+from swarm.specs.task_parts import configs_of, containers_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 
@@ -296,6 +297,10 @@ def merged(spec: types.ServiceSpec, stored: types.ServiceSpec, *, keep_digest: b
         new.image_digest, new.image_in_swarm = old.image_digest, old.image_in_swarm
         if placement.platforms:
             made.task.placement.platforms.extend(placement.platforms)
+    pinned = {step.image: step for step in stored.task.pre_start if keep_digest}
+    for step in made.task.pre_start:
+        if step.image in pinned and not step.image_digest:
+            step.image_digest, step.image_in_swarm = pinned[step.image].image_digest, pinned[step.image].image_in_swarm
     if new.image == old.image and needs_default_port(made):
         made.image_ports[:] = stored.image_ports
     # An empty placement and a missing one compare unequal, so a switch between them would replace the tasks.
@@ -324,10 +329,10 @@ def _with_ids(spec: types.ServiceSpec, ids: Mapping[tuple[Kind, str], str]) -> t
     for mount in container.mounts:
         if mount.type == types.MOUNT_TYPE_VOLUME and ("volume", mount.source) in ids:
             mount.declared.id, mount.declared.name = ids["volume", mount.source], mount.source
-    for secret in secrets_of(container):
+    for secret in secrets_of(*containers_of(spec.task)):
         secret.id = ids.get(("secret", secret.name), "")
     for named in route_secrets(spec.routes):
         named.id = ids.get(("secret", named.name), "")
-    for file in container.configs:
+    for file in configs_of(spec.task):
         file.id = ids.get(("config", file.name), "")
     return spec

@@ -53,6 +53,8 @@ def keep_volumes(stack: Stack, served: Stack) -> list[str]:
         for mount in volume_mounts(later[spec.name].task):
             if mount.source not in known.values():
                 _replace_mount(spec.task.container, mount)
+                for used in (used for step in spec.task.pre_start for used in step.mounts):
+                    used.source = mount.source if used.source == known.get(mount.target) else used.source
                 users.setdefault((mount.source, mount.target, known.get(mount.target, "")), []).append(spec.name)
     return [
         f"the rollback keeps the volume {volume} at {target} of {' and '.join(names)}"

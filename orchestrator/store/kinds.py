@@ -12,6 +12,7 @@ from typing import Any, Generic, Protocol
 
 from swarm.specs.routes import route_secrets
 from swarm.specs.secret_variables import secrets_of
+from swarm.specs.task_parts import configs_of, containers_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Release, ReleaseFile, Stack
@@ -109,7 +110,7 @@ SECRET = declare(
         rules.check_version,
         hidden=("spec.data",),
         versioned=("spec.data", "spec.template_driver"),
-        named_by=lambda task: secrets_of(task.container),
+        named_by=lambda task: secrets_of(*containers_of(task)),
         on_disk=False,
     )
 )
@@ -121,7 +122,7 @@ CONFIG = declare(
         rules.check_version,
         unlisted=("spec.data",),
         versioned=("spec.data", "spec.template_driver"),
-        named_by=lambda task: task.container.configs,
+        named_by=configs_of,
         on_disk=False,
     )
 )

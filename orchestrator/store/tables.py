@@ -13,6 +13,7 @@ from copy import copy
 from typing import Any, Generic, TypeVar
 
 from swarm.specs.ports import PortKey, port_key
+from swarm.specs.task_parts import image_users
 from swarm.v1.types_pb2 import (
     NODE_ROLE_MANAGER,
     PUBLISH_MODE_HOST,
@@ -307,8 +308,8 @@ class RevisionTable(Table[ServiceRevision]):
 
     @staticmethod
     def index_keys(obj: ServiceRevision) -> Iterable[IndexKey]:
-        container = obj.spec.task.container
-        return [("service", obj.service_id), *([("image", container.image_digest)] if container.image_in_swarm else [])]
+        digests = {each.image_digest for each in image_users(obj.spec.task) if each.image_in_swarm}
+        return [("service", obj.service_id), *(("image", digest) for digest in sorted(digests))]
 
 
 class ImageTable(Table[Image]):

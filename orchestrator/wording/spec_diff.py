@@ -12,6 +12,7 @@ from typing import NamedTuple
 from swarm.names import some_of, task_name
 from swarm.specs.containers import CONTAINER, Environment
 from swarm.specs.services import SECTIONS
+from swarm.specs.task_parts import containers_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -20,7 +21,7 @@ from orchestrator.wording import words
 MAX_NAMED = 20  # tasks that are listed by name
 MIN_PASSWORD = 4  # characters; shorter values, such as 1 or on, occur in any text
 HIDDEN = "(hidden: it may contain a password)"
-_COMMANDS = frozenset({"Entrypoint", "Args", "Health check", "Readiness check"})  # titles of settings
+_COMMANDS = frozenset({"Entrypoint", "Args", "Health check", "Readiness check", "Pre-start step"})  # titles
 _WITH_OPTIONS = frozenset({"Label", "Labels", "Log driver", "Mount"})
 _CREDENTIAL = re.compile(r"pass|secret|token|auth|key\b|://[^/\s]*@", re.IGNORECASE)
 
@@ -38,7 +39,7 @@ def differences(
     old: types.ServiceSpec, new: types.ServiceSpec, names: Mapping[str, str], private: Iterable[str] = ()
 ) -> Iterator[Difference]:
     """`names` maps the ids of the objects in the specs to their names. `private`: further values that must not appear."""
-    own = (entry.partition("=")[2] for spec in (old, new) for entry in spec.task.container.env)
+    own = (entry.partition("=")[2] for spec in (old, new) for each in containers_of(spec.task) for entry in each.env)
     values = [value for value in (*own, *private) if len(value) >= MIN_PASSWORD]
     for section in SECTIONS:
         for setting in section.settings:

@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 
 from swarm.errors import FailedPrecondition
 from swarm.mesh import ENCRYPTED_OPTION, asks_for_encryption
-from swarm.names import OWNER_LABEL
+from swarm.names import OWN_PLACEHOLDERS, OWNER_LABEL
 from swarm.v1 import types_pb2
 from swarm.v1.options_pb2 import known_since
 
@@ -25,6 +25,7 @@ CREATES_BIND_SOURCES = 4  # `Mount.create_source`
 STACK_RELEASES = 6  # managers store the releases of stacks, and carry them out
 USER_LOGINS = 6  # managers store users, and let them log in
 VOLUME_OWNERS = 6  # older agents store the label `swarm.owner`, and ignore it
+MORE_PLACEHOLDERS = 6  # older agents reject a task with one of `names.OWN_PLACEHOLDERS`
 SAFE_UPDATES = 6  # `ClusterSpec.safe_updates`
 TAKES_ROUTES = 6  # managers move a route to another service in one transaction
 
@@ -53,6 +54,11 @@ def needed_level(message: Message) -> Need:
         need = Need(ENCRYPTED_NETWORKS, f"options.{ENCRYPTED_OPTION}")
     if isinstance(message, types_pb2.VolumeSpec) and OWNER_LABEL in message.labels:
         need = Need(VOLUME_OWNERS, f"labels.{OWNER_LABEL}")
+    if isinstance(message, types_pb2.ContainerSpec):
+        templates = "".join(text for text in (message.hostname, *message.env) if "{{" in text)
+        need = next(
+            (Need(MORE_PLACEHOLDERS, f"{{{{{name}}}}}") for name in OWN_PLACEHOLDERS if name in templates), need
+        )
     for field, value in message.ListFields():
         found = Need(_since(message.DESCRIPTOR, field.name), field.name)
         for part in _parts(field, value):

@@ -61,6 +61,7 @@ MANAGER_TLS_NAME = "swarm-manager"
 WORKER_TLS_NAME = "swarm-worker"
 
 MAX_HOST_NAME = 63  # characters of a container's host name; the kernel allows 64
+OWN_PLACEHOLDERS = (".Task.Index", ".Task.Address", ".Node.Address")  # Docker lacks them
 MAX_LOG_TASKS = 1000  # per log request to an agent
 _HOST_NAME = re.compile(r"\w([\w-]*\w)?(\.\w([\w-]*\w)?)*", re.ASCII)
 _VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")

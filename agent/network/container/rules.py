@@ -5,6 +5,7 @@ Pure: turns a view and a wiring into `Table`s.
 Virtual IPs: the output hook sends each new connection to one of the service's serving tasks, round-robin, and conntrack
 keeps it there. A packet that is still addressed to a virtual IP after that has no backend and is rejected at once. The
 prerouting and forward hooks do the same for packets that the container routes, as a VPN gateway does.
+Each mapped port of a virtual IP has a rule of its own.
 
 Published ports: a packet arrives with the client's own address, from the bridge of the node that the client connected
 to. The packet's source MAC identifies that node and sets the connection's mark. Replies carry the mark, which routes
@@ -27,6 +28,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 
 from swarm import names
+from swarm.specs.ports import PortKey, mapping_key
 from swarm.v1.dispatcher_pb2 import NodePeer
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
@@ -45,6 +47,7 @@ from agent.network.view import NetworkView
 from agent.network.wiring import Interface, Wiring
 
 Backends = Mapping[str, tuple[str, ...]]  # virtual IP → addresses of the serving tasks
+Mappings = Mapping[str, Mapping[PortKey, int]]  # virtual IP → the tasks' port for each mapped one
 _Entries = tuple[tuple[str, Dnat | None], ...]  # the argument of `_balancers`, hashable
 
 BLOCK = 32  # node numbers; the containers of a larger swarm know whole blocks
@@ -57,29 +60,40 @@ class Rules:
     wiring: Wiring
     virtual_ips: Mapping[str, Backends]  # by network
     macs: Mapping[int, str]
+    mappings: Mappings
 
     def tables(self) -> tuple[Table, ...]:
-        return task_tables(self.wiring, self.virtual_ips, self.macs)
+        return task_tables(self.wiring, self.virtual_ips, self.macs, self.mappings)
 
     def backends(self) -> Backends:
         return _backends(self.wiring, self.virtual_ips)
 
     def differs_only_in_backends(self, other: Rules) -> bool:
+        """Whether `rebalancing` can make the change. It knows no mapped ports."""
         same_nodes = self.macs is other.macs or self.wiring.ingress is None or self.macs == other.macs
-        return same_nodes and self.wiring is other.wiring
+        return same_nodes and self.wiring is other.wiring and self._mapped() == other._mapped()
+
+    def _mapped(self) -> Mapping[str, object]:
+        backends = self.backends() if self.mappings else {}
+        return {address: (ports, backends[address]) for address, ports in self.mappings.items() if address in backends}
 
 
 def _dnat(backends: tuple[str, ...], start: int) -> Dnat | None:
     return balanced(backends, start) if backends else None
 
 
-def _balancers(virtual_ips: Mapping[str, Dnat | None]) -> Table:
+def _balancers(virtual_ips: Mapping[str, Dnat | None], mappings: Mappings | None = None) -> Table:
     """The part of a container's table that implements these virtual IPs. None stands for one without backends."""
     chains, verdicts = {}, {}
     for address, dnat in virtual_ips.items():
         if dnat is not None:
             name = f"vip_{socket.inet_aton(address).hex()}"
-            chains[name], verdicts[address] = Chain((dnat, MISSED)), f"goto {name}"
+            mapped = (
+                f"{protocol} dport {port} {statement}"
+                for (protocol, port), target in (mappings or {}).get(address, {}).items()
+                for statement in (f"{dnat} : {target}", MISSED)
+            )
+            chains[name], verdicts[address] = Chain((*mapped, dnat, MISSED)), f"goto {name}"
     sets = {
         "vips": ElementSet("map", "ipv4_addr : verdict", verdicts),
         "addresses": ElementSet("set", "ipv4_addr", dict.fromkeys(virtual_ips, "")),
@@ -124,6 +138,15 @@ def balancing(view: NetworkView) -> dict[str, Backends]:
     return found
 
 
+def port_mappings(view: NetworkView) -> Mappings:
+    return {
+        service.virtual_ip: {mapping_key(each): each.target_port for each in service.port_mappings}
+        for overlay in view.overlays
+        for service in overlay.services
+        if service.port_mappings
+    }
+
+
 def withdrawn(old: Mapping[str, Backends], new: Mapping[str, Backends]) -> dict[str, set[str]]:
     """Returns, by network, the backends that no virtual IP uses any more."""
     found = {}
@@ -164,11 +187,13 @@ def _macs(blocks: frozenset[int], size: int) -> Mapping[int, str]:
     return {number: names.bridge_mac(number) for number in numbers if number}
 
 
-def task_tables(wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mapping[int, str]) -> tuple[Table, ...]:
+def task_tables(
+    wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mapping[int, str], mappings: Mappings | None = None
+) -> tuple[Table, ...]:
     """All tables of one container's namespace."""
     start = rotation(wiring.task_id)
     balancers = _balancers(
-        {address: _dnat(backends, start) for address, backends in _backends(wiring, virtual_ips).items()}
+        {address: _dnat(backends, start) for address, backends in _backends(wiring, virtual_ips).items()}, mappings
     )
     chains = dict(balancers.chains)
     chains["output_nat"] = Chain(

@@ -3,7 +3,8 @@
 Pure. A service's name and aliases resolve to its virtual IP, or to its serving tasks if it has none. `tasks.NAME`
 always resolves to the serving tasks. A container's hostname resolves as soon as the task has an address, because
 members of a cluster must find each other before they are healthy. If a service and a hostname share a name, the service
-wins. A name without a serving task resolves to the starting ones.
+wins. A name without a serving task resolves to the starting ones. A task alias is like `tasks.NAME`, and
+`HOSTNAME.ALIAS` is like the hostname.
 """
 
 from __future__ import annotations
@@ -26,9 +27,12 @@ def network_records(view: NetworkView) -> dict[str, Record]:
 def _records(overlay: OverlayView) -> Record:
     hostnames: dict[str, list[str]] = {}
     reverse: dict[str, str] = {}
+    domains = {service.service_id: service.task_aliases for service in overlay.services if service.task_aliases}
     for endpoint in overlay.endpoints:
         if endpoint.hostname:
             hostnames.setdefault(endpoint.hostname.lower(), []).append(endpoint.address)
+            for domain in domains.get(endpoint.service_id, ()):
+                hostnames.setdefault(f"{endpoint.hostname}.{domain}".lower(), []).append(endpoint.address)
             reverse[endpoint.address] = endpoint.hostname
     reverse.update({service.virtual_ip: service.name for service in overlay.services if service.virtual_ip})
     names = _service_names(overlay, overlay.serving())
@@ -47,8 +51,11 @@ def _service_names(overlay: OverlayView, tasks_of: dict[str, list[str]]) -> dict
     names: dict[str, list[str]] = {}
     for service in overlay.services:
         tasks = tasks_of.get(service.service_id, [])
-        for name in dict.fromkeys((service.name.lower(), *(alias.lower() for alias in service.aliases))):
-            names.setdefault(name, []).extend([service.virtual_ip] if service.virtual_ip else tasks)
+        of_tasks = [alias.lower() for alias in service.task_aliases]
+        for name in dict.fromkeys((service.name.lower(), *(alias.lower() for alias in service.aliases), *of_tasks)):
+            names.setdefault(name, []).extend(
+                [service.virtual_ip] if service.virtual_ip and name not in of_tasks else tasks
+            )
             names.setdefault(f"tasks.{name}", []).extend(tasks)
     return names
 
@@ -57,7 +64,7 @@ def _large_services(overlay: OverlayView) -> Record:
     keys = {large.service_id: f"{large.network_id}/{large.service_id}" for large in overlay.large}
     names: dict[str, list[str]] = {}
     for service in overlay.services:
-        for name in (service.name, *service.aliases) if service.service_id in keys else ():
+        for name in (service.name, *service.aliases, *service.task_aliases) if service.service_id in keys else ():
             names.setdefault(name.lower(), []).append(keys[service.service_id])
     return {"large": names, "sampled": [keys[large.service_id] for large in overlay.large if not large.whole]}
 

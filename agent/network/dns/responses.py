@@ -170,7 +170,7 @@ def large_services(query: bytes, networks: Sequence[NetworkNames], stack: str = 
         for name in (asked, asked.removesuffix(f".{network.name.lower()}")):
             services = {name, name.removeprefix("tasks.")}
             if name not in network.names:
-                services.add(_TASK_SUFFIX.sub("", name))
+                services |= {_TASK_SUFFIX.sub("", name), name.partition(".")[2]}  # a task, or HOSTNAME.ALIAS
             for service in services:
                 found.update(network.large.get(service, ()), network.large.get(f"{stack}_{service}", ()))
     return found

@@ -13,7 +13,7 @@ from swarm.errors import FailedPrecondition
 from agent.network.bridge.plane import BridgePlane
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
-from agent.network.container.rules import Backends, BridgeMacs, Rules, balancing, withdrawn
+from agent.network.container.rules import Backends, BridgeMacs, Mappings, Rules, balancing, port_mappings, withdrawn
 from agent.network.container.sandboxes import Sandboxes
 from agent.network.host import devices, verification
 from agent.network.host.port_claims import PortClaims
@@ -41,6 +41,7 @@ class OverlayPlane:
         self.claims = PortClaims(tools.contexts)
         self.overlays: dict[str, Overlay] = {}
         self._virtual_ips: dict[str, Backends] = {}
+        self._mappings: Mappings = {}
         self._bridge_macs = BridgeMacs()
         self._macs: Mapping[int, str] = {}
         self._tunnels = Tunnels()
@@ -115,10 +116,10 @@ class OverlayPlane:
         virtual_ips = balancing(view)
         for network_id, backends in withdrawn(self._virtual_ips, virtual_ips).items():
             self._withdrawn.setdefault(network_id, set()).update(backends)
-        self._virtual_ips = virtual_ips
+        self._virtual_ips, self._mappings = virtual_ips, port_mappings(view)
 
     def rules_of(self, wiring: Wiring) -> Rules:
-        return Rules(wiring, self._virtual_ips, self._macs)
+        return Rules(wiring, self._virtual_ips, self._macs, self._mappings)
 
     async def program_host_table(self, view: NetworkView) -> None:
         ports = published_ports(view, self._containers.wirings())

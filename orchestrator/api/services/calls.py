@@ -34,7 +34,7 @@ from orchestrator.api.services.guard_warnings import guard_warnings, removal_war
 from orchestrator.api.services.image_configs import read_config
 from orchestrator.api.services.image_ports import set_image_ports
 from orchestrator.api.services.image_volumes import needs_volume_check, volume_warnings
-from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image
+from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image, pin_steps
 from orchestrator.api.services.one_offs import create_one_off
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.api.services.routes import check_proxy_ports, check_routes, check_secrets, release_routes
@@ -322,17 +322,17 @@ class ServiceCalls(TrustCalls):
 
         asked = None if request.no_resolve_image else resolve
         found: list[OwnImage] = []
-        warnings = await pin_image(
-            task,
-            current.spec.task if current else None,
-            asked,
+        pin = partial(
+            pin_image,
+            resolve=asked,
             default_registry=default,
             own=self._own_resolver(found),
             similar=self._similar,
             services=self._seen().services,
             hosts=Hosts(snapshot, self.agent_channel, found),
-            has_digest=has_digest,
         )
+        warnings = await pin(task, current.spec.task if current else None, has_digest=has_digest)
+        warnings += await pin_steps(task, before.spec.task, partial(pin, has_digest=True))
         warnings += await self._admit_images(added_to(current, task), request.login, silent)
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)

@@ -140,6 +140,19 @@ async def pin_image(
     return warnings
 
 
+async def pin_steps(
+    task: TaskSpec, current: TaskSpec, pin: Callable[[TaskSpec, TaskSpec | None], Awaitable[list[str]]]
+) -> list[str]:
+    """Applies `pin_image` to the steps that have an image of their own. Returns warnings."""
+    before = {step.image: TaskSpec(container=step) for step in current.pre_start}
+    warnings = []
+    for step in (each for each in task.pre_start if each.image):
+        alone = TaskSpec(container=step)
+        warnings += await pin(alone, before.get(step.image))
+        step.CopyFrom(alone.container)
+    return warnings
+
+
 def fits_no_node(task: TaskSpec, nodes: Collection[Node]) -> list[str]:
     """Returns a warning if no node can run the task's image. A global service would otherwise just have no tasks."""
     platforms = task.placement.platforms

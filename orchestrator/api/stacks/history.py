@@ -9,6 +9,7 @@ from swarm.clock import seconds_of
 from swarm.errors import Conflict, SwarmError
 from swarm.ids import IdSource
 from swarm.names import STACK_LABEL
+from swarm.specs.task_parts import image_users
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.stacks_pb2 import Release, ReleaseFile
@@ -141,7 +142,7 @@ class History:
         self.snapshot = self.snapshot.with_changes(new)
         self._new_files += new
         del self.last.images[:]
-        containers = (spec.task.container for spec in stack.services)
+        containers = (each for spec in stack.services for each in image_users(spec.task))
         for name, digest, in_swarm in sorted({(c.image, c.image_digest, c.image_in_swarm) for c in containers}):
             self.last.images.add(name=name, digest=digest, in_swarm=in_swarm)
 

@@ -19,6 +19,7 @@ from swarm.specs.modes import is_job
 from swarm.specs.route_secrets import check_contents
 from swarm.specs.routes import route_secrets
 from swarm.specs.secret_variables import secrets_of
+from swarm.specs.task_parts import configs_of, containers_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import RouteSecret
@@ -196,8 +197,8 @@ def readable_text(data: bytes) -> str | None:
     return text if all(character.isprintable() or character in "\n\r\t" for character in text) else None
 
 
-SECRETS = FileCommands("secret", lambda spec: (*secrets_of(spec.task.container), *route_secrets(spec.routes)))
-CONFIGS = FileCommands("config", lambda spec: spec.task.container.configs)
+SECRETS = FileCommands("secret", lambda spec: (*secrets_of(*containers_of(spec.task)), *route_secrets(spec.routes)))
+CONFIGS = FileCommands("config", lambda spec: configs_of(spec.task))
 secret_create, secret_update = SECRETS.create_from_file(), SECRETS.update_from_file()
 secret_ls, secret_inspect, secret_rm = SECRETS.ls(), SECRETS.inspect(), SECRETS.rm()
 config_create, config_update = CONFIGS.create_from_file(), CONFIGS.update_from_file()

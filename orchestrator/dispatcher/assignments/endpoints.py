@@ -128,18 +128,21 @@ def service_endpoints_of(
 ) -> Iterator[dispatcher.ServiceEndpoint]:
     """The service's name and virtual IP on each of its networks. On the ingress network, also its ports."""
     virtual_ips = {vip.network_id: vip.address for vip in service.virtual_ips}
-    aliases = {config.network: list(config.aliases) for config in service.spec.task.networks}
-    networks = set(virtual_ips) | (set(aliases) or {default_network_id})
+    configs = {config.network: config for config in service.spec.task.networks}
+    networks = set(virtual_ips) | (set(configs) or {default_network_id})
     published = [port for port in service.published_ports if port.mode != types.PUBLISH_MODE_HOST]
     routed = route_ports(service.spec)
     if published or routed:
         networks.add(ingress_id)
     for network_id in sorted(networks - {""}):
+        config = configs.get(network_id) or types.NetworkAttachmentConfig()
         yield dispatcher.ServiceEndpoint(
             network_id=network_id,
             service_id=service.id,
             name=service.spec.name,
-            aliases=aliases.get(network_id, ()),
+            aliases=config.aliases,
+            task_aliases=config.task_aliases,
+            port_mappings=config.port_mappings,
             virtual_ip=virtual_ips.get(network_id, ""),
             ports=published if network_id == ingress_id else (),
             route_ports=routed if network_id == ingress_id else (),

@@ -26,8 +26,8 @@ def build_only_secrets(model: Node) -> set[str]:
     """The keys of the secrets that builds use and no service does. They stay on the user's machine."""
     services = model.get("services").values()
     of_builds = {one["source"] for service in services for one in service.get("build", {}).get("secrets", ())}
-    files = {one["source"] for service in services for one in service.get("secrets", ())}
-    containers = (each for service in services for each in (service, *service.get("pre_start", ())))
+    containers = [each for service in services for each in (service, *service.get("pre_start", ()))]
+    files = {one["source"] for each in containers for one in each.get("x-container", each).get("secrets", ())}
     values = (value for each in containers for value in each.get("environment", {}).values())
     return of_builds - files - {secret_named(value) for value in values if value}
 

@@ -30,7 +30,7 @@ from orchestrator.stacks.compose.nodes import Node, Problems, plain
 from orchestrator.stacks.compose.pre_start import with_steps
 from orchestrator.stacks.compose.project_files import Deployed, Files, ProjectFiles
 from orchestrator.stacks.compose.shapes import Items, Names, Record, Shape, Table
-from orchestrator.stacks.compose.syntaxes import joined
+from orchestrator.stacks.compose.syntaxes import from_base64, joined
 from orchestrator.stacks.compose.variables import variable_words
 from orchestrator.stacks.model import Kind, Stack, in_order
 
@@ -91,17 +91,20 @@ def converted(
     services = model.value["services"].value
     stack.builds = builds_of(project, environment, problems if builds else Problems(errors=problems.errors))
     mounted = ProjectFiles(project, stack.builds, files, deployed, problems)
-    made = {
-        key: _Service(key, service, project, names, mounted=mounted, problems=problems).spec()
-        for key, service in services.items()
-    }
+
+    def convert(key: str, service: Node) -> types.ServiceSpec | None:
+        return _Service(key, service, project, names, mounted=mounted, problems=problems).spec()
+
+    made = {key: convert(key, service) for key, service in services.items()}
     _check_ports(services, problems)
+    problems.check()
+    ordered = {key: spec for key in in_order(dependencies(services)) if (spec := made[key]) is not None}
+    stack.services = [
+        each for key, spec in ordered.items() for each in with_steps(key, spec, project, convert, problems)
+    ]
     problems.check()
     stack.secrets += mounted.secrets.values()
     stack.configs += mounted.configs.values()
-    ordered = {key: spec for key in in_order(dependencies(services)) if (spec := made[key]) is not None}
-    stack.services = [each for key, spec in ordered.items() for each in with_steps(key, spec, project, problems)]
-    problems.check()
     stack.variables = environment
     _reserve_addresses(stack)
     return stack
@@ -203,6 +206,8 @@ def _file(entry: Node, stack: str, environment: Mapping[str, str], files: Files)
         if variable not in environment:
             raise InvalidArgument(f"the variable {variable} is not set")
         data = environment[variable].encode()
+    elif entry.get("x-encoding"):
+        data = from_base64(entry.get("content"))
     else:
         data = entry.get("content").encode()
     labels = {**(entry.get("labels") or {}), STACK_LABEL: stack}
@@ -325,6 +330,8 @@ class _Service:
             own = filter(None, (self._key, self._node.get("container_name"), *self._linked_names()))
             aliases = dict.fromkeys([*own, *((options or {}).get("aliases") or ())])
             words = [f"name={name}", *(f"alias={alias}" for alias in aliases)]
+            words += [joined({"task-alias": alias}) for alias in (options or {}).get("x-task-aliases", ())]
+            words += [joined({"port": mapping}) for mapping in (options or {}).get("x-ports", ())]
             if address := (options or {}).get("ipv4_address"):
                 words.append(joined({"ip": address}))
             found.append(",".join(words))

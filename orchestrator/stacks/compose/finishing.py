@@ -42,7 +42,9 @@ def finished(
             named = {key: _named(kind, key, entry, name, problems) for key, entry in found[kind].value.items()}
             found[kind] = found[kind].with_value(named)
     for key, service in made.items():
-        _check_references(key, service, found, problems)
+        steps = service.value.get("pre_start", Node([])).value
+        for each in (service, *(step.value["x-container"] for step in steps if "x-container" in step.value)):
+            _check_references(key, each, found, problems)
     _check_cycles(made, problems)
     return model.with_value(found)
 

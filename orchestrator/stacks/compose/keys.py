@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from swarm.specs import quantities
+from swarm.specs import fields, quantities
 
 from orchestrator.stacks.compose import syntaxes
 from orchestrator.stacks.compose.shapes import (
@@ -20,6 +20,7 @@ from orchestrator.stacks.compose.shapes import (
     HealthTest,
     Hosts,
     Items,
+    LineOrWords,
     Number,
     Pairs,
     Record,
@@ -94,12 +95,22 @@ VOLUME = syntaxes.Volume(
             {
                 "propagation": Text().refused("the swarm mounts with rprivate only", "rprivate", "private"),
                 "create_host_path": Boolean(),
+                "x-on-node": Boolean(),
                 "selinux": Text().ignored("the swarm sets no SELinux labels"),
                 "recursive": Text().refused("the swarm does not support this option"),
             }
         ),
-        "volume": Record({"nocopy": Boolean(), "subpath": Text(), "labels": Pairs()}),
-        "tmpfs": Record({"size": _size(), "mode": Text(syntaxes.file_mode)}),
+        "volume": Record(
+            {
+                "nocopy": Boolean(),
+                "subpath": Text(),
+                "labels": Pairs(),
+                "x-create-subpath": Boolean(),
+                "x-mode": Text(syntaxes.file_mode),
+                "x-shared-as": Text(),
+            }
+        ),
+        "tmpfs": Record({"size": _size(), "mode": Text(syntaxes.file_mode), "x-exec": Boolean()}),
         "image": Record({"subpath": Text()}),
     },
     syntaxes.volume,
@@ -109,6 +120,8 @@ VOLUME = syntaxes.Volume(
 NETWORK_OF_SERVICE = Record(
     {
         "aliases": Texts(),
+        "x-task-aliases": Texts(),
+        "x-ports": Items(Text(fields.port_mapping)),
         "priority": Number().ignored("all networks of a task are equal"),
         "gw_priority": Number().ignored("all networks of a task are equal"),
         "ipv4_address": Text(),  # the service's virtual IP
@@ -132,6 +145,7 @@ DEPLOY = Record({
     "mode": Text(words=("replicated", "global", "replicated-job", "global-job")),
     "x-schedule": SCHEDULE,
     "x-timeout": _duration().to("job-timeout"),
+    "x-max-concurrent": Number().to("max-concurrent"),
     "x-domains": Shape().refused("write it beside image, not under deploy"),
     "replicas": Number(),
     "labels": Pairs().to("label", syntaxes.pair_words),
@@ -184,7 +198,7 @@ HEALTH = Record(
 READINESS = Record(
     {
         "url": Text().to("ready-url"),
-        "command": Text().to("ready-cmd"),
+        "command": LineOrWords().to("ready-cmd"),
         "interval": _duration().to("ready-interval"),
         "timeout": _duration().to("ready-timeout"),
         "retries": Number().to("ready-retries"),
@@ -242,6 +256,19 @@ BUILD = Record({
     "isolation": Shape().refused(_NOT_IN_BUILDS, "default"),
 }, "context")  # fmt: skip
 
+# Keys of a service that a step can also have, under `x-container`.
+CONTAINER = {
+    "entrypoint": Command().to("entrypoint", syntaxes.shell_line),
+    "group_add": Texts().to("group"),
+    "cap_add": Texts().to("cap-add"),
+    "cap_drop": Texts().to("cap-drop"),
+    "read_only": Boolean().to("read-only"),
+    "security_opt": Texts().to("no-new-privileges", syntaxes.security_choice),
+    "volumes": Items(VOLUME, syntaxes.target_key),
+    "secrets": _files("secret"),
+    "configs": _files("config"),
+}
+
 PRE_START_STEP = Record({
     "command": Command(),
     "image": Text(),
@@ -249,15 +276,16 @@ PRE_START_STEP = Record({
     "working_dir": Text(),
     "environment": Pairs(bare=None),
     "privileged": Boolean().refused(ISOLATED, False),
-    "per_replica": Boolean().refused("a step runs once for the service; do this work in the entrypoint", False),
+    "per_replica": Boolean(),
+    "x-container": Record(CONTAINER),
     "x-timeout": _duration(),
 })  # fmt: skip
 
 SERVICE = Record({
+    **CONTAINER,
     "image": Text(),
     "build": BUILD,
     "command": Command(),
-    "entrypoint": Command().to("entrypoint", syntaxes.shell_line),
     "environment": Pairs(bare=None),
     "env_file": Items(ENV_FILE, lambda node: node.get("path"), alone=True),
     "labels": Pairs().to("container-label", syntaxes.pair_words),
@@ -265,7 +293,6 @@ SERVICE = Record({
     "annotations": Pairs().refused("write them under labels", {}),
     "working_dir": Text().to("workdir"),
     "user": Text().to("user"),
-    "group_add": Texts().to("group"),
     "hostname": Text().to("hostname"),
     "domainname": Text().refused("write the full name under hostname"),
     "stop_signal": Text().to("stop-signal"),
@@ -277,24 +304,18 @@ SERVICE = Record({
     "healthcheck": HEALTH,
     "x-readiness": READINESS,
     "x-start-timeout": _duration().to("start-timeout"),
-    "cap_add": Texts().to("cap-add"),
-    "cap_drop": Texts().to("cap-drop"),
     "devices": Texts().to("device"),
     "oom_score_adj": Number().to("oom-score-adj"),
     "sysctls": Pairs().to("sysctl", syntaxes.pair_words),
     "ulimits": Table(syntaxes.Ulimit()).to("ulimit", syntaxes.ulimit_words),
-    "read_only": Boolean().to("read-only"),
     "tty": Boolean().to("tty"),
     "stdin_open": Boolean().ignored("services have no interactive input; use `swarmctl exec`", False),
     "init": Boolean().to("init"),
     "ports": Items(PORT, syntaxes.port_key, syntaxes.single_ports).to("publish", syntaxes.port_words),
     "x-domains": Texts().to("domain"),
     "expose": Texts(),  # services on one network reach all ports of each other
-    "volumes": Items(VOLUME, syntaxes.target_key),
     "tmpfs": Texts(),
     "shm_size": _size(),
-    "secrets": _files("secret"),
-    "configs": _files("config"),
     "networks": Table(NETWORK_OF_SERVICE, null=True, listed=True),
     "network_mode": Text(),
     "logging": syntaxes.Logging({
@@ -323,7 +344,6 @@ SERVICE = Record({
     "develop": Shape().ignored(LOCAL_ONLY),
     "volumes_from": Texts().refused("name the volume in both services"),
     "privileged": Boolean().refused(ISOLATED, False),
-    "security_opt": Texts().to("no-new-privileges", syntaxes.security_choice),
     "pid": Text().refused(ISOLATED),
     "ipc": Text().refused(ISOLATED, "private", "shareable"),
     "uts": Text().refused(ISOLATED),
@@ -396,6 +416,7 @@ VOLUME_OF_STACK = syntaxes.Declaration({
 })  # fmt: skip
 _FILE = {
     "name": Text(), "external": Boolean(), "file": File(), "environment": Text(), "content": Text(), "labels": Pairs(),
+    "x-encoding": Text(words=("base64",)),  # of the content
     "template_driver": Text(words=("golang",)),
     "driver": Text().refused("the managers store secrets themselves"),
     "driver_opts": Pairs().refused("the managers store secrets themselves"),

@@ -32,7 +32,10 @@ class Mounts:
         service = MountingService(f"{self._project.name}_{self._key}", image, targets)
         for mount in node.value:
             with self._problems.at(mount):
-                is_of_project = mount.get("type") == "bind" and self._is_of_project(mount.get("source"))
+                is_on_node = (mount.get("bind") or {}).get("x-on-node")
+                is_of_project = (
+                    mount.get("type") == "bind" and not is_on_node and self._is_of_project(mount.get("source"))
+                )
                 if is_of_project and (not self._names_node() or self._files.has_volume(mount, service)):
                     yield from self._files.mount(mount, service)
                 else:
@@ -43,6 +46,7 @@ class Mounts:
         fields = {"type": kind, "target": mount.get("target"), "readonly": mount.get("read_only")}
         if kind == "tmpfs":
             options = mount.get("tmpfs") or {}
+            fields["tmpfs-exec"] = options.get("x-exec")
             return joined({**fields, "tmpfs-size": options.get("size"), "tmpfs-mode": options.get("mode")})
         if kind == "bind":
             # A directory would block the socket.
@@ -53,6 +57,8 @@ class Mounts:
             raise InvalidArgument(f"a mount of type {kind} is not possible; write volume, bind or tmpfs")
         options = mount.get("volume") or {}
         fields |= {"volume-nocopy": options.get("nocopy"), "volume-subpath": options.get("subpath")}
+        fields |= {f"volume-{name}": options.get(f"x-{name}") for name in ("create-subpath", "shared-as")}
+        fields["volume-mode"] = options.get("x-mode", "").replace("o", "")
         if not source:
             own = (joined({"volume-label": f"{key}={value}"}) for key, value in (options.get("labels") or {}).items())
             return ",".join([joined(fields), *own])

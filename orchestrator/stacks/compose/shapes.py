@@ -171,6 +171,13 @@ class Command(Shape):
         return node.with_value([node.with_value(word) for word in words])
 
 
+class LineOrWords(Shape):
+    """A text for the shell of the container, or words that need no shell."""
+
+    def read(self, node: Node, context: ReadContext) -> Node:
+        return (Texts() if isinstance(node.value, list) else Text()).read(node, context)
+
+
 class HealthTest(Command):
     """A text is for the shell of the container."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import csv
 import io
 import re
@@ -147,6 +148,14 @@ class Logging(Record):
         return (
             super().merged(old, new) if old.get("driver") in (None, new.get("driver")) or not new.get("driver") else new
         )
+
+
+def from_base64(text: str) -> bytes:
+    """Raises InvalidArgument, which shows none of the text."""
+    try:
+        return base64.b64decode("".join(text.split()), validate=True)
+    except ValueError:
+        raise InvalidArgument("is not base64; encode the value with `base64`") from None
 
 
 def file_mode(text: str, where: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.specs.modes import set_mode
+from swarm.specs.task_parts import containers_of
 from swarm.specs.templates import as_first_replica
 from swarm.v1 import types_pb2 as types
 
@@ -23,7 +24,8 @@ def command_job(service: types.Service, name: str) -> types.ServiceSpec:
     container.ClearField("readiness")
     container.ClearField("start_timeout")
     container.hostname = as_first_replica(container.hostname, service)
-    container.env[:] = [as_first_replica(entry, service) for entry in container.env]
-    for mount in container.mounts:
-        mount.source = as_first_replica(mount.source, service)
+    for each in containers_of(task):
+        each.env[:] = [as_first_replica(entry, service) for entry in each.env]
+        for mount in each.mounts:
+            mount.source = as_first_replica(mount.source, service)
     return job

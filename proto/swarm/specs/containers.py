@@ -162,7 +162,7 @@ def show_mount(mount: types.Mount) -> str:
     parts = [f"{kind} {mount.source or '-'} on {mount.target}"]
     if mount.read_only:
         parts.append("ro")
-    if mount.create_source:
+    if mount.create_source or mount.volume.create_subpath:
         parts.append("created if missing")
     if mount.tmpfs_size_bytes:
         parts.append(f"size {wording.memory(mount.tmpfs_size_bytes)}")
@@ -175,6 +175,10 @@ def show_mount(mount: types.Mount) -> str:
     parts += mount.tmpfs_atime
     if mount.volume.subpath:
         parts.append(f"subpath {mount.volume.subpath}")
+    if mount.volume.shared_as:
+        parts.append(f"shared as {mount.volume.shared_as}")
+    if mount.volume.mode:
+        parts.append(f"mode {mount.volume.mode:04o}")
     if mount.volume.no_copy:
         parts.append("nocopy")
     parts += [f"{key}={value}" for key, value in sorted(mount.volume.spec.options.items())]

@@ -15,7 +15,10 @@ from swarm.specs.values import MAX_UINT32
 from swarm.v1 import types_pb2 as types
 
 _MOUNT_TYPES = {"bind": types.MOUNT_TYPE_BIND, "volume": types.MOUNT_TYPE_VOLUME, "tmpfs": types.MOUNT_TYPE_TMPFS}
-_VOLUME_KEYS = ("volume-nocopy", "volume-subpath", "volume-driver", "volume-label", "volume-opt")
+_VOLUME_KEYS = (
+    "volume-nocopy", "volume-subpath", "volume-driver", "volume-label", "volume-opt",
+    "volume-create-subpath", "volume-mode", "volume-shared-as",
+)  # fmt: skip
 _TMPFS_KEYS = ("tmpfs-size", "tmpfs-mode", "tmpfs-uid", "tmpfs-gid", "tmpfs-exec")
 _MOUNT_KEYS = ("type", "source", "target", "readonly", "bind-create-src", *_TMPFS_KEYS, *_VOLUME_KEYS)
 _MOUNT_ALIASES = {"src": "source", "destination": "target", "dst": "target", "ro": "readonly"}
@@ -117,7 +120,7 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
         where,
         _MOUNT_KEYS,
         _MOUNT_ALIASES,
-        bare=("readonly", "bind-create-src", "volume-nocopy", "tmpfs-exec"),
+        bare=("readonly", "bind-create-src", "volume-nocopy", "volume-create-subpath", "tmpfs-exec"),
         lists=lists,
     )
     kind = given.get("type", "volume")
@@ -159,31 +162,47 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
         no_copy = truth(given.get("volume-nocopy", "false"), f"{where} {text!r}:")
         subpath = given.get("volume-subpath", "")
         made.volume.CopyFrom(types.VolumeOptions(no_copy=no_copy, subpath=subpath, spec=spec))
+        made.volume.create_subpath = truth(given.get("volume-create-subpath", "false"), f"{where} {text!r}:")
+        made.volume.mode = octal(given.get("volume-mode", "0"), text, where)
+        made.volume.shared_as = given.get("volume-shared-as", "")
     return made
 
 
 def network(text: str, where: str = "--network") -> types.NetworkAttachmentConfig:
-    """Parses `NAME` or `name=NAME,alias=ALIAS[,alias=ALIAS…][,ip=ADDRESS]`."""
+    """Parses `NAME` or `name=NAME,alias=ALIAS[,alias=ALIAS…][,ip=ADDRESS][,task-alias=ALIAS…][,port=PORT:TARGET…]`."""
     if "=" not in text:
         if not text.strip():
             raise InvalidArgument(f"{where} needs the name of a network")
         return attachment_to(text.strip())
-    name, address, aliases = "", "", []
+    name, options = "", types.NetworkAttachmentConfig()
     for word in _separated(text, where):
         key, _, value = word.partition("=")
         if key.strip() == "name":
             name = value
         elif key.strip() == "alias" and value:
-            aliases.append(value)
+            options.aliases.append(value)
+        elif key.strip() == "task-alias" and value:
+            options.task_aliases.append(value)
+        elif key.strip() == "port":
+            options.port_mappings.append(port_mapping(value, where))
         elif key.strip() == "ip" and value:
-            address = value
+            options.virtual_ip = value
         else:
             raise InvalidArgument(f"{where} {text!r}: {word!r} is not known here; write name=NAME,alias=ALIAS")
     if not name:
         raise InvalidArgument(f"{where} {text!r} lacks name=NAME")
-    made = attachment_to(name, aliases)
-    made.virtual_ip = address
+    made = attachment_to(name)
+    made.MergeFrom(options)
     return made
+
+
+def port_mapping(text: str, where: str) -> types.PortMapping:
+    """Parses `80:8080` or `53:5353/udp`."""
+    found = re.fullmatch(r"([0-9]{1,5}):([0-9]{1,5})(?:/(tcp|udp))?", text)
+    if found is None:
+        raise InvalidArgument(f"{where} {text!r} is not a port mapping; write PORT:TARGET[/udp], as in 80:8080")
+    protocol = types.PORT_PROTOCOL_UDP if found[3] == "udp" else types.PORT_PROTOCOL_TCP
+    return types.PortMapping(protocol=protocol, port=int(found[1]), target_port=int(found[2]))
 
 
 def spread(text: str, where: str = "--placement-pref") -> str:

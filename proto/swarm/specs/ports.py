@@ -43,7 +43,11 @@ def port_key(port: types.PortConfig) -> PortKey:
     return _protocol(port), port.published_port
 
 
-def _protocol(port: types.PortConfig) -> str:
+def mapping_key(mapping: types.PortMapping) -> PortKey:
+    return _protocol(mapping), mapping.port
+
+
+def _protocol(port: types.PortConfig | types.PortMapping) -> str:
     return "udp" if port.protocol == types.PORT_PROTOCOL_UDP else "tcp"
 
 

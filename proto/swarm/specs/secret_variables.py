@@ -35,6 +35,6 @@ def bind_secrets(container: ContainerSpec, entries: Collection[str] = ()) -> Non
         container.secret_variables.extend(references)
 
 
-def secrets_of(container: ContainerSpec) -> tuple[FileReference, ...]:
-    """The references to all secrets that the container gets, as files or as variables."""
-    return (*container.secrets, *container.secret_variables)
+def secrets_of(*containers: ContainerSpec) -> tuple[FileReference, ...]:
+    """The references to all secrets that the containers get, as files or as variables."""
+    return tuple(used for each in containers for used in (*each.secrets, *each.secret_variables))

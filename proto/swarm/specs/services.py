@@ -12,7 +12,16 @@ from typing import Any
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import HOST_NETWORK, NO_NETWORK, PREDEFINED_NETWORKS
 from swarm.specs import devices, fields
-from swarm.specs.checks import check_count, check_labels, check_name, check_text, in_field, refuse
+from swarm.specs.checks import (
+    MAX_NAME,
+    check_count,
+    check_labels,
+    check_name,
+    check_range,
+    check_text,
+    in_field,
+    refuse,
+)
 from swarm.specs.constraints import check_key, parse_constraint
 from swarm.specs.containers import CONTAINER
 from swarm.specs.file_paths import files_of
@@ -21,16 +30,20 @@ from swarm.specs.log_drivers import LogDriver
 from swarm.specs.modes import MAX_REPLICAS, MaxConcurrent, Mode, Replicas, check_job, replicas_of
 from swarm.specs.networks import SHARED, target_of
 from swarm.specs.platforms import show_platforms
-from swarm.specs.ports import Ports, show_port
+from swarm.specs.ports import Ports, mapping_key, show_port
+from swarm.specs.pre_start import PreStart
 from swarm.specs.routes import Routes
 from swarm.specs.schedules import SCHEDULE
 from swarm.specs.setting import Flag, Given, Many, One, Pairs, Section, Setting, SettingContext, unique
+from swarm.specs.task_parts import as_service
 from swarm.specs.values import Choice, Count, Cpus, Memory, Number, Ratio, Span, Swap, Text
 from swarm.v1 import types_pb2 as types
 
 MAX_PORTS = 1024
 MAX_NETWORKS = 64
 MAX_ALIASES = 256
+MAX_ALIAS = 253  # characters; the limit of a DNS name
+MAX_PORT_MAPPINGS = 64  # each is a rule in every container of the network
 MAX_CONSTRAINTS = 256
 MAX_PREFERENCES = 64  # each adds a level to the scheduler's tree
 MAX_PLATFORMS = 64
@@ -166,9 +179,15 @@ def check_attachment(field: str, attachment: types.NetworkAttachmentConfig) -> N
         if attachment.network != NO_NETWORK:
             raise refuse(f"{field}.container", f"needs the network {NO_NETWORK}")
     check_labels(f"{field}.driver_options", attachment.driver_options)
-    check_count(f"{field}.aliases", len(attachment.aliases), MAX_ALIASES)
-    for alias in attachment.aliases:
-        check_name(f"{field}.aliases", alias, dots=True)
+    check_count(f"{field}.aliases", len(attachment.aliases) + len(attachment.task_aliases), MAX_ALIASES)
+    for alias in (*attachment.aliases, *attachment.task_aliases):
+        has_short_labels = all(len(label) <= MAX_NAME for label in alias.split("."))
+        check_name(f"{field}.aliases", alias, dots=True, maximum=MAX_ALIAS if has_short_labels else MAX_NAME)
+    field, mappings = f"{field}.port_mappings", attachment.port_mappings
+    check_count(field, len(mappings), MAX_PORT_MAPPINGS)
+    unique(field, [f"{port}/{protocol}" for protocol, port in map(mapping_key, mappings)], "port {} is mapped twice")
+    for port in (port for each in mappings for port in (each.port, each.target_port)):
+        check_range(field, port, 1, 65535)
 
 
 def check_constraint(field: str, text: str) -> None:
@@ -281,6 +300,7 @@ SECTIONS = (
         One("limit-pids", "task.limits.pids", Count(), "Process limit of a task (0: unlimited)", title="Processes"),
     )),
     Section("", (
+        PreStart(),
         LogDriver(),
         WindowsOnly(),
         Networks("network", "task.networks", "NETWORK",
@@ -348,6 +368,9 @@ def check_service_spec(spec: types.ServiceSpec) -> None:
     for setting in settings():
         setting.check(expanded)
     _check_together(spec)
+    for number, step in enumerate(spec.task.pre_start):
+        with in_field(f"task.pre_start[{number}]"):
+            check_service_spec(as_service(spec, step))
 
 
 def _check_together(spec: types.ServiceSpec) -> None:
@@ -380,12 +403,15 @@ def _check_networks(spec: types.ServiceSpec) -> None:
     """Checks `host`, `none` and `container:NAME`. These tasks have no address of their own, so ports and aliases are not
     possible."""
     names = [target_of(attachment) for attachment in spec.task.networks]
+    has_mappings = any(attachment.port_mappings for attachment in spec.task.networks)
+    if has_mappings and spec.endpoint_mode == types.ENDPOINT_MODE_DNSRR:
+        raise refuse("task.networks", "port mappings need a virtual IP; use the endpoint mode vip")
     special = next((name for name in names if name in PREDEFINED_NETWORKS or name.startswith(SHARED)), None)
     if special is None:
         return
-    if len(names) > 1 or spec.task.networks[0].aliases:
+    if len(names) > 1 or spec.task.networks[0].aliases or spec.task.networks[0].task_aliases:
         raise refuse("task.networks", f"{special} can be combined neither with other networks nor with aliases")
-    if spec.ports:
+    if spec.ports or has_mappings:
         reason = {
             HOST_NETWORK: "its processes listen on the host's ports",
             NO_NETWORK: "they would be unreachable",

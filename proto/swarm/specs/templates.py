@@ -12,13 +12,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from swarm.errors import InvalidArgument
-from swarm.names import MAX_HOST_NAME, is_host_name, is_volume_name, task_name
+from swarm.names import MAX_HOST_NAME, OWN_PLACEHOLDERS, is_host_name, is_volume_name, task_name
 from swarm.v1 import types_pb2 as types
 
 # Names and semantics: docs.docker.com/engine/reference/commandline/service_create, "Create services using templates".
 PLACEHOLDERS = (
     ".Service.ID", ".Service.Name", ".Service.Labels.KEY", ".Node.ID", ".Node.Hostname", ".Node.Platform.OS",
-    ".Node.Platform.Architecture", ".Task.ID", ".Task.Name", ".Task.Slot",
+    ".Node.Platform.Architecture", ".Task.ID", ".Task.Name", ".Task.Slot", *OWN_PLACEHOLDERS,
 )  # fmt: skip
 _ACTION = re.compile(r"\{\{-?\s*(.*?)\s*-?\}\}", re.DOTALL)
 _LABEL = re.compile(r'(?:index\s+\.Service\.Labels\s+"([^"]*)"|\.Service\.Labels\.([A-Za-z0-9_]+))')
@@ -40,8 +40,12 @@ class Values:
 SAMPLE = Values({name: "11" for name in PLACEHOLDERS if name != ".Service.Labels.KEY"}, missing_label="11")
 
 
-def values_of(task: types.Task, spec: types.ServiceSpec, node: types.NodeDescription) -> Values:
-    """`spec` is the spec of the task's revision. `node` is the node that runs the task."""
+def values_of(
+    task: types.Task, spec: types.ServiceSpec, node: types.NodeDescription, partner: types.Task | None = None
+) -> Values:
+    """`spec` is the spec of the task's revision. `node` is the node that runs the task. A sidecar has the index and the
+    address of its `partner`."""
+    peer = partner or task
     return Values(
         {
             ".Service.ID": task.service_id,
@@ -53,6 +57,9 @@ def values_of(task: types.Task, spec: types.ServiceSpec, node: types.NodeDescrip
             ".Task.ID": task.id,
             ".Task.Name": f"{task_name(task.service_name, task.slot, task.node_id)}.{task.id}",
             ".Task.Slot": str(task.slot or task.node_id),
+            ".Task.Index": str(max(0, peer.slot - 1)),
+            ".Task.Address": peer.attachments[0].address.partition("/")[0] if peer.attachments else node.address,
+            ".Node.Address": node.address,
         },
         dict(spec.labels),
     )
@@ -138,6 +145,8 @@ def expand_container(container: types.ContainerSpec, values: Values) -> types.Co
     filled.env[:] = [expanded(entry, values) for entry in container.env]
     for mount in filled.mounts:
         template, mount.source = mount.source, expanded(mount.source, values)
+        if any(found[1] in OWN_PLACEHOLDERS for found in _ACTION.finditer(template)):
+            raise InvalidArgument(f"the mount {template!r} cannot have this placeholder; use .Task.Slot or .Node.ID")
         is_named = mount.type == types.MOUNT_TYPE_VOLUME and mount.source != template
         if is_named and not is_volume_name(mount.source):
             raise InvalidArgument(f"the volume {template!r} becomes {mount.source!r}, which is not a valid volume name")

@@ -12,13 +12,14 @@ from swarm.clock import seconds_of
 from swarm.leases import TAKEOVER_DELAY
 from swarm.names import FRESH_LABEL, OWNER_LABEL, SINGLE_WRITER_LABEL, is_volume_name
 from swarm.specs.backups import check_plan
-from swarm.specs.checks import check_labels, check_text, refuse
+from swarm.specs.checks import check_labels, check_name, check_text, refuse
 from swarm.specs.modes import replicas_of
 from swarm.v1 import types_pb2 as types
 
 DRIVER = "local"
 _OPTIONS = ("type", "o", "device")
 MAX_ID = (1 << 31) - 1  # of a user or group, as in Docker
+MAX_MODE = 0o7777
 MAX_COPIES = 7
 SHORTEST_PERIOD = 1.0  # seconds between two copies
 MAX_OPTION = 4000  # characters; the kernel accepts one page
@@ -111,6 +112,14 @@ def check_volume_mount(field: str, mount: types.Mount) -> None:
     check_text(f"{field}.volume.subpath", subpath)
     if subpath and (subpath.startswith("/") or ".." in subpath.split("/")):
         raise refuse(f"{field}.volume.subpath", f"{subpath!r} must be a path inside the volume")
+    if mount.volume.create_subpath and not subpath:
+        raise refuse(f"{field}.volume.create_subpath", "needs a subpath")
+    if mount.volume.mode > MAX_MODE:
+        raise refuse(f"{field}.volume.mode", f"{mount.volume.mode:o} is not a file mode; give at most 7777 (octal)")
+    if mount.volume.shared_as:
+        check_name(f"{field}.volume.shared_as", mount.volume.shared_as, dots=True)
+        if mount.source:
+            raise refuse(f"{field}.volume.shared_as", "is for anonymous volumes; leave out the source")
     check_volume_spec(mount.volume.spec, f"{field}.volume.spec.")
 
 

@@ -12,6 +12,7 @@ from swarm.errors import FailedPrecondition, NotFound
 from swarm.feature_levels import OWN_IMAGES
 from swarm.specs.references import parse_image_reference
 from swarm.specs.routes import needs_default_port
+from swarm.specs.task_parts import image_users
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildResult
@@ -86,12 +87,16 @@ def note_build(spec: types.ServiceSpec, built: Mapping[str, Built], resolve: str
     """Gives a service exactly the image that this deployment built, and returns how to resolve its image.
 
     If the image stays on its host, a label of the containers changes instead, so that the tasks are replaced."""
-    container = spec.task.container
+    container, *steps = image_users(spec.task)
+    for step in (each for each in steps if each.image in built):
+        step.image_digest, step.image_in_swarm = built[step.image].digest, built[step.image].in_swarm
     if (image := built.get(container.image)) is None:
         return resolve
     container.image_digest, container.image_in_swarm = image.digest, image.in_swarm
     if image.local_id:
         container.labels[BUILT] = image.local_id
+    elif steps:
+        return resolve
     return "never" if image.in_swarm or image.local_id else "always"  # a registry also knows the platforms
 
 

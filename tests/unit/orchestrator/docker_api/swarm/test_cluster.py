@@ -32,6 +32,7 @@ OURS = (
     "schedule",
     "job_timeout",
     "task.one_off",
+    "task.pre_start",
     "task.container.secret_variables",  # written in Env
     "depends_on",
     "rebalance",

@@ -1,0 +1,85 @@
+"""Runs the `pre_start` steps of a task.
+
+A step runs under the id of the task, in place of its container. So it has the task's network, log, limits and volume leases,
+and the task's clean-up removes it. Steps run before the task is STARTING, and leave no record: after a restart of the agent
+they begin again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+
+from swarm.clock import seconds_of
+from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from swarm.specs.task_parts import as_service
+from swarm.v1 import types_pb2 as types
+
+from agent.containers.container import Container
+from agent.containers.settings import anonymous_volume
+from agent.images.interface import Image
+from agent.tasks.events import Event, PrepareProgress
+from agent.tasks.launch import TaskLaunch
+
+
+class StepLaunch(TaskLaunch):
+    @asynccontextmanager
+    async def hold_image(self) -> AsyncIterator[Image]:
+        """Without the image's volumes, which would take the names of the container's."""
+        async with super().hold_image() as image:
+            yield replace(image, config=replace(image.config, volumes=()))
+
+
+def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) -> types.ServiceSpec:
+    """Gives the step the container's volumes: named ones with their declarations, and anonymous ones by their targets."""
+    made, own = as_service(spec, step), spec.task.container.mounts
+    positions = {mount.target: position for position, mount in enumerate(own)}
+    declared = {mount.source: mount.declared for mount in own}
+    for position, mount in enumerate(made.task.container.mounts):
+        if mount.type == types.MOUNT_TYPE_VOLUME:
+            mount.source = mount.source or anonymous_volume(task_id, positions.get(mount.target, f"step-{position}"))
+            mount.declared.CopyFrom(declared.get(mount.source, types.VolumeReference()))
+    return made
+
+
+@dataclass(frozen=True)
+class Steps:
+    """`before_start` waits until the volumes are free. `last_line` reads the log."""
+
+    container: Container
+    post: Callable[[Event], None]
+    before_start: Callable[[], Awaitable[None]]
+    last_line: Callable[[], Awaitable[str]]
+
+    async def run(self, steps: list[StepLaunch], main: TaskLaunch, may_start: asyncio.Event) -> None:
+        """Pulls all images while the task's predecessor still runs, and then runs the steps. Raises SwarmError."""
+        await self.container.reset()
+        for launch in (*steps, main):
+            async with launch.hold_image():
+                pass
+        if not may_start.is_set():
+            self.post(PrepareProgress("ready", urgent=True, state=types.TASK_STATE_READY))
+            await may_start.wait()
+        for number, step in enumerate(steps, 1):
+            name = f"pre-start step {number} of {len(steps)}"
+            try:
+                await self._run(step, name)
+            except SwarmError as error:
+                raise FailedPrecondition(f"{name}: {error}") from error
+            await self.container.reset()
+
+    async def _run(self, step: StepLaunch, name: str) -> None:
+        await self.container.create(step)
+        await self.before_start()
+        self.post(PrepareProgress(f"running {name}"))
+        await self.container.start()
+        limit = seconds_of(step.spec.container.start_timeout)
+        try:
+            state = await asyncio.wait_for(self.container.wait(), limit or None)
+        except TimeoutError:
+            raise DeadlineExceeded(f"it did not finish within {limit:g} s") from None
+        if state.exit_code != 0:
+            reason = "out of memory" if state.out_of_memory else state.reason or await self.last_line()
+            raise FailedPrecondition(f"exit code {state.exit_code}{': ' * bool(reason)}{reason}")
