@@ -36,6 +36,14 @@ def read_text_if_there(path: str) -> str | None:
     return read_text(path) if path == "-" or Path(path).exists() else None
 
 
+def list_directory(path: str) -> list[str] | None:
+    """The names in a directory. None if the path is no directory. Raises InvalidArgument."""
+    try:
+        return [each.name for each in Path(path).iterdir()] if Path(path).is_dir() else None
+    except OSError as error:
+        raise InvalidArgument(f"{path} cannot be read: {(error.strerror or str(error)).lower()}") from error
+
+
 def read_content(file: str) -> bytes:
     """The content of a file, or of standard input for `-`. Raises InvalidArgument."""
     try:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from copy import deepcopy
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.mesh import asks_for_encryption
+from swarm.names import some_of
 from swarm.specs.modes import mode_name
 from swarm.specs.networks import RESERVED
 from swarm.specs.route_conflicts import route_conflicts
@@ -128,6 +129,17 @@ def warnings(stack: Stack, present: Present) -> Iterator[str]:
     yield from _lost_domains(stack, present)
     yield from _split_volumes(stack)
     yield from _ambiguous_names(stack, present)
+
+
+def replaced_secrets(stack: Stack, present: Present, changed: Collection[str]) -> Iterator[str]:
+    """Warns of new passwords from a chart, because a database keeps its old one. `changed`: see `CheckStackResponse`."""
+    stored = present.by_name("secret")
+    names = [each.name for each in stack.secrets if each.name in stored and f"secret {each.name}" in changed]
+    if names and stack.has_manifests:
+        yield (
+            f"the content of {some_of(names)} changes; if a chart made up a new password, run "
+            f"`swarmctl stack rollback {stack.name}`, and put the old one into the chart's values"
+        )
 
 
 def _unmounted_volumes(stack: Stack, present: Present) -> Iterator[str]:

@@ -54,6 +54,7 @@ class Stack:
     services: list[types.ServiceSpec] = field(default_factory=list)  # each after those that it depends on
     external: list[tuple[Kind, str]] = field(default_factory=list)
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)  # of .env and the shell; diffs hide them
+    has_manifests: bool = False  # of Kubernetes
 
     def specs(self, kind: Kind) -> Sequence[Any]:
         specs: Sequence[Any] = getattr(self, f"{kind}s")

@@ -53,7 +53,7 @@ def converted(
     deployed: Callable[[], Deployed] = Deployed,
 ) -> Stack:
     """Raises InvalidArgument, which lists everything that the swarm cannot do. Without `builds`, it does not warn of them."""
-    model, stack = project.model, Stack(project.name, project.directory)
+    model, stack = project.model, Stack(project.name, project.directory, has_manifests=project.has_manifests)
     environment = {**project.variables, **environment}
     is_valid = not problems.errors
     _report_unsupported(model, MODEL, problems)

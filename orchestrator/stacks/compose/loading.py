@@ -2,13 +2,16 @@
 
 The order matters. Each document is parsed and its variables are filled in. Then its keys get their long form. Then
 the documents that it includes or extends are read. At last it is merged over the earlier ones.
+
+Kubernetes manifests refer to each other, so all of them become one document. It comes first, and has no variables.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import filterfalse
 from pathlib import Path
 
 from swarm.errors import InvalidArgument, NotFound
@@ -16,7 +19,7 @@ from swarm.errors import InvalidArgument, NotFound
 from orchestrator.stacks.compose.finishing import ReadText, finished
 from orchestrator.stacks.compose.interpolation import environment_file, interpolated, interpolated_tree
 from orchestrator.stacks.compose.keys import MODEL, SERVICE
-from orchestrator.stacks.compose.nodes import Node, Problems, parse
+from orchestrator.stacks.compose.nodes import Node, Problems, is_manifest, parse
 from orchestrator.stacks.compose.shapes import ReadContext, without_tags
 
 FILE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
@@ -34,6 +37,7 @@ class Project:
     local_paths: frozenset[str] = frozenset()  # mounts whose path is relative, so on the user's machine
     variables: Mapping[str, str] = field(default_factory=dict)  # of the environment and of the project's .env
     has_own_name: bool = True  # False: it is named after its directory
+    has_manifests: bool = False
 
 
 @dataclass(frozen=True)
@@ -43,6 +47,7 @@ class Workspace:
     directory: Path
     environment: Mapping[str, str]
     read_text: ReadText
+    list_directory: Callable[[str], Sequence[str] | None] = lambda path: None  # the names of its files; None for a file
 
 
 def load(
@@ -72,7 +77,9 @@ def load(
         model = finished(
             model, name, variables=variables, profiles=chosen, read_text=workspace.read_text, problems=problems
         )
-    return Project(name, str(directory), model, frozenset(loader.local_paths), variables, bool(own_name))
+    return Project(
+        name, str(directory), model, frozenset(loader.local_paths), variables, bool(own_name), loader.has_manifests
+    )
 
 
 def _paths(files: Sequence[str], workspace: Workspace, variables: Mapping[str, str]) -> list[str]:
@@ -80,13 +87,28 @@ def _paths(files: Sequence[str], workspace: Workspace, variables: Mapping[str, s
     if not chosen and variables.get("COMPOSE_FILE"):
         chosen = variables["COMPOSE_FILE"].split(variables.get("COMPOSE_PATH_SEPARATOR", ":"))
     if chosen:
-        return [file if file == "-" else str(workspace.directory / file) for file in chosen]
+        return [path for file in chosen for path in _files_at(file, workspace)]
     for directory in (workspace.directory, *workspace.directory.parents):
         for name in FILE_NAMES:
             if workspace.read_text(str(directory / name)) is not None:
                 twins = [str(directory / twin) for twin in OVERRIDE_NAMES]
                 return [str(directory / name), *[twin for twin in twins if workspace.read_text(twin) is not None][:1]]
     raise NotFound(f"no {FILE_NAMES[0]} is in this directory or above; name a file with --compose-file")
+
+
+def _files_at(file: str, workspace: Workspace) -> list[str]:
+    """A directory stands for its YAML and JSON files."""
+    path = workspace.directory / file
+    if file == "-" or (names := workspace.list_directory(str(path))) is None:
+        return [file if file == "-" else str(path)]
+    if "Chart.yaml" in names:
+        raise InvalidArgument(f"{file} is a Helm chart; pipe the output of `helm template` to `--compose-file -`")
+    if compose := next((name for name in FILE_NAMES if name in names), None):
+        raise InvalidArgument(f"{file} is a directory with a Compose file; name that file: {Path(file, compose)}")
+    found = [name for name in sorted(names) if name.lower().endswith((".yaml", ".yml", ".json")) and name[0] != "."]
+    if not found:
+        raise NotFound(f"the directory {file} has no .yaml, .yml or .json file; name each subdirectory that has some")
+    return [str(path / name) for name in found]
 
 
 def _variables(path: Path, workspace: Workspace, known: Mapping[str, str], problems: Problems) -> dict[str, str]:
@@ -102,6 +124,7 @@ class _Loader:
         self._parsed: dict[str, list[Node]] = {}
         self._home = Path(workspace.environment.get("HOME", "/"))
         self.local_paths: set[str] = set()
+        self.has_manifests = False
 
     def name(self, paths: Sequence[str], variables: Mapping[str, str]) -> str:
         """The project's name in the files; empty if they have none."""
@@ -112,7 +135,7 @@ class _Loader:
         self, paths: Sequence[str], directory: Path, variables: Mapping[str, str], including: tuple[str, ...] = ()
     ) -> Node:
         """Merges the files. `including`: the files that led here."""
-        model = Node({})
+        model = self._of_manifests(paths, directory, variables["COMPOSE_PROJECT_NAME"])
         for path in paths:
             if path in including:
                 raise InvalidArgument(f"{path} includes itself: {' → '.join((*including, path))}")
@@ -123,24 +146,33 @@ class _Loader:
                 model = MODEL.merged(model, self._with_bases(document, model, path, variables))
         return Node({key: child for key, child in model.value.items() if key not in ("include", "version")})
 
+    def _of_manifests(self, paths: Sequence[str], directory: Path, stack: str) -> Node:
+        if not (manifests := [each for path in paths for each in self._documents(path) if is_manifest(each)]):
+            return Node({})
+        from orchestrator.stacks.compose.kubernetes.translation import translated  # most stacks have none
+
+        self.has_manifests = True
+        context = ReadContext(directory, self._home, self._problems, self.local_paths)
+        return MODEL.read(translated(manifests, stack, self._problems), context)
+
     def _documents(self, path: str) -> list[Node]:
         if path not in self._parsed:
             text = self._workspace.read_text(path)
             if text is None:
                 raise NotFound(f"{self._shown(path)} does not exist")
-            self._parsed[path] = parse(text, self._shown(path))
-            if not self._parsed[path]:
-                raise InvalidArgument(f"{self._shown(path)} is empty")
+            self._parsed[path] = parse(text, self._shown(path), self._problems)
         return self._parsed[path]
 
     def _shown(self, path: str) -> str:
         return "standard input" if path == "-" else path.removeprefix(f"{self._workspace.directory}/")
 
     def _long(self, path: str, directory: Path, variables: Mapping[str, str]) -> list[Node]:
-        """The documents of a file, each in the long form."""
+        """The Compose documents of a file, each in the long form."""
         context = ReadContext(directory, self._home, self._problems, self.local_paths)
         found = []
-        for document in self._documents(path):
+        if not self._documents(path) and (path == "-" or not self.has_manifests):  # a manifest may be commented out
+            raise InvalidArgument(f"{self._shown(path)} is empty")
+        for document in filterfalse(is_manifest, self._documents(path)):
             with self._problems.at(document):
                 found.append(MODEL.read(interpolated_tree(document, variables, self._problems), context))
         return found

@@ -84,18 +84,28 @@ class Problems:
             messages.append(text)
 
 
-def parse(text: str, file: str) -> list[Node]:
-    """The documents of a YAML text. Raises InvalidArgument."""
+def is_manifest(document: Node) -> bool:
+    """Whether it is for Kubernetes."""
+    return isinstance(document.value, dict) and ("apiVersion" in document.value or "kind" in document.value)
+
+
+def parse(text: str, file: str, problems: Problems) -> list[Node]:
+    """The documents of a YAML text, without empty ones. Raises InvalidArgument."""
     loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     try:
-        documents = [document for document in yaml.compose_all(text, Loader=loader) if document is not None]
+        documents = [document for document in yaml.compose_all(text, Loader=loader) if document.tag != _NULL]
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         raise InvalidArgument(f"{file}:{line}: {_syntax_error(text, error)}") from error
     except yaml.YAMLError as error:
         raise InvalidArgument(f"{file}: {error}") from error
     builder = _Builder(file)
-    return [builder.build(document, document.start_mark.line + 1, "", 0) for document in documents]
+    built = [builder.build(document, document.start_mark.line + 1, "", 0) for document in documents]
+    for node in builder.repeated:
+        if not all(map(is_manifest, built)):  # many charts repeat keys, and Helm allows it
+            raise InvalidArgument(f"{file}:{node.line}: {node.key}: the key appears twice")
+        problems.warn(node, "the key appears twice; the earlier value is ignored")
+    return built
 
 
 def _syntax_error(text: str, error: yaml.MarkedYAMLError) -> str:
@@ -113,6 +123,7 @@ class _Builder:
     def __init__(self, file: str) -> None:
         self._file = file
         self._count = 0
+        self.repeated: list[Node] = []  # keys that their mapping has already
 
     def build(self, source: yaml.Node, line: int, key: str, depth: int) -> Node:
         self._count += 1
@@ -157,6 +168,6 @@ class _Builder:
                 raise InvalidArgument(f"{self._file}:{line}: {key}: a key must be a string")
             path = f"{key}.{name.value}" if key else name.value
             if name.value in own:
-                raise InvalidArgument(f"{self._file}:{line}: {path}: the key appears twice")
+                self.repeated.append(Node(None, self._file, line, path))
             own[name.value] = self.build(value, line, path, depth + 1)
         return {**merged, **own}

@@ -31,7 +31,7 @@ EXTENSIONS = {  # the swarm's own keys, and where they belong
 }
 _GUARD = re.compile(r"\b(basic[-_]auth|allow)(=|':)")  # in the short or long syntax of a route
 MAX_SHOWN = 12  # keys that an error lists
-_TRUTHS = {
+TRUTHS = {
     **dict.fromkeys(("true", "yes", "on", "y", "1"), True),
     **dict.fromkeys(("false", "no", "off", "n", "0"), False),
 }
@@ -142,9 +142,9 @@ class Number(Text):
 class Boolean(Text):
     def read(self, node: Node, context: ReadContext) -> Node:
         text = super().read(node, context).value
-        if text.lower() not in _TRUTHS:
+        if text.lower() not in TRUTHS:
             raise InvalidArgument(f"{text!r} is neither true nor false")
-        return node.with_value(_TRUTHS[text.lower()])
+        return node.with_value(TRUTHS[text.lower()])
 
 
 class Command(Shape):

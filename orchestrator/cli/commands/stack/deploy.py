@@ -26,6 +26,7 @@ from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.user_credentials import service_login
 from orchestrator.client.calls import retry_conflicts
+from orchestrator.stacks.checks import replaced_secrets
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import plan
@@ -81,8 +82,10 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags) -> 
     refuse(first.refusals, NOTHING_DEPLOYED)
     is_release, builds = takes_release(stack, present), stack.builds and not options.no_build
     # The managers check a release anyway, but nobody wants to wait for a build first.
-    if (builds or not is_release) and (checked := check_with_managers(managers, stack, first, present)):
+    checks_first = builds or not is_release or stack.has_manifests
+    if checks_first and (checked := check_with_managers(managers, stack, first, present)):
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
+        show_warnings(list(replaced_secrets(stack, present, checked.changed)))
     show_warnings(first.warnings)
     built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}

@@ -16,7 +16,7 @@ from swarm.errors import InvalidArgument
 from orchestrator.cli.commands.stack.mounted import read_deployed, user_files
 from orchestrator.cli.invocation import session
 from orchestrator.cli.progress.flags import show_warnings
-from orchestrator.cli.text_files import read_text_if_there
+from orchestrator.cli.text_files import list_directory, read_text_if_there
 from orchestrator.client import contexts
 from orchestrator.client.target import Target
 from orchestrator.stacks.compose.converting import converted
@@ -40,7 +40,7 @@ class FileFlags:
             "--compose-file",
             "-c",
             metavar="FILE",
-            help="Compose file, - for standard input; later files override",
+            help="Compose file, Kubernetes file or directory, - for standard input; later files override",
         ),
     ] = None
     profile: Annotated[
@@ -59,7 +59,7 @@ def as_compose_file(document: Any) -> str:
 
 def read_project(options: FileFlags, problems: Problems, name: str = "") -> Project:
     """The model of the files that the flags name. Errors go to `problems`; see `load`."""
-    workspace = Workspace(Path.cwd(), os.environ, read_text_if_there)
+    workspace = Workspace(Path.cwd(), os.environ, read_text_if_there, list_directory)
     return load(options.compose_file or (), workspace, problems, name=name, profiles=options.profile or ())
 
 

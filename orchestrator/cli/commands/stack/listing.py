@@ -16,6 +16,7 @@ from orchestrator.cli.commands.service.listing import print_services
 from orchestrator.cli.commands.service.logs import LogFlags, show_logs
 from orchestrator.cli.commands.stack.files import (
     FileFlags,
+    ProjectName,
     StackName,
     as_compose_file,
     escaped,
@@ -41,10 +42,10 @@ class ConfigFlags(FileFlags):
 
 
 @takes(ConfigFlags)
-def config(*, options: ConfigFlags) -> None:
+def config(name: ProjectName = "", *, options: ConfigFlags) -> None:
     """Print the merged Compose files, with variables filled in and every key in its long form."""
     with reported_problems() as problems:
-        project = read_project(options, problems)
+        project = read_project(options, problems, name)
         problems.check()
     document = plain(project.model)
     if options.format == "json":

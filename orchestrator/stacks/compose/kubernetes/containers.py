@@ -1,0 +1,98 @@
+"""Translates one container into the keys of a service, or into a `pre_start` step."""
+
+from __future__ import annotations
+
+from orchestrator.stacks.compose.keys import CONTAINER, ISOLATED
+from orchestrator.stacks.compose.kubernetes.document import Keys
+from orchestrator.stacks.compose.kubernetes.environment import MILLI, Environment
+from orchestrator.stacks.compose.kubernetes.fields import Field
+from orchestrator.stacks.compose.kubernetes.pods import Pod
+from orchestrator.stacks.compose.kubernetes.probes import checks
+from orchestrator.stacks.compose.kubernetes.volumes import Mounts
+
+GRACE_PERIOD = 30  # seconds; the default of Kubernetes
+
+
+def as_service(container: Field, pod: Pod) -> Keys:
+    lifecycle = container["lifecycle"]
+    if lifecycle["postStart"]:
+        lifecycle["postStart"].refuse(
+            "the swarm runs no hooks inside tasks; do this in the command or an init container"
+        )
+    return {
+        **_process(container, pod),
+        **checks(container, pod),
+        "tty": container["tty"].flag(),
+        "stop_signal": lifecycle["stopSignal"].text(),
+        "stop_grace_period": f"{pod.spec['terminationGracePeriodSeconds'].number(GRACE_PERIOD)}s",
+    }
+
+
+def as_step(container: Field, pod: Pod) -> Keys:
+    keys = _process(container, pod)
+    container["resources"].accept(pod.containers[0]["resources"].peek())  # a step has those of its task
+    return {"x-container": container.put({key: keys.pop(key) for key in CONTAINER}), **keys, "per_replica": True}
+
+
+def resources(container: Field) -> Keys:
+    found = {}
+    for ours, theirs in (("limits", "limits"), ("reservations", "requests")):
+        amounts = container["resources"][theirs]
+        cpus, memory = amounts["cpu"].quantity(MILLI), amounts["memory"].quantity()
+        found[ours] = {
+            "cpus": amounts["cpu"].put(cpus / 1000) if cpus else None,
+            "memory": amounts["memory"].put(memory) if memory else None,
+        }
+        for name, amount in amounts.pairs().items():
+            if "/" in name and amount.quantity():
+                amount.refuse("the swarm has no device plugins; leave it out, and add `devices` in a Compose file")
+    return found
+
+
+def _process(container: Field, pod: Pod) -> Keys:
+    container["name"].name()
+    container["imagePullPolicy"].accept("Always", "IfNotPresent")  # each deployment pins the digest
+    if container["volumeDevices"]:
+        container["volumeDevices"].refuse("volumes are directories; use volumeMounts")
+    environment = Environment(container, pod)
+    entrypoint, arguments = environment.command()
+    return {
+        "image": container["image"].put(container["image"].required().text()),
+        "entrypoint": entrypoint,
+        "command": arguments,
+        "working_dir": container["workingDir"].text(),
+        "environment": environment.variables(),
+        **_identity(container, pod),
+        **_privileges(container, pod),
+        **Mounts(container, pod).keys(),
+    }
+
+
+def _identity(container: Field, pod: Pod) -> Keys:
+    shared = pod.spec["securityContext"]
+    user, group = pod.security(container, "runAsUser"), pod.security(container, "runAsGroup")
+    groups = [shared["fsGroup"], *shared["supplementalGroups"].entries()]
+    if group and not user:
+        group.warn("without runAsUser, this is only a supplementary group")
+        groups.append(group)
+    pod.security(container, "runAsNonRoot").accept("false", "true" if user.number() else "false")
+    return {
+        "user": ":".join(str(each.number()) for each in (user, group) if user and each),
+        "group_add": list(dict.fromkeys(each.number() for each in groups if each)),
+    }
+
+
+def _privileges(container: Field, pod: Pod) -> Keys:
+    context = container["securityContext"]
+    if context["privileged"].flag():
+        context["privileged"].refuse(ISOLATED)
+    context["procMount"].accept("Default")
+    for profile in ("seccompProfile", "appArmorProfile"):
+        pod.security(container, profile).accept({"type": "RuntimeDefault"})
+    added = context["capabilities"]["add"].texts()
+    return {
+        "cap_add": added,
+        "cap_drop": [name for name in context["capabilities"]["drop"].texts() if name not in added],
+        "read_only": context["readOnlyRootFilesystem"].flag(),
+        "security_opt": [] if context["allowPrivilegeEscalation"].flag(default=True) else ["no-new-privileges"],
+    }

@@ -1,0 +1,146 @@
+"""Finds the objects in the documents, and decides by its kind whether each is translated, ignored or refused."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from orchestrator.stacks.compose.kubernetes.fields import Field
+from orchestrator.stacks.compose.nodes import Node, Problems
+
+WORKLOADS = ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Pod", "Job", "CronJob")
+SECRET_MAKERS = ("ExternalSecret", "SealedSecret", "Certificate")
+USED_BY_OTHERS = ("ConfigMap", "Secret", "PersistentVolumeClaim", "PersistentVolume", *SECRET_MAKERS)
+_TRANSLATED = (*WORKLOADS, *USED_BY_OTHERS, "Service", "Ingress", "HTTPRoute", "Namespace")
+_OWN_GROUPS = ("", "apps", "batch", "extensions")
+_GROUPS = (
+    *_OWN_GROUPS, "networking.k8s.io", "gateway.networking.k8s.io", "external-secrets.io", "bitnami.com", "cert-manager.io",
+)  # fmt: skip
+_NO_API = "tasks have no Kubernetes API"
+# Why an object is ignored: by its kind, or by its API group or a parent domain of that.
+_IGNORED = {
+    "NetworkPolicy": "all services of a stack reach each other",
+    "ServiceAccount": _NO_API,
+    "rbac.authorization.k8s.io": _NO_API,
+    "autoscaling": "the number of replicas stays as it is",
+    **dict.fromkeys(("cert-manager.io", "Gateway"), "the swarm's proxies serve HTTPS and get certificates"),
+    **dict.fromkeys(
+        ("IngressRoute", "VirtualService", "Route", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute"),
+        "only an Ingress, an HTTPRoute or a Service lets clients in",
+    ),
+    **dict.fromkeys(
+        (
+            "LimitRange", "ResourceQuota", "Endpoints", "policy", "k8s.io", "monitoring.coreos.com", "external-secrets.io",
+            "istio.io", "cilium.io", "traefik.io", "traefik.containo.us", "linkerd.io", "gke.io", "cloud.google.com",
+            "keda.sh", "velero.io", "volsync.backube", "grafana.integreatly.org",
+        ),
+        "the swarm has no such object",
+    ),
+}  # fmt: skip
+_REFUSED = {
+    "CustomResourceDefinition": "it needs the Kubernetes API, which a swarm does not have",
+    "Kustomization": "pipe the output of `kubectl kustomize` to `--compose-file -`",
+}
+# A cluster writes these, and `kubectl get -o yaml` prints them.
+_BOOKKEEPING = ("uid", "resourceVersion", "generation", "creationTimestamp", "managedFields", "selfLink")
+_DEPLOYING_HOOKS = {"pre-install", "post-install", "pre-upgrade", "post-upgrade"}
+
+
+@dataclass(eq=False)
+class Object:
+    kind: str
+    name: str
+    root: Field
+    is_used: bool = False
+
+    @property
+    def spec(self) -> Field:
+        return self.root["spec"]
+
+    @property
+    def annotations(self) -> Field:
+        return self.root["metadata"]["annotations"]
+
+    @property
+    def namespace(self) -> str:
+        """Empty if the manifest names none."""
+        field = self.root["metadata"]["namespace"]
+        return field.name() if field else ""
+
+    @property
+    def hooks(self) -> set[str]:
+        """When Helm would create it."""
+        return set(str(self.annotations["helm.sh/hook"].peek() or "").replace(",", " ").split())
+
+
+class Objects:
+    """Those that are translated. A stack has one set of names, whatever their namespaces are."""
+
+    def __init__(self, documents: Iterable[Node], problems: Problems) -> None:
+        self._by_name: dict[tuple[str, str], Object] = {}
+        for node in _flattened(documents):
+            if (found := _object(node, problems)) is None:
+                continue
+            if earlier := self._by_name.get((found.kind, found.name)):
+                if len({earlier.namespace, found.namespace} - {""}) > 1:
+                    found.root.refuse("another namespace has this name too; deploy each namespace as its own stack")
+                earlier.root.warn(f"ignored: {node.file}:{node.line} replaces it")
+            self._by_name[found.kind, found.name] = found
+        named = {each.namespace for each in self._by_name.values()} - {""}
+        self.namespace = named.pop() if len(named) == 1 else "default"  # of the objects that name none
+
+    def all(self, *kinds: str) -> list[Object]:
+        return [each for kind in kinds for each in self._by_name.values() if each.kind == kind]
+
+    def use(self, kind: str, name: str) -> Object | None:
+        if found := self._by_name.get((kind, name)):
+            found.is_used = True
+        return found
+
+    def report_unread(self) -> None:
+        for each in self._by_name.values():
+            if each.kind in USED_BY_OTHERS and not each.is_used:
+                each.root.warn("ignored: nothing uses it")
+            each.root.report_unread()
+
+
+def _flattened(documents: Iterable[Node]) -> Iterator[Node]:
+    for node in documents:
+        items = node.value.get("items") if str(node.get("kind")).endswith("List") else None
+        yield from _flattened(items.value) if items and isinstance(items.value, list) else (node,)
+
+
+def _object(node: Node, problems: Problems) -> Object | None:
+    head = Field(node, problems)
+    kind, group = head["kind"].required().text(), head["apiVersion"].required().text().rpartition("/")[0]
+    key = "generateName" if head["metadata"]["generateName"] and not head["metadata"]["name"] else "name"
+    root = Field(node, problems, f"{kind} {head['metadata'][key].text()}".strip()[:80])
+    if kind not in _TRANSLATED or group not in _GROUPS:
+        if kind:
+            _report_kind(root, kind, group)
+        return None
+    metadata = root["metadata"]
+    found = Object(kind, metadata[key].name() if key == "name" else metadata[key].text().rstrip("-"), root)
+    if found.hooks and not found.hooks & _DEPLOYING_HOOKS:
+        root.warn(f"ignored: Helm creates it only for {' and '.join(sorted(found.hooks))}")
+        return None
+    if root["sops"]:
+        root["sops"].refuse("the file is encrypted; pipe the output of `sops decrypt` to `--compose-file -`")
+        return None
+    for field in (root["apiVersion"], root["kind"], root["status"], *(metadata[name] for name in _BOOKKEEPING)):
+        field.accept()
+    metadata["labels"].accept()
+    return found
+
+
+def _report_kind(root: Field, kind: str, group: str) -> None:
+    parts = group.split(".")
+    keys = (kind, *(".".join(parts[start:]) for start in range(len(parts))))
+    if kind in _REFUSED:
+        root.refuse(_REFUSED[kind])
+    elif reason := next((_IGNORED[key] for key in keys if key in _IGNORED), ""):
+        root.warn(f"ignored: {reason}")
+    elif group in _OWN_GROUPS:
+        root.refuse("this kind is not known; check its spelling")
+    else:
+        root.refuse(f"it needs the operator of {group[:80]}, which a swarm cannot run; replace it, or leave it out")

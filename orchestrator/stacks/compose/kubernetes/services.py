@@ -1,0 +1,126 @@
+"""Translates Services into aliases, port mappings and published ports of the workloads that they select."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from orchestrator.stacks.compose.kubernetes.document import Keys
+from orchestrator.stacks.compose.kubernetes.fields import Field
+from orchestrator.stacks.compose.kubernetes.objects import Object, Objects
+from orchestrator.stacks.compose.kubernetes.pods import PROTOCOLS, Pod
+
+# For these values, the swarm behaves like Kubernetes.
+_AS_USUAL = {
+    "clusterIP": "None",
+    "sessionAffinity": "None",
+    "internalTrafficPolicy": "Cluster",
+    "externalTrafficPolicy": "Cluster",
+    "publishNotReadyAddresses": "false",
+    "ipFamilyPolicy": "SingleStack",
+    "ipFamilies": ["IPv4"],
+}
+
+
+def selected(service: Object, pods: Sequence[Pod]) -> list[Pod]:
+    """Charts often give jobs the labels of their application, but jobs do not serve."""
+    selector = service.spec["selector"].labels().items()
+    ports = service.spec["ports"].entries()
+    return [
+        pod
+        for pod in pods
+        if selector and selector <= pod.labels.items() and not pod.is_job
+        if not ports or any(target_port(port, pod) for port in ports)
+    ]
+
+
+def target_port(port: Field, pod: Pod) -> int:
+    """0 if the pod has no port of that name."""
+    port["targetPort"].accept("0")
+    return pod.port(port["port"].required() if port["targetPort"].peek() in (None, "", "0") else port["targetPort"])
+
+
+def first_of(pods: Sequence[Pod], at: Field) -> Pod:
+    """A published port or a route leads to one service."""
+    if len(pods) > 1:
+        at.warn(f"the Service selects several workloads, but only {pods[0].workload.name} gets clients from outside")
+    return pods[0]
+
+
+def add_services(objects: Objects, pods: Sequence[Pod]) -> None:
+    services = {service: _backends(service, pods) for service in objects.all("Service")}
+    for pod in pods:
+        own = [service for service, backends in services.items() if pod in backends]
+        if own:
+            pod.service["networks"] = {"default": own[0].root.put(_attachment(pod, own))}
+            pod.service["deploy"]["endpoint_mode"] = all(map(_is_headless, own)) and "dnsrr"
+        for service, backends in services.items():
+            if service.name == pod.key and backends:
+                _check_short_name(service, pod, backends)
+
+
+def _is_headless(service: Object) -> bool:
+    return bool(service.spec["clusterIP"].peek() == "None")
+
+
+def _backends(service: Object, pods: Sequence[Pod]) -> list[Pod]:
+    """Also publishes the ports."""
+    spec = service.spec
+    kind = spec["type"].word("ClusterIP", "NodePort", "LoadBalancer", "ExternalName")
+    if kind == "ExternalName" or not spec["selector"]:
+        service.root.refuse("a name can only lead to workloads; give the clients the real address, and leave this out")
+        return []
+    if not (found := [pod for pod in selected(service, pods) if not pod.service["network_mode"]]):
+        service.root.warn("ignored: it selects no workload with a network of its own and these ports")
+        return []
+    for name, value in _AS_USUAL.items():
+        spec[name].accept(value)
+    if kind != "ClusterIP":
+        pod = first_of(found, spec["type"])
+        if spec["loadBalancerSourceRanges"].texts() not in ([], ["0.0.0.0/0"]):
+            spec["loadBalancerSourceRanges"].refuse("the port would be open to all; leave this out, and use a firewall")
+        for port in (each for each in spec["ports"].entries() if target_port(each, pod)):
+            published = port["port" if kind == "LoadBalancer" else "nodePort"].number() or None
+            keys = {"target": target_port(port, pod), "protocol": port["protocol"].choice(PROTOCOLS)}
+            pod.service["ports"].append(port.put({**keys, "published": published}))
+    return found
+
+
+def _attachment(pod: Pod, services: list[Object]) -> Keys:
+    domain = pod.controller["serviceName"] or pod.spec["subdomain"]
+    keys: Keys = {"aliases": [], "x-task-aliases": []}
+    targets: dict[tuple[int, str], int] = {}
+    for service in sorted(services, key=lambda each: each.name != domain.peek()):
+        keys["x-task-aliases" if _is_headless(service) else "aliases"] += _names(service, pod)
+        if _is_headless(service):
+            domain.accept(service.name)
+            service.spec["ports"].accept()  # clients connect straight to the tasks
+            continue
+        for port in service.spec["ports"].entries():
+            port["name"].accept()
+            key, target = (port["port"].required().number(), port["protocol"].choice(PROTOCOLS)), target_port(port, pod)
+            if not target:
+                port.warn(f"ignored: {pod.workload.name} has no port of this name")
+            elif targets.setdefault(key, target) != target:
+                port["port"].warn(
+                    f"inside the stack this leads to port {targets[key]}, as in another Service; change one"
+                )
+    keys["x-ports"] = [f"{port}:{target}/{protocol}" for (port, protocol), target in targets.items() if port != target]
+    return keys
+
+
+def _names(service: Object, pod: Pod) -> list[str]:
+    """The full name comes first, for `hostname -f`. Without a namespace, the name of the stack counts as one too."""
+    namespaces = (
+        [service.namespace] if service.namespace else dict.fromkeys((pod.objects.namespace, pod.document.stack))
+    )
+    ends = (".svc.cluster.local", ".svc", "")
+    return [*(f"{service.name}.{namespace}{end}" for namespace in namespaces for end in ends), service.name]
+
+
+def _check_short_name(service: Object, pod: Pod, backends: Sequence[Pod]) -> None:
+    """In a stack, the name of a service wins over the aliases of others."""
+    name = service.root["metadata"]["name"]
+    if pod not in backends:
+        name.refuse(f"this name would lead to the {pod.workload.kind} {pod.key}, which is not selected; rename that")
+    elif len(backends) > 1 or (_is_headless(service) and not pod.service["deploy"]["endpoint_mode"]):
+        name.warn(f"without its namespace, this name leads to one address, that of the {pod.workload.kind} {pod.key}")
