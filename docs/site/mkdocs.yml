@@ -27,6 +27,7 @@ nav:
           - guides/servers.md
       - Deploy:
           - guides/stacks.md
+          - guides/kubernetes.md
           - guides/services.md
           - guides/jobs.md
           - guides/secrets.md
@@ -53,6 +54,7 @@ nav:
       - reference/exit-codes.md
       - reference/docker.md
       - reference/compose.md
+      - reference/kubernetes.md
       - reference/releases.md
       - reference/services.md
       - reference/logs.md

@@ -23,6 +23,7 @@ from tests.support.waiting import eventually
 
 SOURCE = Path(__file__).parents[2] / "compose-examples"
 ELSEWHERE = {
+    "helm",
     "base",
     "web",
     "signed",

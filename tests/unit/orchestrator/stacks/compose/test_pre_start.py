@@ -1,4 +1,4 @@
-"""The steps of `pre_start` become a chain of jobs."""
+"""The steps of `pre_start` become a chain of jobs, or a part of each task."""
 
 from __future__ import annotations
 
@@ -49,11 +49,23 @@ def test_steps_inherit_from_their_service_and_wait_for_each_other() -> None:
     assert made.owns(first) and not first.ports and not first.task.networks[0].aliases
 
 
+def test_a_step_for_each_replica_is_part_of_the_task() -> None:
+    steps = "[{command: a}, {command: b, per_replica: true, x-timeout: 1m}]"
+    job, web = stack(
+        f"services: {{web: {{image: x, entrypoint: e, user: u, volumes: [/v], pre_start: {steps}}}}}"
+    ).services
+    step = types.ContainerSpec(args=["b"], user="u", mounts=web.task.container.mounts, start_timeout={"seconds": 60})
+    assert (list(job.task.pre_start), list(web.task.pre_start)) == ([], [step])
+
+
 @pytest.mark.parametrize(
     ("steps", "problem"),
     [
         ("{user: root}", "needs a command or an image"),
-        ("{command: a, per_replica: true}", "runs once for the service"),
+        ("{command: a, per_replica: true}, {command: b}", "move it above them"),
+        ("{command: a, x-container: {}}", "needs per_replica"),
+        ("{command: a, per_replica: true, x-container: {secrets: [key]}}", "not declared"),
+        ("{command: a, per_replica: true, x-container: {volumes: ['data:/d']}}", "mount it so in the service too"),
         ("{command: a, privileged: true}", "isolated"),
         ("{image: A B}", "malformed"),
         ("{command: a}, {command: a}", "rename the service"),
@@ -61,4 +73,6 @@ def test_steps_inherit_from_their_service_and_wait_for_each_other() -> None:
 )
 def test_a_bad_step_is_refused_with_its_place(steps: str, problem: str) -> None:
     with pytest.raises(InvalidArgument, match=rf"a\.yaml:1.*pre_start.*{problem}"):
-        stack(f"services: {{web: {{image: x, pre_start: [{steps}]}}, web-pre-start-2: {{image: x}}}}")
+        stack(
+            f"services: {{web: {{image: x, pre_start: [{steps}]}}, web-pre-start-2: {{image: x}}}}\nvolumes: {{data: }}"
+        )
