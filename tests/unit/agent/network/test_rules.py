@@ -9,7 +9,7 @@ from swarm import names
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.network.container.rules import BridgeMacs, balancing, task_tables
+from agent.network.container.rules import BridgeMacs, Rules, balancing, port_mappings, task_tables
 from agent.network.host.rules import host_table, published_ports
 from agent.network.incremental import ShardedDict
 from agent.network.kernel.ruleset import Table
@@ -202,3 +202,16 @@ def test_containers_know_every_nodes_bridge_and_few_joins_change_them() -> None:
         changes += [number] if known is not before else []
     assert [number for number in changes if number > 1500] == [1536, 1792, 2048, 2560]
     assert known.keys() >= set(range(1, 3002))
+
+
+def test_a_mapped_port_has_its_own_rule_which_follows_the_backends() -> None:
+    wiring, mapping = _wiring(_full()), types.PortMapping(protocol=types.PORT_PROTOCOL_UDP, port=53, target_port=5353)
+
+    def rules(address: str) -> Rules:
+        mapped = service(BACKEND, "web", "10.0.16.2", port_mappings=[mapping])
+        seen = view(overlay(BACKEND, endpoint(BACKEND, "t2", "n2", address), mapped))
+        return Rules(wiring, balancing(seen), {}, port_mappings(seen))
+
+    first = rules("10.0.16.6")
+    assert first.tables()[0].chains["vip_0a001002"].rules[0] == "udp dport 53 dnat to 10.0.16.6 : 5353"
+    assert first.differs_only_in_backends(rules("10.0.16.6")) and not first.differs_only_in_backends(rules("10.0.16.7"))

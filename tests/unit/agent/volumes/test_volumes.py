@@ -18,7 +18,7 @@ from agent.runtime.interface import BindMount
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes import store
 from agent.volumes.store import VolumeStore
-from agent.volumes.subpaths import pinned_subpaths
+from agent.volumes.subpaths import create_subpath, pinned_subpaths
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 RUNNING = types.TASK_STATE_RUNNING
@@ -249,6 +249,16 @@ def test_a_directory_in_a_volume_is_mounted_and_a_link_is_not(tmp_path: Path) ->
             pinned_subpaths([BindMount(tmp_path / "data" / path, "/b")], tmp_path, places),
         ):
             pass
+
+
+def test_a_created_subpath_has_the_mode_of_its_volume_and_follows_no_link(tmp_path: Path) -> None:
+    volume = tmp_path / "data"
+    volume.mkdir()
+    volume.chmod(0o777)
+    (volume / "link").symlink_to(tmp_path)
+    for subpath in ("a/b", "link/outside"):
+        create_subpath(volume, subpath)
+    assert (volume / "a/b").stat().st_mode == volume.stat().st_mode and not (tmp_path / "outside").exists()
 
 
 def bound(source: str) -> types.ContainerSpec:

@@ -234,3 +234,10 @@ def test_any_reply_of_a_server_gives_a_reply_for_the_short_name() -> None:
         damaged[rng.randrange(len(damaged))] = rng.choice((0, 1, 5, 0xC0, rng.randrange(256)))
         reply = as_alias(query, bytes(damaged), stream=False)
         assert (reply[:2], reply[12 : len(query)]) == (query[:2], query[12:])
+
+
+def test_a_task_alias_leads_to_the_serving_tasks_and_names_each_task() -> None:
+    tasks = endpoint(BACKEND, "a", "n1", "10.0.16.5"), endpoint(BACKEND, "b", "n1", "10.0.16.6", serving=False)
+    seen = view(overlay(BACKEND, *tasks, service(BACKEND, "web", "10.0.16.2", task_aliases=["Peers"])))
+    found = network_records(seen)[BACKEND.id]["names"]
+    assert [found[name] for name in ("web", "peers", "b.peers")] == [["10.0.16.2"], ["10.0.16.5"], ["10.0.16.6"]]

@@ -27,7 +27,8 @@ MANIFESTS = Path(__file__).with_name("manifests.yaml").read_text()
 
 
 def pod(container: str = "", spec: str = "") -> str:
-    return f"kind: Pod\napiVersion: v1\nmetadata: {{name: p}}\nspec: {{containers: [{{name: c, image: x, {container}}}], {spec}}}\n"
+    head = "kind: Pod\napiVersion: v1\nmetadata: {name: p}"
+    return f"{head}\nspec: {{containers: [{{name: c, image: x, {container}}}], {spec}}}\n"
 
 
 def other(kind: str, version: str = "v1", fields: str = "") -> str:
