@@ -169,5 +169,5 @@ class TaskLaunch(Launch):
             container.hostname = self._host.node().hostname
         for mount in container.mounts:
             if key := mount.volume.shared_as:
-                mount.source = settings.anonymous_volume((self._partner or self).id, f"shared-{key}")
+                mount.source = settings.anonymous_volume((self._partner or self._task).id, f"shared-{key}")
         return spec

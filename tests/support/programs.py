@@ -28,6 +28,7 @@ PINNED = {
         "traefik==3.7.1",
     ),
     "cosign": ("conda-forge", "cosign==3.0.4"),
+    "helm": ("conda-forge", "kubernetes-helm==4.2.0"),
     "debian12": ("bookworm", "restic=0.14.0"),
     "debian13": (
         "trixie",

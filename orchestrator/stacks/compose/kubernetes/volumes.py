@@ -78,7 +78,7 @@ class Mounts:
         if stored := self._of_storage(volume, f"{self._pod.workload.name}-{name}"):
             return stored
         for kind, source in volume.pairs().items():
-            if kind not in ("name", "emptyDir", "ephemeral") and source:
+            if kind not in ("name", "emptyDir", "ephemeral") and source and "emptyDir" not in volume:
                 source.refuse("the swarm has no such volumes; use a persistentVolumeClaim, nfs or hostPath")
         empty, containers = volume["emptyDir"], (*self._pod.containers, *self._pod.steps)
         uses = [one for each in containers for one in each["volumeMounts"].entries() if one["name"].text() == name]

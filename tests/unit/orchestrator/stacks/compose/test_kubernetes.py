@@ -72,7 +72,7 @@ def test_a_deployment_with_its_service_and_routes() -> None:
     assert [(each.port, each.target_port) for each in network.port_mappings] == [(80, 8000)]
     assert [(each.published_port, each.target_port) for each in web.ports] == [(30080, 8000)]
     assert set(map(show_route, web.routes)) == {
-        "shop.example.com/api,port=8000,strip-path,allow=10.0.0.0/8",
+        "shop.example.com/api,port=8000,strip-path=true,allow=10.0.0.0/8",
         "shop.example.com,port=8000",
     }
 
