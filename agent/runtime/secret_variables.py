@@ -8,7 +8,7 @@ a link to a complete copy on the tmpfs.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -21,9 +21,12 @@ class SecretVariables:
 
     def __init__(self, directory: Path) -> None:
         self._values = directory / "variables.json"
+        self._command = directory / "command.json"
         self._configuration = directory / "config.json"
 
-    def save(self, values: Mapping[str, str]) -> None:
+    def save(self, values: Mapping[str, str], command: Sequence[str] = ()) -> None:
+        """`command` replaces the last words of the container's command line. It may contain the values."""
+        _write_private(self._command, command)
         _write_private(self._values, values)
 
     def _load(self) -> dict[str, str]:
@@ -45,6 +48,8 @@ class SecretVariables:
             return
         text = configuration.read_text()
         document = json.loads(text)
+        if command := json.loads(self._command.read_text()):
+            document["process"]["args"][-len(command) :] = command
         _write_private(self._configuration, {**document, "process": self.added_to(document["process"])})
         plain = configuration.replace(configuration.with_suffix(".plain"))
         try:
@@ -64,6 +69,6 @@ class SecretVariables:
         return output
 
 
-def _write_private(path: Path, content: Mapping[str, Any]) -> None:
+def _write_private(path: Path, content: object) -> None:
     path.touch(mode=0o600)
     path.write_text(json.dumps(content))

@@ -18,7 +18,7 @@ from pathlib import Path
 from swarm.errors import InternalError, InvalidArgument, ResourceExhausted, is_disk_full
 from swarm.specs.file_paths import files_of, mode_of
 from swarm.specs.files import MAX_UNPACKED_BYTES
-from swarm.specs.templates import Values, expanded_file
+from swarm.specs.templates import Values, expanded_command, expanded_file
 from swarm.v1 import types_pb2 as types
 
 from agent.host import mounting
@@ -42,16 +42,16 @@ def open_store(directory: Path) -> None:
 async def provide(directory: Path, container: types.ContainerSpec, values: Values, objects: NamedObjects) -> None:
     """Writes the files into `directory`, named 0, 1, 2 … in the order of `files_of`. Raises Unavailable if the
     content did not arrive, InvalidArgument for a bad placeholder or variable, or ResourceExhausted."""
-    contents, variables = await _contents(container, values, objects)
-    if contents or variables:
+    contents, variables, command = await _contents(container, values, objects)
+    if contents or variables or command:
         references = [reference for _, reference in files_of(container)]
-        await asyncio.to_thread(_write, directory, contents, references, variables)
+        await asyncio.to_thread(_write, directory, contents, references, variables, command)
 
 
 async def _contents(
     container: types.ContainerSpec, values: Values, objects: NamedObjects
-) -> tuple[list[bytes], dict[str, str]]:
-    """The contents of the files, and the values of the secret variables."""
+) -> tuple[list[bytes], dict[str, str], list[str]]:
+    """The contents of the files, the values of the secret variables, and the words of a templated command."""
     secrets = [(await objects.get(types.Secret, used.id, TIMEOUT)).spec for used in container.secrets]
     configs = [(await objects.get(types.Config, used.id, TIMEOUT)).spec for used in container.configs]
     environment = dict(entry.partition("=")[::2] for entry in container.env)
@@ -73,7 +73,7 @@ async def _contents(
     for used in container.secret_variables:
         secret = await objects.get(types.Secret, used.id, TIMEOUT)
         variables[used.target] = environment[used.target] = _value(used, content(secret.spec))
-    return [content(spec) for spec in (*secrets, *configs)], variables
+    return [content(spec) for spec in (*secrets, *configs)], variables, expanded_command(container, values, call)
 
 
 def _value(variable: types.FileReference, content: bytes) -> str:
@@ -104,12 +104,16 @@ def _unpacked(content: bytes, name: str) -> bytes:
 
 
 def _write(
-    directory: Path, contents: list[bytes], references: list[types.FileReference], variables: dict[str, str]
+    directory: Path,
+    contents: list[bytes],
+    references: list[types.FileReference],
+    variables: dict[str, str],
+    command: list[str],
 ) -> None:
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        if variables:
-            SecretVariables(directory).save(variables)
+        if variables or command:
+            SecretVariables(directory).save(variables, command)
         for number, (content, reference) in enumerate(zip(contents, references, strict=True)):
             path = directory / str(number)
             path.unlink(missing_ok=True)

@@ -28,7 +28,7 @@ spec:
       initContainers:
         - name: write
           image: setup
-          command: [sh, -c, 'echo $NAME $WORD $ADDRESS | tee /out/index.html']
+          command: [sh, -c, 'echo $(NAME) $(WORD) $ADDRESS | tee /out/index.html']
           env:
             - {name: NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: ADDRESS, valueFrom: {fieldRef: {fieldPath: status.podIP}}}

@@ -252,6 +252,7 @@ class _Service:
                 spec = changed_spec(spec, {flag: value}, context)
             except InvalidArgument as error:
                 self._problems.error(place, str(error).replace(f"--{flag} ", ""))
+        spec.task.container.templated_command = bool(node.get("x-templated-command"))
         self._name_route_secrets(spec)
         if any(map(is_route_label, spec.task.container.labels)):
             self._problems.warn(node.value["labels"], f"{LABEL} has no effect here; write it under deploy.labels")

@@ -258,6 +258,7 @@ BUILD = Record({
 
 # Keys of a service that a step can also have, under `x-container`.
 CONTAINER = {
+    "x-templated-command": Boolean(),
     "entrypoint": Command().to("entrypoint", syntaxes.shell_line),
     "group_add": Texts().to("group"),
     "cap_add": Texts().to("cap-add"),

@@ -35,7 +35,7 @@ from swarm.specs.pre_start import PreStart
 from swarm.specs.routes import Routes
 from swarm.specs.schedules import SCHEDULE
 from swarm.specs.setting import Flag, Given, Many, One, Pairs, Section, Setting, SettingContext, unique
-from swarm.specs.task_parts import as_service
+from swarm.specs.task_parts import as_service, containers_of
 from swarm.specs.values import Choice, Count, Cpus, Memory, Number, Ratio, Span, Swap, Text
 from swarm.v1 import types_pb2 as types
 
@@ -355,16 +355,17 @@ def name_of_image(image: str) -> str:
 
 def check_service_spec(spec: types.ServiceSpec) -> None:
     """Checks a spec without looking at the rest of the cluster. Raises InvalidArgument for the first problem."""
-    from swarm.specs.templates import SAMPLE, expand_container
+    from swarm.specs.templates import SAMPLE, expand_container, expanded_command
 
     check_count("ports", len(spec.ports), MAX_PORTS)  # first, because this error is clearer than the one about size
     if spec.ByteSize() > MAX_SPEC_BYTES:
         raise refuse("spec", f"is {spec.ByteSize()} bytes large; at most {MAX_SPEC_BYTES} are allowed")
-    with in_field("task.container"):
-        container = expand_container(spec.task.container, SAMPLE)
     expanded = types.ServiceSpec()
     expanded.CopyFrom(spec)
-    expanded.task.container.CopyFrom(container)
+    for container in containers_of(expanded.task):
+        with in_field("task.container"):
+            container.CopyFrom(expand_container(container, SAMPLE))
+            expanded_command(container, SAMPLE, lambda kind, name: b"")
     for setting in settings():
         setting.check(expanded)
     _check_together(spec)

@@ -120,6 +120,12 @@ def expanded_file(data: bytes, values: Values, call: Callable[[str, str], bytes]
     return filled.encode(errors="surrogateescape")
 
 
+def expanded_command(container: types.ContainerSpec, values: Values, call: Callable[[str, str], bytes]) -> list[str]:
+    """The words of a templated command and its arguments; otherwise none. See `expanded_file`."""
+    words = (*container.command, *container.args) if container.templated_command else ()
+    return [expanded_file(word.encode(), values, call).decode(errors="replace") for word in words]
+
+
 def has_placeholders(container: types.ContainerSpec) -> bool:
     """Whether there may be placeholders. A quick test that avoids computing their values."""
     return any(

@@ -14,14 +14,14 @@ GRACE_PERIOD = 30  # seconds; the default of Kubernetes
 
 
 def as_service(container: Field, pod: Pod) -> Keys:
-    lifecycle = container["lifecycle"]
+    lifecycle, environment = container["lifecycle"], Environment(container, pod)
     if lifecycle["postStart"]:
         lifecycle["postStart"].refuse(
             "the swarm runs no hooks inside tasks; do this in the command or an init container"
         )
     return {
-        **_process(container, pod),
-        **checks(container, pod),
+        **_process(container, pod, environment),
+        **checks(container, pod, environment),
         "tty": container["tty"].flag(),
         "stop_signal": lifecycle["stopSignal"].text(),
         "stop_grace_period": f"{pod.spec['terminationGracePeriodSeconds'].number(GRACE_PERIOD)}s",
@@ -29,7 +29,7 @@ def as_service(container: Field, pod: Pod) -> Keys:
 
 
 def as_step(container: Field, pod: Pod) -> Keys:
-    keys = _process(container, pod)
+    keys = _process(container, pod, Environment(container, pod))
     container["resources"].accept(pod.containers[0]["resources"].peek())  # a step has those of its task
     return {"x-container": container.put({key: keys.pop(key) for key in CONTAINER}), **keys, "per_replica": True}
 
@@ -49,17 +49,14 @@ def resources(container: Field) -> Keys:
     return found
 
 
-def _process(container: Field, pod: Pod) -> Keys:
+def _process(container: Field, pod: Pod, environment: Environment) -> Keys:
     container["name"].name()
     container["imagePullPolicy"].accept("Always", "IfNotPresent")  # each deployment pins the digest
     if container["volumeDevices"]:
         container["volumeDevices"].refuse("volumes are directories; use volumeMounts")
-    environment = Environment(container, pod)
-    entrypoint, arguments = environment.command()
     return {
         "image": container["image"].put(container["image"].required().text()),
-        "entrypoint": entrypoint,
-        "command": arguments,
+        **environment.command(),
         "working_dir": container["workingDir"].text(),
         "environment": environment.variables(),
         **_identity(container, pod),

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from decimal import Decimal
 
@@ -97,26 +96,18 @@ class Environment:
 
         return {name: self._container["env"].put(written(value)) for name, value in self._values.items()}
 
-    def command(self) -> tuple[list[str], list[str]]:
-        """The entrypoint and its arguments. If they have values that only the node knows, a shell fills those in."""
-        command, arguments = self._container["command"].entries(), self._container["args"].entries()
-        words = {word: list(self._parts(word)) for word in (*command, *arguments)}
-        late = {name: word for word, parts in words.items() for name, value in parts if isinstance(value, Late)}
-        if not late:
-            texts = ["".join(str(value) for _, value in parts) for parts in words.values()]
-            return texts[: len(command)], texts[len(command) :]
-        for name, word in late.items():
-            if not command:
-                word.refuse(f"a shell must fill in $({name}); write the image's entrypoint under command")
-            elif not name.isidentifier():
-                word.refuse(f"a shell must fill in $({name}); use only letters, digits and '_' in this name")
-            else:
-                word.warn(f"the image needs /bin/sh to fill in $({name})")
-        quoted = (
-            "".join(f'"${name}"' if name in late else shlex.quote(str(value)) for name, value in parts if value) or "''"
-            for parts in words.values()
-        )
-        return ["/bin/sh", "-c"], [f"exec {' '.join(quoted)}"]
+    def command(self) -> Keys:
+        words = {
+            ours: [list(self._parts(word)) for word in self._container[theirs].entries()]
+            for ours, theirs in (("entrypoint", "command"), ("command", "args"))
+        }
+        is_late = any(isinstance(part, Late) for line in words.values() for word in line for part in word)
+        written = _as_template if is_late else _as_text
+        return {**{key: list(map(written, line)) for key, line in words.items()}, "x-templated-command": is_late}
+
+    def probe(self, command: Field) -> list[str]:
+        """As in Kubernetes, the command of a probe gets only the values that are written in the files."""
+        return [_as_text(self._parts(word, late=False)) for word in command.entries()]
 
     def _set(self, name: str, value: Value | Entry | None) -> None:
         if isinstance(value, Entry):
@@ -141,10 +132,10 @@ class Environment:
                 return self._pod.sources.one(kind, reference, reference["key"])
         if source:
             return downward(source, self._pod, self._container)
-        values = [value for _, value in self._parts(variable["value"])]
+        values = list(self._parts(variable["value"]))
         if not (late := [value for value in values if isinstance(value, Late)]):
-            return "".join(map(str, values))
-        template = "".join(re.sub(r"\{\Z", '{{"{"}}', template_of(value)) for value in values)
+            return _as_text(values)
+        template = _as_template(values)
         if not any(value.secret for value in late):
             return Late(template)
         name = variable["name"].text()
@@ -153,15 +144,24 @@ class Environment:
             name, self._pod.document.add_file("secrets", file, variable, template.encode(), is_template=True)
         )
 
-    def _parts(self, field: Field) -> Iterator[tuple[str, Value]]:
-        """The pieces of a text, each with the name of its variable or "". An unknown reference stays as it is."""
+    def _parts(self, field: Field, *, late: bool = True) -> Iterator[Value]:
+        """The pieces of a text. An unknown reference stays as it is."""
         text, position = field.text(), 0
         for found in _REFERENCE.finditer(text):
             value = self._values.get(found[1], found[0]) if found[1] else "$"
             self._pod.document.count(field, len(template_of(value)))
-            yield from (("", text[position : found.start()]), (found[1] or "", value))
+            yield from (text[position : found.start()], value if late or isinstance(value, str) else found[0])
             position = found.end()
-        yield "", text[position:]
+        yield text[position:]
+
+
+def _as_text(parts: Iterable[Value]) -> str:
+    return "".join(map(str, parts))
+
+
+def _as_template(parts: Iterable[Value]) -> str:
+    """A brace at the end of one part must not open a placeholder with the next."""
+    return "".join(re.sub(r"\{\Z", '{{"{"}}', template_of(part)) for part in parts)
 
 
 def _secret(variable: str, key: str) -> Late:

@@ -172,9 +172,10 @@ class Field:
             for entry in self.entries():
                 entry.report_unread()
         else:
-            missed = [str(name) for name in self._children if name not in self._node.value]
+            asked = set(map(str, self._children))
+            missed = [name for name in asked if name not in self._node.value]
             for name, child in self.pairs().items():
-                near = [] if child._is_touched() else difflib.get_close_matches(name, missed, 1, cutoff=0.85)
+                near = [] if name in asked else difflib.get_close_matches(name, missed, 1, cutoff=0.85)
                 child.report_unread(f"; do you mean {near[0]}?" if near else "")
 
     def _is_touched(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from urllib.parse import quote
 
 from orchestrator.stacks.compose.kubernetes.document import Keys
+from orchestrator.stacks.compose.kubernetes.environment import Environment
 from orchestrator.stacks.compose.kubernetes.fields import Field
 from orchestrator.stacks.compose.kubernetes.pods import Pod
 
@@ -12,19 +13,19 @@ from orchestrator.stacks.compose.kubernetes.pods import Pod
 PERIOD, TIMEOUT, FAILURES, PROGRESS_DEADLINE = 10, 1, 3, 600
 
 
-def checks(container: Field, pod: Pod) -> Keys:
+def checks(container: Field, pod: Pod, environment: Environment) -> Keys:
     """A startup probe gives the others its time. Without a readiness probe, it takes the place of that."""
     startup, liveness = container["startupProbe"], container["livenessProbe"]
     starting = _delay(startup) + _period(startup) * _failures(startup) if startup else 0
     keys: Keys = {"healthcheck": {"disable": True}}  # Kubernetes ignores the image's
     if liveness:
-        url, command = _action(liveness, pod)
+        url, command = _action(liveness, pod, environment)
         action = {"x-url": url, "test": command and ["CMD", *command]}
         keys["healthcheck"] = liveness.put(
             {**action, **_timing(liveness), "start_period": f"{starting + _delay(liveness)}s"}
         )
     if readiness := container["readinessProbe"] or startup:
-        url, command = _action(readiness, pod)
+        url, command = _action(readiness, pod, environment)
         keys["x-readiness"] = readiness.put({"url": url, "command": command, **_timing(readiness)})
         deadline = pod.controller["progressDeadlineSeconds"].number(PROGRESS_DEADLINE)
         keys["x-start-timeout"] = f"{max(deadline, starting + _delay(readiness))}s"
@@ -51,10 +52,10 @@ def _timing(probe: Field) -> Keys:
     return {"interval": f"{_period(probe)}s", "timeout": f"{timeout}s", "retries": _failures(probe)}
 
 
-def _action(probe: Field, pod: Pod) -> tuple[str, list[str]]:
+def _action(probe: Field, pod: Pod, environment: Environment) -> tuple[str, list[str]]:
     """A URL or a command."""
     if probe["exec"]:
-        return "", probe["exec"]["command"].required().texts()
+        return "", environment.probe(probe["exec"]["command"].required())
     http = probe["httpGet"]
     if not (action := http or probe["tcpSocket"] or probe["grpc"]):
         probe.refuse("needs exec, httpGet, tcpSocket or grpc")

@@ -47,7 +47,12 @@ def first_of(pods: Sequence[Pod], at: Field) -> Pod:
 
 
 def add_services(objects: Objects, pods: Sequence[Pod]) -> None:
+    """Call this after the routes are added."""
     services = {service: _backends(service, pods) for service in objects.all("Service")}
+    taken = {(80, "tcp"), (443, "tcp")} if any("x-domains" in pod.service for pod in pods) else set()
+    for service, backends in services.items():
+        if backends and service.spec["type"].text("ClusterIP") != "ClusterIP":
+            _publish(service.spec, first_of(backends, service.spec["type"]), taken)
     for pod in pods:
         own = [service for service, backends in services.items() if pod in backends]
         if own:
@@ -63,7 +68,6 @@ def _is_headless(service: Object) -> bool:
 
 
 def _backends(service: Object, pods: Sequence[Pod]) -> list[Pod]:
-    """Also publishes the ports."""
     spec = service.spec
     kind = spec["type"].word("ClusterIP", "NodePort", "LoadBalancer", "ExternalName")
     if kind == "ExternalName" or not spec["selector"]:
@@ -74,15 +78,22 @@ def _backends(service: Object, pods: Sequence[Pod]) -> list[Pod]:
         return []
     for name, value in _AS_USUAL.items():
         spec[name].accept(value)
-    if kind != "ClusterIP":
-        pod = first_of(found, spec["type"])
-        if spec["loadBalancerSourceRanges"].texts() not in ([], ["0.0.0.0/0"]):
-            spec["loadBalancerSourceRanges"].refuse("the port would be open to all; leave this out, and use a firewall")
-        for port in (each for each in spec["ports"].entries() if target_port(each, pod)):
-            published = port["port" if kind == "LoadBalancer" else "nodePort"].number() or None
-            keys = {"target": target_port(port, pod), "protocol": port["protocol"].choice(PROTOCOLS)}
-            pod.service["ports"].append(port.put({**keys, "published": published}))
     return found
+
+
+def _publish(spec: Field, pod: Pod, taken: set[tuple[int, str]]) -> None:
+    """In Kubernetes, each load balancer has an address of its own. Here they share the ports of the nodes."""
+    if spec["loadBalancerSourceRanges"].texts() not in ([], ["0.0.0.0/0"]):
+        spec["loadBalancerSourceRanges"].refuse("the port would be open to all; leave this out, and use a firewall")
+    for port in (each for each in spec["ports"].entries() if target_port(each, pod)):
+        field = port["port" if spec["type"].text() == "LoadBalancer" else "nodePort"]
+        published, protocol = field.number(), port["protocol"].choice(PROTOCOLS)
+        if published and (published, protocol) in taken:
+            field.warn("another Service or a route has this port, so the swarm chooses one; `stack services` shows it")
+            published = 0
+        taken.add((published, protocol))
+        keys = {"target": target_port(port, pod), "published": published or None, "protocol": protocol}
+        pod.service["ports"].append(port.put(keys))
 
 
 def _attachment(pod: Pod, services: list[Object]) -> Keys:

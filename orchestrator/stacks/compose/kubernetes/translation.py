@@ -25,12 +25,12 @@ def translated(manifests: Sequence[Node], stack: str, problems: Problems) -> Nod
         if pod.spec["containers"].required().entries():
             add_workload(pod)
             pods.append(pod)
-    add_services(objects, pods)
     routes = Routes(objects, pods)
     for ingress in objects.all("Ingress"):
         routes.add_ingress(ingress)
     for route in objects.all("HTTPRoute"):
         routes.add_http_route(route)
+    add_services(objects, pods)
     _order_hooks(pods)
     objects.report_unread()
     problems.check()

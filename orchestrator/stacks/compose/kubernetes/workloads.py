@@ -63,7 +63,8 @@ def add_workload(pod: Pod) -> None:
 
 
 def _check_pod(pod: Pod) -> None:
-    pod.metadata["name"].accept()  # Kubernetes ignores that of a template too
+    for name in ("name", "namespace"):
+        pod.metadata[name].accept()  # Kubernetes ignores those of a template too
     for name, value in _AS_USUAL.items():
         pod.spec[name].accept(value)
     for field in (pod.spec["hostPID"], pod.spec["hostIPC"]):

@@ -33,6 +33,7 @@ OURS = (
     "job_timeout",
     "task.one_off",
     "task.pre_start",
+    "task.container.templated_command",
     "task.container.secret_variables",  # written in Env
     "depends_on",
     "rebalance",

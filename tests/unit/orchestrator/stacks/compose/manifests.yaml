@@ -49,8 +49,13 @@ spec:
   template:
     metadata: {labels: {app: db}}
     spec:
+      initContainers: [{name: own, image: db, volumeMounts: [{name: data, mountPath: /data}]}]
       containers:
-        - {name: db, image: db, readinessProbe: {exec: {command: [ping, a b]}}, volumeMounts: [{name: data, mountPath: /data}]}
+        - name: db
+          image: db
+          env: [{name: B, value: b}]
+          readinessProbe: {exec: {command: [ping, a $(B)]}}
+          volumeMounts: [{name: data, mountPath: /data}]
 ---
 apiVersion: batch/v1
 kind: CronJob

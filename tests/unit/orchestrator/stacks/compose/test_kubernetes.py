@@ -15,7 +15,7 @@ import yaml
 from swarm.errors import InvalidArgument
 from swarm.specs.containers import show_mount
 from swarm.specs.routes import show_route
-from swarm.specs.templates import SAMPLE, expand_container
+from swarm.specs.templates import SAMPLE, expand_container, expanded_command
 
 from orchestrator.cli.commands.stack.files import as_compose_file
 from orchestrator.cli.text_files import list_directory, read_text_if_there
@@ -117,9 +117,15 @@ def test_text_stays_text(text: str) -> None:
 
 def test_a_secret_that_the_files_lack_is_external_and_stays_out_of_the_command() -> None:
     maker = other("ExternalSecret", "external-secrets.io/v1", "spec: {data: [{secretKey: A}]}")
-    made = stack(pod("envFrom: [{secretRef: {name: o}}], command: [run, 'a b=$(A)', '']") + maker)
+    made = stack(pod("envFrom: [{secretRef: {name: o}}], command: [run, 'a b=$(A)', '{{a}}']") + maker)
     assert made.external == [("secret", "s_o.A")]
-    assert made.services[0].task.container.args == ["exec run 'a b='\"$A\" ''"]
+    container = made.services[0].task.container
+    assert expanded_command(container, SAMPLE, lambda kind, name: b"sesame") == ["run", "a b=sesame", "{{a}}"]
+
+
+def test_a_suspended_job_has_no_tasks() -> None:
+    job = stack(MANIFESTS.replace("  jobTemplate:", "  suspend: true\n  jobTemplate:")).services[2]
+    assert job.mode.HasField("replicated_job") and job.mode.replicated_job.total_completions == 0
 
 
 def test_workloads_wait_for_a_pre_install_hook() -> None:
@@ -134,6 +140,7 @@ WARNINGS = {
     "a.yaml:4: Pod p: containers[0].comand: ignored; do you mean command?": pod("comand: [a]"),
     "runAsNonRoot: ignored": pod("securityContext: {runAsNonRoot: true, privileged: false}"),
     "only the port is checked": pod("livenessProbe: {grpc: {port: 1}}"),
+    "the swarm chooses one": MANIFESTS.replace("NodePort", "LoadBalancer"),
     "the key appears twice": pod("image: y"),
     "a.yaml:6: NetworkPolicy o: ignored: all services": pod() + other("NetworkPolicy", "networking.k8s.io/v1"),
     "Secret o: ignored: nothing uses it": pod() + other("Secret"),
@@ -182,8 +189,8 @@ def test_an_unknown_field_is_reported_wherever_it_is() -> None:
     documents = list(filter(None, yaml.safe_load_all(MANIFESTS)))
     free = ("labels", "matchLabels", "selector", "nodeSelector", "data")
     places = [each for key, each in mappings(documents) if key not in free and "items" not in each]
-    for place in places:
-        place["unknown"] = "1"
+    for number, place in enumerate(places):
+        place["unknown"] = number
     stack(yaml.safe_dump_all(documents), problems := Problems())
     assert len(problems.warnings) == len(places)
 
