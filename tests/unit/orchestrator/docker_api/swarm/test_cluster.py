@@ -87,7 +87,8 @@ def test_every_setting_survives_the_way_to_a_client_and_back() -> None:
         owner.ClearField(name)
     spec.without_effect[:] = WITHOUT_EFFECT
     spec.ports[0].ClearField("host_ip")
-    spec.task.networks[0].ClearField("virtual_ip")
+    for name in ("virtual_ip", "port_mappings", "task_aliases"):
+        spec.task.networks[0].ClearField(name)
     container.secrets[0].gzip = container.configs[0].gzip = False
     spec.task.networks[0].network = "none"  # as always with `container`
     spec.task.networks.add(network="front")
@@ -106,6 +107,8 @@ def test_every_setting_survives_the_way_to_a_client_and_back() -> None:
     mount.type = types.MOUNT_TYPE_VOLUME
     for name in ("size_bytes", "mode", "mode_is_zero", "uid", "gid", "exec", "atime"):
         mount.ClearField(f"tmpfs_{name}")
+    for name in ("shared_as", "mode", "create_subpath"):
+        mount.volume.ClearField(name)
     mount.ClearField("declared")  # set by the managers
     for name in ("name", "copies", "backups"):  # a declaration has them
         mount.volume.spec.ClearField(name)

@@ -70,6 +70,7 @@ def volume(source: str, target: str) -> dict[str, Any]:
 
 
 TASK, BOX = "task", "task.container"
+NO_OPTIONS = {"driver_options": {}, "virtual_ip": "", "port_mappings": [], "task_aliases": []}  # of a network
 NEWEST = control.GetClusterResponse(cluster=types.Cluster(feature_level=features.SUPPORTED))
 
 
@@ -103,7 +104,7 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
     (["-l", "a=1"], {"labels.a": "1"}),
     (["--container-label", "a=1"], {f"{BOX}.labels.a": "1"}),
     (["--network", "name=net,alias=db"],
-     {f"{TASK}.networks": [{"network": "net", "aliases": ["db"], "container": "", "driver_options": {}, "virtual_ip": ""}]}),
+     {f"{TASK}.networks": [{"network": "net", "aliases": ["db"], "container": "", **NO_OPTIONS}]}),
     (["--constraint", "node.role==worker"], {f"{TASK}.placement.constraints": ["node.role==worker"]}),
     (["--placement-pref", "spread=node.labels.z"], {f"{TASK}.placement.spread": ["node.labels.z"]}),
     (["--replicas-max-per-node", "2"], {f"{TASK}.placement.max_replicas_per_node": 2}),
@@ -181,9 +182,9 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--log-driver", "syslog", "--log-opt", "tag=x"], {f"{TASK}.log.name": "syslog", f"{TASK}.log.options.tag": "x"}),
     (["--isolation", "default"], {}),
     (["--network", "host"],
-     {f"{TASK}.networks": [{"network": "host", "aliases": [], "container": "", "driver_options": {}, "virtual_ip": ""}]}),
+     {f"{TASK}.networks": [{"network": "host", "aliases": [], "container": "", **NO_OPTIONS}]}),
     (["--network", "container:vpn"],
-     {f"{TASK}.networks": [{"network": "none", "aliases": [], "container": "vpn", "driver_options": {}, "virtual_ip": ""}]}),
+     {f"{TASK}.networks": [{"network": "none", "aliases": [], "container": "vpn", **NO_OPTIONS}]}),
     (["--sysctl", "net.core.somaxconn=99"], {f"{BOX}.sysctls.net.core.somaxconn": "99"}),
     (["--ulimit", "nofile=5:6"], {f"{BOX}.ulimits": [{"name": "nofile", "soft": 5, "hard": 6}]}),
     (["--entrypoint", "sh -c 'a b'"], {f"{BOX}.command": ["sh", "-c", "a b"]}),
@@ -404,7 +405,7 @@ UPDATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--log-driver", "local"], {f"{TASK}.log.name": "local", f"{TASK}.log.options.tag": None}),
     (["--log-opt", "tag=new"], {f"{TASK}.log.options.tag": "new"}),
     (["--network-add", "net"],
-     {f"{TASK}.networks": [{"network": "id-of-net", "aliases": [], "container": "", "driver_options": {}, "virtual_ip": ""}]}),
+     {f"{TASK}.networks": [{"network": "id-of-net", "aliases": [], "container": "", **NO_OPTIONS}]}),
 ]  # fmt: skip
 
 
