@@ -145,6 +145,7 @@ def _copyright(libraries: str, dependencies: list[wheels.Pin]) -> bytes:
     return (
         "Copyright: the swarmctl maintainers\n"
         "License: Apache-2.0; see /usr/share/common-licenses/Apache-2.0\n\n"
+        f"xterm.js is included under the MIT license; see {libraries}/orchestrator/console/static/xterm.\n\n"
         f"The Python packages below are included. Each has its own license, in its directory NAME-VERSION.dist-info of\n"
         f"{libraries}.\n\n" + "".join(f"  {each.name} {each.version}\n" for each in dependencies)
     ).encode()
