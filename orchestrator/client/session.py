@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from swarm.v1.overview_pb2_grpc import OverviewStub
     from swarm.v1.system_pb2_grpc import SystemStub
 
+    from orchestrator.client.aio import AsyncCaller
+
 _MANAGER, _DAEMON = "manager", "node daemon"
 
 
@@ -184,6 +186,13 @@ class Session:
         """For a service of the managers. Raises FailedPrecondition if this host is not a manager or not in a swarm, and
         Unavailable if its manager is down."""
         return self._caller(self._managers(), make_stub, _MANAGER, at_most_once=at_most_once)
+
+    def async_managers(self) -> AsyncCaller:
+        """For calls on the running event loop. The caller closes it. Raises the errors of `managers`."""
+        from orchestrator.client.aio import AsyncCaller
+
+        managers = self._managers()
+        return AsyncCaller(lambda: managers, self._policy, self._effects)
 
     def states(self) -> list[LocalState]:
         """Returns the `LocalState` of each daemon that responds."""

@@ -25,9 +25,12 @@ def name_of(node: types.Node) -> str:
 
 def short_line(event: types.Event) -> str:
     """The short form: `12-17 12:00:00  service web update (replicas 1 → 3)`."""
+    return f"{datetime.fromtimestamp(event.at.seconds):%m-%d %H:%M:%S}  {event_text(event)}"
+
+
+def event_text(event: types.Event) -> str:
     attributes = dict(event.attributes)
     name = attributes.pop("name", event.id)
-    local = datetime.fromtimestamp(event.at.seconds)
     if event.type == "task":
         attributes.pop("service", None)
         name = f"{name} on {attributes.pop('node')}" if attributes.get("node") else name
@@ -41,9 +44,7 @@ def short_line(event: types.Event) -> str:
             details.append(f"{what} {old} → {value}" if old else f"{what} {value}")
         elif age != "old" or f"{what}.new" not in attributes:
             details.append(f"{key} {value}")
-    return f"{local:%m-%d %H:%M:%S}  {event.type} {name}: {event.action}" + (
-        f" ({', '.join(details)})" if details else ""
-    )
+    return f"{event.type} {name}: {event.action}" + (f" ({', '.join(details)})" if details else "")
 
 
 def task_label(task: types.Task) -> str:

@@ -15,7 +15,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import FilterFlag, filters, reading
 from orchestrator.cli.lazy import takes
 from orchestrator.client.calls import listed
-from orchestrator.wording import words
+from orchestrator.wording.routes import certificate_problem, expiry
 
 COLUMNS = ("NAME", "SERVICE", "TARGET", "CERTIFICATE", "STATE", "EXPIRES")
 _STYLES = {"valid": "green", "pending": "yellow", "expiring": "yellow"}
@@ -34,16 +34,15 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: SwarmList
         options,
         (*COLUMNS, "ERROR") if troubled else COLUMNS,
         found,
-        row=lambda summary: [*_row(summary), *([Cell(_problem(summary), "red")] if troubled else ())],
+        row=lambda summary: [*_row(summary), *([Cell(certificate_problem(summary), "red")] if troubled else ())],
         identity=lambda summary: summary.name,
         document=as_json,
-        fields=lambda summary: {"Route": show_route(summary.route), "Error": _problem(summary)},
+        fields=lambda summary: {"Route": show_route(summary.route), "Error": certificate_problem(summary)},
     )
 
 
 def _row(summary: RouteSummary) -> list[str | Cell]:
-    left = summary.expires_at.seconds - time.time()
-    expires = f"in {words.plural(round(left / 86400), 'day')}" if left > 0 else ""
+    expires = expiry(summary, time.time())
     return [
         Cell(summary.name, "bold"),
         summary.service_name,
@@ -52,7 +51,3 @@ def _row(summary: RouteSummary) -> list[str | Cell]:
         Cell(summary.state, _STYLES.get(summary.state, "red")),
         Cell(expires, value=summary.expires_at.ToJsonString() if summary.HasField("expires_at") else ""),
     ]
-
-
-def _problem(summary: RouteSummary) -> str:
-    return "; ".join(filter(None, (summary.problem and f"the certificate {summary.problem}", summary.advice)))

@@ -39,9 +39,9 @@ async def attach(call: Call) -> Document:
 
 @routes.add("GET", "/containers/{name}/attach/ws")
 async def attach_browser(call: Call) -> Document:
-    from orchestrator.docker_api.node import websocket  # few clients need it
+    from swarm.http import websocket  # few clients need it
 
-    headers = websocket.acceptance(call.request)
+    headers = websocket.acceptance(call.request, "POST /containers/NAME/attach")
     if call.api < (1, 42):  # these versions always attach all streams
         every = dict.fromkeys(("stdin", "stdout", "stderr"), "1")
         call = replace(call, request=replace(call.request, query=Pairs({**call.query, **every}.items())))

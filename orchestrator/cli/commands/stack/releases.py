@@ -25,8 +25,9 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Managers, reading, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
-from orchestrator.stacks.states import has_failed, has_served
+from orchestrator.stacks.states import has_failed
 from orchestrator.wording import words
+from orchestrator.wording.releases import CURRENT, changes_of, commit_of, images_of, outcome_of
 
 COLUMNS = ("RELEASE", "CREATED", "USER", "OUTCOME", "COMMIT", "IMAGES", "CHANGES")
 MAX_NAMED = 10  # objects with drift
@@ -60,27 +61,15 @@ def history(context: typer.Context, name: StackName, *, options: SwarmListOption
 
 
 def _row(release: stacks.Release, releases: Sequence[stacks.Release], *, whole: bool) -> list[str | Cell]:
-    earlier = (each for each in releases if each.number < release.number)
-    before = next((each.images for each in earlier if release.restores or has_served(each)), ())
-    images = [
-        "@".join(filter(None, (image.name.partition("@")[0], words.short_hash(image.digest, whole=whole))))
-        for image in release.images
-        if whole or image not in before
-    ]
-    outcome = words.enum_word(stacks.ReleaseState.DESCRIPTOR, release.state).replace("-", " ")
-    is_current = has_served(release) and release.number == releases[0].number
-    commit, dash, dirty = release.commit.partition("-")
-    cause = "adopted" if release.source == stacks.RELEASE_SOURCE_ADOPTED else ""
+    outcome = outcome_of(release, releases)
     return [
         str(release.number),
         words.ago(output.since(release.meta.created_at)),
         Cell(release.actor.user, short=release.actor.user.partition("@")[0]),
-        Cell("current", "green") if is_current else Cell(outcome, "red" if has_failed(release) else ""),
-        words.short_hash(commit, whole=whole) + dash + dirty,
-        ", ".join(images),
-        ": ".join(
-            filter(None, (f"back to {release.restores}" if release.restores else cause, ", ".join(release.changes)))
-        ),
+        Cell(outcome, "green" if outcome == CURRENT else "red" if has_failed(release) else ""),
+        commit_of(release, whole=whole),
+        images_of(release, releases, whole=whole),
+        changes_of(release),
     ]
 
 

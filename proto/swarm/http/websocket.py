@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from swarm.errors import InvalidArgument
-from swarm.http.messages import Document, RawStream, Request
 from wsproto import events
 from wsproto.connection import Connection, ConnectionState, ConnectionType
 from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import generate_accept_token
+
+from swarm.errors import InvalidArgument
+from swarm.http.messages import Document, RawStream, Request
 
 
 class WebSocket:
@@ -45,11 +46,11 @@ class WebSocket:
         self._stream.end()
 
 
-def acceptance(request: Request) -> dict[str, str]:
+def acceptance(request: Request, alternative: str) -> dict[str, str]:
     """The response headers. Raises InvalidArgument."""
     key = request.headers.get("sec-websocket-key", "")
     if not key:
-        raise InvalidArgument("this endpoint is a WebSocket; other clients use POST /containers/NAME/attach")
+        raise InvalidArgument(f"this endpoint is a WebSocket; other clients use {alternative}")
     token = generate_accept_token(key.encode()).decode()
     return {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Accept": token}
 

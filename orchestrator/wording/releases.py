@@ -1,0 +1,40 @@
+"""The releases of a stack in words. Lists of releases have the newest first."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.v1 import stacks_pb2 as stacks
+
+from orchestrator.stacks.states import has_served
+from orchestrator.wording import words
+
+CURRENT = "current"
+
+
+def outcome_of(release: stacks.Release, releases: Sequence[stacks.Release]) -> str:
+    if has_served(release) and release.number == releases[0].number:
+        return CURRENT
+    return words.enum_word(stacks.ReleaseState.DESCRIPTOR, release.state).replace("-", " ")
+
+
+def images_of(release: stacks.Release, releases: Sequence[stacks.Release] = (), *, whole: bool = False) -> str:
+    """The images that are new since the earlier `releases`. With `whole`: all, with their whole digests."""
+    earlier = (each for each in releases if each.number < release.number)
+    before = next((each.images for each in earlier if release.restores or has_served(each)), ())
+    return ", ".join(
+        "@".join(filter(None, (image.name.partition("@")[0], words.short_hash(image.digest, whole=whole))))
+        for image in release.images
+        if whole or image not in before
+    )
+
+
+def commit_of(release: stacks.Release, *, whole: bool = False) -> str:
+    commit, dash, dirty = release.commit.partition("-")
+    return words.short_hash(commit, whole=whole) + dash + dirty
+
+
+def changes_of(release: stacks.Release) -> str:
+    adopted = "adopted" if release.source == stacks.RELEASE_SOURCE_ADOPTED else ""
+    cause = f"back to {release.restores}" if release.restores else adopted
+    return ": ".join(filter(None, (cause, ", ".join(release.changes))))
