@@ -76,6 +76,7 @@ nav:
       - reference/observing.md
       - reference/audit.md
       - reference/monitoring.md
+      - reference/console-pages.md
       - reference/performance.md
       - reference/glossary.md
   - Internals:

@@ -1,19 +1,17 @@
-"""`swarmctl dashboard`: a web page that shows and changes the swarm.
+"""The web pages that show and change the swarm, for `swarmctl dashboard` and for the permanent console.
 
-The command serves the page on this machine only, and talks to the managers like every other command, with the caller's
-certificate. Modules:
+The pages call the managers like every other client, with their user's certificate.
 
+* `guard`: who may send requests
+* `site`: answers the requests of one user
+* `contents`: which page is at which path; `paths`: the links to them
+* `rights`: what the pages offer to a user
+* `reading`, `inventory`, `usage`, `traffic`: ask the managers; `cache` keeps what is too slow to wait for
+* `pages/`: the pages; `layout`: the frame around them
 * `markup`: builds HTML and escapes all text
-* `health`, `curve`: the badge of a task, and the health history of a service
-* `reading`: asks the managers for what a page shows
-* `inventory`: the same for stacks, volumes, secrets, configs and images
-* `usage`: resource usage of nodes and tasks
-* `traffic`: routes, and the rate, errors and latency of their requests
-* `cache`: caches what is too slow for a page to wait for
-* `overview`, `service_page`, `node_page`, `inventory_page`, `line_page`, `change_page`: the pages, which are pure functions
+* `health`, `curve`, `chart`: badges, the health history of a service, and line charts
 * `changes`: what users can change, after a confirmation
 * `live`: sends the changed parts of a page to the browser
-* `site`: routes requests to pages
+* `shell`: connects the browser's terminal to a task
 * `compression`: compresses responses
-* `guard`: who may send requests
 """

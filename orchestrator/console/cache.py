@@ -30,12 +30,14 @@ class BackgroundCache(Generic[T]):
         start: Callable[[Callable[[], None]], object],
         period: float,
         clock: Callable[[], float] = time.monotonic,
+        *,
+        on_change: Callable[[], None] = lambda: None,
     ) -> None:
         self._read, self._start, self._period, self._clock = read, start, period, clock
         self._lock = threading.Lock()
         self._due = float("-inf")
         self._value: T | None = None
-        self.version = 0  # grows with each new value
+        self._on_change = on_change
 
     def latest(self) -> T | None:
         """The last value, at once. None until the first one is known."""
@@ -50,8 +52,9 @@ class BackgroundCache(Generic[T]):
     def _refresh(self) -> None:
         began = self._clock()
         try:
-            self._value = self._read()
-            self.version += 1
+            before, self._value = self._value, self._read()
+            if self._value != before:
+                self._on_change()
         except SwarmError as error:
             log.info("a part of the dashboard is not up to date: %s", error)
         finally:

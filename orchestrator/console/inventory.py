@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.client.calls import ALL_NODES_TIMEOUT, listed, pages
 from orchestrator.console.health import BAD, service_badge
+from orchestrator.console.paths import stack_path
 from orchestrator.console.reading import read_services
 from orchestrator.wording import words
 
@@ -39,6 +40,7 @@ class Item:
     facts: Sequence[str] = ()
     services: Sequence[str] = ()
     problem: str = ""
+    path: str = ""  # of its own page
 
 
 @dataclass(frozen=True)
@@ -61,9 +63,13 @@ def _stack(name: str, summaries: Sequence[control.ServiceSummary]) -> Item:
     failing = [each.service.spec.name for each in summaries if service_badge(each).kind == BAD]
     return Item(
         name,
-        [words.plural(len(summaries), "service")],
+        [
+            words.plural(len(summaries), "service"),
+            words.plural(sum(each.running for each in summaries), "running task"),
+        ],
         sorted(each.service.spec.name for each in summaries),
         f"failing: {some_of(failing, MAX_NAMED)}" if failing else "",
+        stack_path(name),
     )
 
 
@@ -135,11 +141,3 @@ def _image(name: str, copies: Sequence[tuple[str, system.DiskItem]]) -> Item:
     size = words.size(max(item.size_bytes for _, item in copies))
     used = f"used by {some_of(tasks, MAX_NAMED)}" if tasks else "unused"
     return Item(name, [size, f"on {some_of(sorted({node for node, _ in copies}), MAX_NAMED)}", used])
-
-
-# The pages whose content the managers know. The others need the nodes.
-KNOWN: dict[str, Callable[[Caller[ControlStub], float], list[Item]]] = {
-    "stacks": lambda managers, _: read_stacks(managers),
-    "secrets": lambda managers, now: read_files(managers, "secret", now),
-    "configs": lambda managers, now: read_files(managers, "config", now),
-}

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 from swarm.http.messages import Document, Request
 
 from orchestrator.console.compression import compressed
-from orchestrator.console.markup import Page, tag
+from orchestrator.console.markup import Markup, Page, tag
+from orchestrator.console.pages import terminal
 from orchestrator.console.paths import FRONT
+from orchestrator.console.rights import Rights
 
-PAGES = ("stacks", "volumes", "secrets", "configs", "images", "events")
+SECTIONS = {
+    "": "Overview", "stacks": "Stacks", "domains": "Domains", "volumes": "Volumes", "secrets": "Secrets",
+    "configs": "Configs", "images": "Images", "events": "Events", "audit": "Audit log",
+}  # fmt: skip
 HTML = "text/html; charset=utf-8"
 HEADERS = {
     "Content-Security-Policy": (
@@ -24,49 +30,69 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "Cache-Control": "no-store",
 }
-_FILES = Path(__file__).parent / "static"
-_TYPES = {
-    "page.css": "text/css; charset=utf-8",
-    "page.js": "text/javascript; charset=utf-8",
-    "icon.svg": "image/svg+xml",
-}
+_STATIC = Path(__file__).parent / "static"
+_FILES = ("page.css", "page.js", "icon.svg", *terminal.FILES)
+_TYPES = {".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
 
 
-def document(page: Page, *, status: str = "200 OK", live: str = "") -> Document:
-    """`live` is where the browser gets the changes of the page."""
+class Frame(NamedTuple):
+    """What the header shows."""
+
+    rights: Rights
+    path: str = ""  # of the page
+    user: str = ""  # if the user can log out
+
+
+def document(page: Page, frame: Frame | None = None, *, status: str = "200 OK", live: str = "") -> Document:
+    """Without `frame`, the page is a card without navigation. `live` is where the browser gets the changes of the page."""
     head = tag(
         "head",
         tag("meta", charset="utf-8"),
         tag("meta", name="viewport", content="width=device-width, initial-scale=1"),
         tag("meta", name="color-scheme", content="light dark"),
         tag("title", f"{page.title} – swarm"),
-        tag("link", rel="stylesheet", href="page.css"),
         tag("link", rel="icon", href="icon.svg"),
-        tag("script", src="page.js", defer=True) if live else None,
+        map(_include, (*page.files, "page.css")),
+        _include("page.js") if live else None,
     )
     body = tag(
         "body",
-        tag("a", "Skip to the content", href="#main", class_="skip"),
-        tag(
-            "header",
-            tag(
-                "nav",
-                tag("a", "swarm", href=FRONT, class_="home"),
-                *(tag("a", name.capitalize(), href=name) for name in PAGES),
-            ),
-            tag("span", "", id="connection", role="status") if live else None,
-        ),
+        None if frame is None else _header(frame),
         tag("p", "", id="notice", class_="problem", role="alert", hidden=True) if live else None,
-        tag("main", page.html(), id="main"),
+        tag("main", page.html(), id="main", class_="dialog" if frame is None else None),
         data_live=live or None,
     )
-    return Document(f"<!doctype html>{tag('html', head, body, lang='en')}".encode(), HTML, status)
+    headers = {}
+    if page.files == terminal.FILES:  # xterm.js writes its colours and sizes into style elements
+        policy = HEADERS["Content-Security-Policy"]
+        headers["Content-Security-Policy"] = policy.replace("style-src 'self'", "style-src 'self' 'unsafe-inline'")
+    return Document(f"<!doctype html>{tag('html', head, body, lang='en')}".encode(), HTML, status, headers)
+
+
+def _include(path: str) -> Markup:
+    return tag("script", src=path, defer=True) if path.endswith(".js") else tag("link", rel="stylesheet", href=path)
+
+
+def _header(frame: Frame) -> Markup:
+    links = (
+        tag("a", title, href=path or FRONT, aria_current=path in (frame.path, f"{frame.path}s") and "page")
+        for path, title in SECTIONS.items()
+        if frame.rights.may_open(path)
+    )
+    return tag(
+        "header",
+        tag("a", "Skip to the content", href="#main", class_="skip"),
+        tag("a", tag("img", src="icon.svg", alt=""), "swarm", href=FRONT, class_="home"),
+        tag("nav", links, aria_label="Sections"),
+        tag("span", "", id="connection", role="status"),
+        tag("span", frame.user and tag("b", frame.user), str(frame.rights), class_="account"),
+        tag("form", tag("button", "Log out"), method="post", action="logout") if frame.user else None,
+    )
 
 
 def file(path: str) -> Document | None:
     """A file that pages load. None if there is none at this path."""
-    kind = _TYPES.get(path)
-    return None if kind is None else Document((_FILES / path).read_bytes(), kind)
+    return Document((_STATIC / path).read_bytes(), _TYPES[Path(path).suffix]) if path in _FILES else None
 
 
 def finished(response: Document, request: Request) -> Document:

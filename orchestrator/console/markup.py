@@ -6,12 +6,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from html import escape
 
 from swarm.escaping import visible
 
 _SEPARATORS = re.compile(r"(?<=[_/:])(?=\w)|(?=\.)")
-_VOID = frozenset({"br", "input", "link", "meta"})  # elements without an end tag
+_TIME_STYLES = {"minute": "%H:%M", "second": "%H:%M:%S", "date": "%d %b, %H:%M:%S"}
+_VOID = frozenset({"br", "img", "input", "link", "meta"})  # elements without an end tag
 
 
 class Markup(str):
@@ -44,6 +46,17 @@ def breakable(name: str) -> Markup:
     return Markup(_SEPARATORS.sub("<wbr>", _html(name)))
 
 
+def prose(text: str) -> Markup:
+    """Text in which `commands` are shown as code."""
+    return join(tag("code", part) if place % 2 else part for place, part in enumerate(re.split("`([^`]+)`", text)))
+
+
+def moment(seconds: float, style: str) -> Markup:
+    """A time in UTC. `page.js` shows it in the browser's time zone, which the server does not know."""
+    at = datetime.fromtimestamp(int(seconds), UTC)
+    return tag("time", at.strftime(_TIME_STYLES[style]), datetime=at.isoformat(), data_style=style)
+
+
 def _html(content: Content) -> str:
     if content is None:
         return ""
@@ -73,6 +86,7 @@ class Page:
 
     title: str
     parts: tuple[Markup | Region, ...]
+    files: tuple[str, ...] = ()  # scripts and style sheets that only this page needs
 
     def regions(self) -> dict[str, Region]:
         return {part.id: part for part in self.parts if isinstance(part, Region)}

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
 from urllib.parse import urlencode
+
+from swarm.errors import InvalidArgument
 
 FRONT = "./"
 
@@ -22,3 +26,19 @@ def log_path(of: str, *, archived: bool = False) -> str:
 
 def event_path(of: str) -> str:
     return f"events?{urlencode({'of': of})}"
+
+
+def stack_path(name: str) -> str:
+    return f"stack?{urlencode({'name': name})}"
+
+
+def terminal_path(task_id: str) -> str:
+    return f"terminal?{urlencode({'of': task_id})}"
+
+
+def number_in(query: Mapping[str, str], name: str) -> int:
+    """A parameter that fits into 64 bits; 0 if it is missing. Raises InvalidArgument."""
+    text = query.get(name) or "0"
+    if not re.fullmatch(r"[0-9]{1,19}", text):
+        raise InvalidArgument(f"{name} {text!r} is not a valid number; check the address of this page")
+    return int(text)

@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.errors import FailedPrecondition, Unavailable
-from swarm.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS
+from swarm.errors import FailedPrecondition, NotFound, Unavailable
+from swarm.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
 from swarm.v1 import types_pb2 as types
@@ -20,6 +20,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.client.calls import listed, task_pages
 from orchestrator.client.objects import network_names
 from orchestrator.console.curve import SPANS, Curves, draw_all
+from orchestrator.console.rights import ADMIN, Rights, read_rights
 from orchestrator.console.usage import Usage
 from orchestrator.wording.objects import manager_statuses
 
@@ -32,6 +33,8 @@ if TYPE_CHECKING:
 
 Points = Sequence[control.HealthPoint]
 CURVES_PERIOD = 60  # seconds; the managers add a point to each curve at most once a minute
+AUDIT_FILTERS = ("user", "type", "name")
+AUDIT_PAGE = 100  # records
 
 
 class Managers(NamedTuple):
@@ -39,11 +42,11 @@ class Managers(NamedTuple):
 
     control: Caller[ControlStub]  # reads may be stale
     overview: Caller[OverviewStub]
-    may_change: bool = True  # whether they accept changes from this user
+    rights: Rights
 
     @classmethod
     def of(cls, session: Session) -> Managers:
-        return cls(session.control(stale=True), session.overview(), session.may_change())
+        return cls(session.control(stale=True), session.overview(), read_rights(session))
 
 
 class NamedTask(NamedTuple):
@@ -65,6 +68,19 @@ class Cluster:
     curves: Curves = Curves(SPANS[0], {})  # noqa: RUF009 – immutable
     findings: Sequence[overview.Finding] | None = ()  # None: unknown
     usage: Usage = Usage()  # noqa: RUF009 – immutable
+    rights: Rights = ADMIN
+
+
+@dataclass(frozen=True)
+class StackDetails:
+    """What the page of a stack shows."""
+
+    now: float
+    name: str
+    services: Sequence[control.ServiceSummary]
+    history: control.GetStackResponse
+    curves: Curves
+    rights: Rights
 
 
 @dataclass(frozen=True)
@@ -77,7 +93,7 @@ class ServiceDetails:
     revisions: Sequence[types.ServiceRevision] = ()  # the newest first
     health: Points = ()
     neighbours: Mapping[str, Sequence[str]] = field(default_factory=dict)  # the other services on each of its networks
-    may_change: bool = True
+    rights: Rights = ADMIN
     usage: Usage = Usage()  # noqa: RUF009 – immutable
 
 
@@ -88,7 +104,7 @@ class NodeDetails:
     node: types.Node
     manager_status: str = ""
     tasks: Sequence[NamedTask] = ()
-    may_change: bool = True
+    rights: Rights = ADMIN
     usage: Usage = Usage()  # noqa: RUF009 – immutable
 
 
@@ -119,13 +135,15 @@ def read_cluster(connections: Managers, curves: CurveReader, usage: Usage, now: 
     info = managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     nodes: list[types.Node] = []
     statuses: dict[str, str] = {}
-    for page in listed(managers, lambda stub: stub.ListNodes):
+    for page in listed(managers, lambda stub: stub.ListNodes) if connections.rights.sees_all else ():
         nodes.extend(page.nodes)
         statuses = manager_statuses(page)
     services = read_services(managers)
     tasks = without_past_runs(_tasks(managers, control.Filter(key="desired-state", value="running")))
     findings = read_findings(connections, info.leader_id)
-    return Cluster(info, nodes, statuses, services, tasks, curves.read(managers, now), findings, usage)
+    return Cluster(
+        info, nodes, statuses, services, tasks, curves.read(managers, now), findings, usage, connections.rights
+    )
 
 
 def read_service(connections: Managers, reference: str, usage: Usage, now: float) -> ServiceDetails:
@@ -138,7 +156,7 @@ def read_service(connections: Managers, reference: str, usage: Usage, now: float
     tasks = _tasks(managers, control.Filter(key="service", value=id_))
     health = _health(managers, id_).get(id_, ())
     neighbours = _neighbours(managers, summary.service)
-    return ServiceDetails(now, summary, tasks, revisions, health, neighbours, connections.may_change, usage)
+    return ServiceDetails(now, summary, tasks, revisions, health, neighbours, connections.rights, usage)
 
 
 def read_node(connections: Managers, reference: str, usage: Usage) -> NodeDetails:
@@ -150,11 +168,44 @@ def read_node(connections: Managers, reference: str, usage: Usage) -> NodeDetail
         managers, control.Filter(key="node", value=node.id), control.Filter(key="desired-state", value="running")
     )
     status = manager_statuses(members).get(node.id, "")
-    return NodeDetails(node, status, without_past_runs(tasks), connections.may_change, usage)
+    return NodeDetails(node, status, without_past_runs(tasks), connections.rights, usage)
 
 
-def read_services(managers: Caller[ControlStub]) -> list[control.ServiceSummary]:
-    return [summary for page in listed(managers, lambda stub: stub.ListServices) for summary in page.services]
+def read_stack(connections: Managers, name: str, curves: CurveReader, now: float) -> StackDetails:
+    """Raises NotFound."""
+    managers = connections.control
+    services = read_services(managers, control.Filter(key="label", value=f"{STACK_LABEL}={name}"))
+    history = control.GetStackResponse()
+    with suppress(FailedPrecondition):  # older managers keep no releases
+        history = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
+    if not services and not history.releases:
+        raise NotFound(f"nothing found in stack: {name}")
+    return StackDetails(now, name, services, history, curves.read(managers, now), connections.rights)
+
+
+def read_task(managers: Caller[ControlStub], reference: str) -> NamedTask:
+    """Raises NotFound."""
+    found = managers.call(lambda stub: stub.GetTask, control.GetRequest(reference=reference))
+    return NamedTask(found.task, found.names)
+
+
+def read_routes(managers: Caller[ControlStub]) -> list[control.RouteSummary]:
+    with suppress(FailedPrecondition):  # older managers have no routes
+        return [summary for page in listed(managers, lambda stub: stub.ListRoutes) for summary in page.routes]
+    return []
+
+
+def read_audit(connections: Managers, wanted: Mapping[str, str], before: int) -> overview.ListAuditResponse | None:
+    """A page of the records that match the filters. None if the swarm is too old to keep any."""
+    filters = [control.Filter(key=key, value=value) for key, value in wanted.items()]
+    request = overview.ListAuditRequest(filters=filters, limit=AUDIT_PAGE, before=before)
+    with suppress(FailedPrecondition):
+        return connections.overview.call(lambda stub: stub.ListAudit, request)
+    return None
+
+
+def read_services(managers: Caller[ControlStub], *filters: control.Filter) -> list[control.ServiceSummary]:
+    return [summary for page in listed(managers, lambda stub: stub.ListServices, filters) for summary in page.services]
 
 
 def _tasks(managers: Caller[ControlStub], *filters: control.Filter) -> list[NamedTask]:

@@ -8,38 +8,39 @@ import time
 from collections.abc import AsyncGenerator, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
-from typing import TYPE_CHECKING, Any, TypeVar
-from urllib.parse import parse_qsl, urlencode, urlsplit
+from functools import partial
+from typing import TYPE_CHECKING, Any
+from urllib.parse import parse_qsl, urlencode
 
-from swarm.errors import NotFound, SwarmError
+from swarm.errors import (
+    DeadlineExceeded,
+    InternalError,
+    InvalidArgument,
+    NotFound,
+    OutcomeUnknown,
+    PermissionDenied,
+    SwarmError,
+    Unauthenticated,
+    Unavailable,
+)
+from swarm.http import websocket
 from swarm.http.messages import Document, Request, plain
 
+from orchestrator.client.aio import AsyncCaller
 from orchestrator.console import layout
-from orchestrator.console.cache import BackgroundCache
 from orchestrator.console.changes import Effect, effect_of
-from orchestrator.console.inventory import DISK_PERIOD, KNOWN, VOLUMES_PERIOD, read_disk, read_volumes
+from orchestrator.console.contents import Shared, page_at
 from orchestrator.console.live import line_events, notice, page_events
 from orchestrator.console.markup import Page
 from orchestrator.console.pages.change import error_page, question_page
-from orchestrator.console.pages.inventory import images_page, items_page
-from orchestrator.console.pages.lines import event_lines, line_page, log_lines
-from orchestrator.console.pages.node import node_page
-from orchestrator.console.pages.overview import findings_page, overview
-from orchestrator.console.pages.service import service_page
-from orchestrator.console.paths import FRONT
+from orchestrator.console.pages.lines import event_lines, log_lines
+from orchestrator.console.paths import FRONT, number_in
 from orchestrator.console.reading import (
-    CurveReader,
     Managers,
-    read_cluster,
-    read_findings,
-    read_node,
-    read_service,
     state_index,
 )
-from orchestrator.console.traffic import PERIOD as TRAFFIC_PERIOD
-from orchestrator.console.traffic import read_traffic
-from orchestrator.console.usage import PERIOD as USAGE_PERIOD
-from orchestrator.console.usage import Usage, measure
+from orchestrator.console.rights import Rights
+from orchestrator.console.shell import run_shell
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session
@@ -47,57 +48,13 @@ if TYPE_CHECKING:
 THREADS = 64  # calls that wait for managers at the same time; an open page needs one
 MAX_LOADED = 16
 EVENTS = "text/event-stream"
-
-T = TypeVar("T")
-
-
-class Shared:
-    """What all pages use, because reading it takes long. `start` runs a function in another thread."""
-
-    def __init__(self, connect: Callable[[], Session], start: Callable[[Callable[[], None]], object]) -> None:
-        def reading(read: Callable[[Session], T], period: float) -> BackgroundCache[T]:
-            def connected() -> T:
-                with closing(connect()) as session:
-                    return read(session)
-
-            return BackgroundCache(connected, start, period)
-
-        self.curves = CurveReader()
-        self.usage = reading(lambda session: measure(session.inside()), USAGE_PERIOD)
-        self.volumes = reading(lambda session: read_volumes(session.control()), VOLUMES_PERIOD)
-        self.disk = reading(lambda session: read_disk(session.system()), DISK_PERIOD)
-        self.traffic = reading(lambda session: read_traffic(session.overview()), TRAFFIC_PERIOD)
-
-    @property
-    def versions(self) -> tuple[object, ...]:
-        """Change with each new value. The traffic is read often, so it counts only if it differs."""
-        return self.usage.version, self.volumes.version, self.disk.version, self.traffic.latest()
-
-
-def inventory_at(path: str, managers: Managers, shared: Shared, now: float) -> Page:
-    """The page of stacks, volumes, secrets, configs or images."""
-    if path == "images":
-        return images_page(shared.disk.latest())
-    if path == "volumes":
-        return items_page(path, *(shared.volumes.latest() or (None,)))
-    return items_page(path, KNOWN[path](managers.control, now))
-
-
-def page_at(path: str, query: Mapping[str, str], managers: Managers, shared: Shared, now: float) -> Page:
-    """Raises NotFound, and the managers' errors."""
-    name = query.get("name", "")
-    if path in (*KNOWN, "volumes", "images"):
-        return inventory_at(path, managers, shared, now)
-    usage = shared.usage.latest() or Usage()
-    if not path:
-        return overview(read_cluster(managers, shared.curves, usage, now), query.get("q", ""), shared.traffic.latest())
-    if path == "findings":
-        return findings_page(read_findings(managers, state_index(managers)[2]))
-    if path == "service" and name:
-        return service_page(read_service(managers, name, usage, now), shared.traffic.latest())
-    if path == "node" and name:
-        return node_page(read_node(managers, name, usage))
-    raise NotFound(f"there is no page {path!r}")
+_STATUSES = (
+    (InvalidArgument, "400 Bad Request"),
+    (Unauthenticated, "401 Unauthorized"),
+    (PermissionDenied, "403 Forbidden"),
+    (NotFound, "404 Not Found"),
+    ((Unavailable, DeadlineExceeded, InternalError, OutcomeUnknown), "502 Bad Gateway"),
+)
 
 
 class Site:
@@ -114,16 +71,21 @@ class Site:
         self._loaded: dict[str, Page] = {}  # pages that were just sent, so that their changes can follow; oldest first
         self._numbers = itertools.count()
         self._shared = Shared(connect, self._threads.submit)
+        self._rights = Rights()  # as last read
+
+    def close(self) -> None:
+        """Lets the threads end. Call it after the last response has ended."""
+        self._threads.shutdown(wait=False, cancel_futures=True)
 
     async def handle(self, request: Request, path: str) -> Document:
         """Answers a request whose user and origin were checked. `path` is relative to the front page."""
         try:
             return await self._route(request, path)
         except SwarmError as error:
-            status = "404 Not Found" if isinstance(error, NotFound) else "502 Bad Gateway"
-            before = urlsplit(request.headers.get("referer", ""))
-            back = f"{FRONT}{before.path.rpartition('/')[2]}?{before.query}".rstrip("?")
-            return layout.document(error_page("That did not work", str(error), back), status=status)
+            status = next((status for kind, status in _STATUSES if isinstance(error, kind)), "409 Conflict")
+            before = request.headers.get("referer", "").rpartition("/")[2]
+            back = FRONT if before.startswith("change") else FRONT + before
+            return layout.document(error_page("That did not work", str(error), back), self._frame(path), status=status)
 
     async def _route(self, request: Request, path: str) -> Document:
         query = request.query
@@ -133,52 +95,68 @@ class Site:
             return plain("405 Method Not Allowed", "only GET")
         if path.startswith("live/"):
             return Document(self._events(path.removeprefix("live/"), query), EVENTS)
+        if path == "shell":
+            headers = websocket.acceptance(request, "`swarmctl exec`")
+            managers = await self._in_thread(self._async_managers)
+            return websocket.carried(headers, partial(run_shell, managers, query.get("of", "")))
         return layout.file(path) or await self._shown(path, query)
 
     async def _shown(self, path: str, query: Mapping[str, str]) -> Document:
         """A page, which then asks for its changes."""
-        of = query.get("of", "")
-        if path == "logs":
-            page = line_page(f"Logs of {query.get('name') or of}")
-        elif path == "events":
-            page = line_page(f"Events of {of}" if of else "Events")
-        else:
-            page = await self._in_thread(self._page, path, query)
+        page = await self._in_thread(self._page, path, query)
+        if path == "terminal":
+            return layout.document(page, self._frame(path))
         number = str(next(self._numbers))
         self._loaded[number] = page
         if len(self._loaded) > MAX_LOADED:
             del self._loaded[next(iter(self._loaded))]
-        return layout.document(page, live=f"live/{path}?{urlencode({**query, 'loaded': number})}")
+        return layout.document(page, self._frame(path), live=f"live/{path}?{urlencode({**query, 'loaded': number})}")
 
     async def _change(self, request: Request) -> Document:
         """Asks before a change, and makes it after a POST."""
         if request.method != "POST":
             form = dict(request.query)
-            return layout.document(question_page(await self._in_thread(self._effect, form, True), form))
-        effect = await self._in_thread(self._effect, dict(parse_qsl((await request.content()).decode())), False)
+            effect = await self._in_thread(self._effect, form, True)
+            return layout.document(question_page(effect, form), self._frame("change"))
+        form = dict(parse_qsl((await request.content()).decode(errors="replace")))
+        effect = await self._in_thread(self._effect, form, False)
         return plain("303 See Other", f"the change is made; see {effect.back}", Location=effect.back)
+
+    def _frame(self, path: str) -> layout.Frame:
+        return layout.Frame(self._rights, path, self._user)
+
+    def _managers(self, session: Session) -> Managers:
+        managers = Managers.of(session)
+        if managers.rights != self._rights:  # the caches may hold what the user may no longer see
+            self._shared, self._rights = Shared(self._connect, self._threads.submit), managers.rights
+        return managers
+
+    def _async_managers(self) -> AsyncCaller:
+        with closing(self._connect()) as session:
+            return session.async_managers()
 
     def _page(self, path: str, query: Mapping[str, str]) -> Page:
         with closing(self._connect()) as session:
-            return page_at(path, query, Managers.of(session), self._shared, self._now())
+            return page_at(path, query, self._managers(session), self._shared, self._now())
 
     def _effect(self, form: Mapping[str, str], dry_run: bool) -> Effect:
         with closing(self._connect()) as session:
+            self._managers(session)  # the header needs the rights
             return effect_of(session.control(), form, dry_run=dry_run)
 
     async def _events(self, path: str, query: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
         """What changes on the page at `path`. Ends if no manager can be reached. The browser asks again some seconds later."""
-        of, after = query.get("of", ""), int(query.get("after") or 0)
         try:
+            of, after = query.get("of", ""), number_in(query, "after")
             with closing(self._connect()) as session:
-                managers = await self._in_thread(Managers.of, session)
+                managers = await self._in_thread(self._managers, session)
                 if path == "logs":
                     events = line_events(log_lines(session, of, after, archived="archived" in query), self._in_thread)
                 elif path == "events":
                     events = line_events(event_lines(session, of, after, self._now()), self._in_thread)
                 else:
                     events = page_events(
-                        lambda: self._in_thread(lambda: (state_index(managers), self._shared.versions)),
+                        lambda: self._in_thread(lambda: (state_index(managers), self._shared.version())),
                         lambda: self._in_thread(lambda: page_at(path, query, managers, self._shared, self._now())),
                         self._loaded.pop(query.get("loaded", ""), None),
                     )

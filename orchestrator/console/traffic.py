@@ -37,18 +37,18 @@ def routes_line(service: types.Service, traffic: Traffic | None) -> Markup | Non
     names = [route_name(route) for route in service.spec.routes]
     if not names:
         return None
-    figures = _figures(total(_of(service, traffic).routes.values()), traffic)
+    figures = figures_of(total(traffic_of(service.id, traffic).routes.values()), traffic)
     return tag("p", ", ".join(names[:NAMED]), and_more(names, NAMED), figures, class_="routes")
 
 
 def route_rows(service: types.Service, traffic: Traffic | None) -> Iterator[tuple[str, Markup]]:
     """For the service's page, by the ids of the elements."""
-    counted = _of(service, traffic).routes
+    counted = traffic_of(service.id, traffic).routes
     for number, route in enumerate(service.spec.routes):
         name = route_name(route)
-        link = breakable(name) if name.startswith("*") else tag("a", breakable(name), href=f"https://{name}")
+        link = route_link(name)
         redirect = f" redirects to {route.redirect}" if route.redirect else None
-        figures = _figures(counted.get(name) or Responses(), traffic)
+        figures = figures_of(counted.get(name) or Responses(), traffic)
         yield f"route-{number}", tag("li", tag("strong", "Route "), link, redirect, figures, id=f"route-{number}")
     if service.spec.routes and traffic is not None:
         text = "; ".join(("Requests of the last minute", *traffic.missing))
@@ -57,15 +57,19 @@ def route_rows(service: types.Service, traffic: Traffic | None) -> Iterator[tupl
 
 def mostly_fails(service: types.Service, traffic: Traffic | None) -> bool:
     """Whether most of its requests got a 5xx response."""
-    return are_mostly_errors(total(_of(service, traffic).routes.values()))
+    return are_mostly_errors(total(traffic_of(service.id, traffic).routes.values()))
 
 
-def _of(service: types.Service, traffic: Traffic | None) -> ServiceTraffic:
-    return (traffic and traffic.services.get(service.id)) or ServiceTraffic()
+def route_link(name: str) -> Markup:
+    return breakable(name) if name.startswith("*") else tag("a", breakable(name), href=f"https://{name}")
 
 
-def _figures(responses: Responses, traffic: Traffic | None) -> Markup | None:
+def traffic_of(service_id: str, traffic: Traffic | None) -> ServiceTraffic:
+    return (traffic and traffic.services.get(service_id)) or ServiceTraffic()
+
+
+def figures_of(responses: Responses, traffic: Traffic | None, lead: str = " · ") -> Markup | None:
     if traffic is None or not traffic.seconds:  # no proxy has answered
         return None
     is_bad = errors(responses) > count(responses) * MANY_ERRORS
-    return tag("span", f" · {summary(responses, traffic.seconds)}", class_="use errors" if is_bad else "use")
+    return tag("span", lead, summary(responses, traffic.seconds), class_="use errors" if is_bad else "use")

@@ -7,7 +7,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
+from swarm.errors import FailedPrecondition, SwarmError
 from swarm.v1 import inside_pb2 as inside
+from swarm.v1.monitoring_pb2 import UsageHistory, UsageHistoryRequest
 
 from orchestrator.client.calls import ALL_NODES_TIMEOUT
 from orchestrator.console.health import BAD, GOOD, WAIT
@@ -16,6 +18,7 @@ from orchestrator.wording import words
 
 if TYPE_CHECKING:
     from swarm.v1.inside_pb2_grpc import InsideStub
+    from swarm.v1.overview_pb2_grpc import OverviewStub
 
     from orchestrator.client.caller import Caller
 
@@ -71,6 +74,17 @@ def measure(managers: Caller[InsideStub]) -> Usage:
     before = managers.call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT)
     time.sleep(SAMPLE_SECONDS)
     return between(before, managers.call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT))
+
+
+def read_history(managers: Caller[OverviewStub], service_id: str) -> UsageHistory:
+    """The figures of a service in the last hours, or in `missing` why there are none."""
+    request = UsageHistoryRequest(service_id=service_id)
+    try:
+        return managers.call(lambda stub: stub.GetUsageHistory, request, timeout=ALL_NODES_TIMEOUT)
+    except FailedPrecondition:
+        return UsageHistory(missing=["This swarm keeps no history for charts until it is upgraded."])
+    except SwarmError as error:
+        return UsageHistory(missing=[str(error)])
 
 
 def between(before: inside.LookResponse, now: inside.LookResponse) -> Usage:

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
-from tests.support.lab import SWARMCTL, TestLab
+from tests.support.lab import SWARMCTL, TestLab, temporary_lab
+from tests.support.waiting import eventually
 
 TIMEOUT = 30_000  # milliseconds
 
@@ -53,6 +57,10 @@ def test_a_service_grows_and_breaks_before_the_users_eyes(lab: TestLab) -> None:
         expect(page.get_by_text("Adds 2 tasks")).to_be_visible()
         page.get_by_role("button", name="Confirm").click()
         expect(page.get_by_role("button", name="Scale…")).to_be_visible()  # the change is made
+        page.get_by_role("link", name="Terminal", exact=True).click()
+        expect(page.locator("#terminal")).to_contain_text("#")
+        page.keyboard.type("echo $((6 * 7))ü; exit 3\n")
+        expect(page.locator("#terminal")).to_contain_text(re.compile("42ü.*exited with code 3"))
         page.get_by_role("link", name="swarm").click()
         expect(healthy).to_have_count(3)
 
@@ -60,3 +68,33 @@ def test_a_service_grows_and_breaks_before_the_users_eyes(lab: TestLab) -> None:
         lab.swarmctl("service", "update", "--detach", *broken, "shop")
         page.locator(".cells a.bad", has_text="shop.").first.click()  # the dashboard has updated itself
         expect(page.get_by_text("out of luck").first).to_be_visible()
+
+
+def test_a_release_is_rolled_back_and_a_shell_ends_with_its_page(
+    provide_web_image: Callable[[TestLab], None], tmp_path: Path
+) -> None:
+    expect.set_options(timeout=TIMEOUT)
+    file = tmp_path / "compose.yaml"
+    with temporary_lab(1, 0) as lab:
+        provide_web_image(lab)
+        for version in ("one", "two"):
+            web = {"image": "web", "environment": {"V": version}, "deploy": {"update_config": {"monitor": "1s"}}}
+            file.write_text(json.dumps({"services": {"web": web}}))
+            lab.swarmctl("stack", "deploy", "-c", str(file), "shop")
+        with opened(lab) as page:
+            page.get_by_role("link", name="stack shop").click()
+            page.get_by_role("button", name="Roll back to #1…").click()
+            page.get_by_role("button", name="Confirm").click()
+            expect(page.locator("#releases")).to_contain_text("#3 current", timeout=3 * TIMEOUT)
+
+            page.get_by_role("link", name="shop_web").click()
+            page.get_by_role("link", name="Terminal", exact=True).click()
+            screen = page.locator("#terminal")
+            expect(screen).to_contain_text("#")
+            size = page.evaluate("`${terminal.rows} ${terminal.cols}`")
+            page.keyboard.type("echo $$ >/dev/shm/shell; echo $V $(stty size)\n")
+            expect(screen).to_contain_text(f"one {size}")
+            page.get_by_role("link", name="Audit log").click()
+            expect(page.locator("#audit")).to_contain_text("access exec")
+            is_gone = "read pid </dev/shm/shell && test ! -e /proc/$pid"
+            eventually(lambda: lab.run("exec", "shop_web", "sh", "-c", is_gone).returncode == 0, timeout=90)

@@ -12,6 +12,7 @@ from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Peer, Role, TlsFiles, TlsMaterial
 from swarm.rpc.servers import RpcServer
 
+from orchestrator.api.users.sessions import UsersService
 from orchestrator.identity.authority import Subject
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.identity.certificates import TestAuthority
@@ -34,16 +35,19 @@ def member_certificate(authority: TestAuthority, name: str) -> TlsMaterial:
 
 @contextmanager
 def served_to_members(served: ServedApi, directory: Path) -> Iterator[str]:
-    """Yields the address of a TLS port. `directory` gets the certificate of each member, and of `admin`."""
+    """Yields the address of a TLS port. `directory` gets the certificate of each member, of `admin` and of `viewer`."""
     authority = TestAuthority()
     own, made = authority.node("m1"), {name: member_certificate(authority, name) for name in _MEMBERS}
-    for name, each in (made | {"admin": authority.person("admin", Role.ADMIN)}).items():
+    made |= {"admin": authority.person("admin", Role.ADMIN), "viewer": authority.person("viewer", Role.VIEWER)}
+    for name, each in made.items():
         TlsFiles(directory / name).write(each.key, each.certificate, each.ca)
 
     async def start() -> tuple[RpcServer, int]:
         server = RpcServer(with_rights=with_rights)
         served.api.service.register(server)
         served.api.overview.register(server, served.api.forwarder)
+        api = served.api
+        UsersService(api.store, api.transactions, clock=api.clock, ids=api.ids).register(server, api.forwarder)
         port = server.listen_tls("127.0.0.1:0", lambda: own)
         await server.start()
         return server, port

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from orchestrator.console.changes import Effect, Form
-from orchestrator.console.markup import Page, tag, titled
+from orchestrator.console.markup import Markup, Page, prose, tag
+from orchestrator.console.pages.parts import link_button
 
 
 def question_page(effect: Effect, form: Form) -> Page:
@@ -12,14 +13,18 @@ def question_page(effect: Effect, form: Form) -> Page:
         "form",
         *(tag("input", type="hidden", name=name, value=value) for name, value in form.items()),
         tag("button", "Confirm", class_="primary"),
-        tag("a", "Cancel", href=effect.back, class_="button"),
+        link_button("Cancel", effect.back),
         method="post",
         action="change",
         class_="actions",
     )
     effects = tag("ul", *(tag("li", line) for line in effect.lines), class_="effects")
-    return titled(effect.question, effects, buttons)
+    return _dialog(effect.question, effects, buttons)
 
 
 def error_page(title: str, message: str, back: str) -> Page:
-    return titled(title, tag("p", message, class_="problem", role="alert"), tag("p", tag("a", "Back", href=back)))
+    return _dialog(title, tag("p", prose(message), class_="problem", role="alert"), link_button("Back", back))
+
+
+def _dialog(title: str, *content: Markup) -> Page:
+    return Page(title, (tag("section", tag("h1", title), *content, class_="dialog"),))

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from swarm.names import and_more
 
 from orchestrator.console.inventory import Disk, Item
-from orchestrator.console.markup import Markup, Page, Region, breakable, tag, titled
+from orchestrator.console.markup import Markup, Page, Region, breakable, prose, tag, titled
 from orchestrator.console.paths import service_path
 
 MAX_SERVICES = 20  # that one row names
@@ -46,7 +46,7 @@ def _missing(messages: Sequence[str]) -> Region:
 def _region(id_: str, items: Iterable[Item] | None, nothing: str) -> Region:
     rows = {f"{id_}-{item.name}": _row(f"{id_}-{item.name}", item) for item in items or ()}
     none = f"{id_}-none-{len(nothing)}"
-    return Region(id_, rows or {none: tag("li", nothing, id=none, class_="note")}, "ul", {"class": "items"})
+    return Region(id_, rows or {none: tag("li", prose(nothing), id=none, class_="empty")}, "ul", {"class": "items"})
 
 
 def _row(id_: str, item: Item) -> Markup:
@@ -54,7 +54,7 @@ def _row(id_: str, item: Item) -> Markup:
     more = and_more(item.services, MAX_SERVICES)
     return tag(
         "li",
-        tag("strong", breakable(item.name)),
+        tag("strong", tag("a", breakable(item.name), href=item.path) if item.path else breakable(item.name)),
         tag("span", " · ".join(item.facts), class_="note"),
         tag("span", *[part for link in links for part in (", ", link)][1:], more) if links else None,
         tag("p", item.problem, class_="problem") if item.problem else None,

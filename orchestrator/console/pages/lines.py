@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from swarm.clock import rfc3339, timestamp
+from swarm.clock import timestamp
 from swarm.escaping import visible_output
 from swarm.log_lines import Line as LogLine
 from swarm.v1 import control_pb2 as control
@@ -13,8 +13,8 @@ from swarm.v1 import overview_pb2 as overview
 
 from orchestrator.client.objects import resumed_logs
 from orchestrator.console.live import Line
-from orchestrator.console.markup import Markup, Page, tag, titled
-from orchestrator.wording.objects import short_line
+from orchestrator.console.markup import Markup, Page, moment, tag, titled
+from orchestrator.wording.objects import event_text
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session
@@ -42,10 +42,9 @@ def log_line(line: LogLine) -> Markup:
     at, source, text = line
     if source.notice:
         return tag("li", source.notice, class_="note")
-    stamp = rfc3339(*divmod(at, 10**9))
     return tag(
         "li",
-        tag("time", stamp[11:19], datetime=stamp),
+        moment(at // 10**9, "second"),
         tag("b", source.task_name),
         tag("span", visible_output(text.decode("utf-8", "replace"), colours=False)),
         class_="stderr" if source.stream == control.LOG_STREAM_STDERR else None,
@@ -61,4 +60,4 @@ def event_lines(session: Session, service: str, after: int, now: float) -> Itera
     for response in responses:
         request.after = response.index  # after a lost connection, continue from here
         for left, event in zip(reversed(range(len(response.events))), response.events, strict=True):
-            yield Line(tag("li", short_line(event)), 0 if left else response.index)
+            yield Line(tag("li", moment(event.at.seconds, "date"), event_text(event)), 0 if left else response.index)

@@ -6,7 +6,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.console.markup import Markup, Page, Region, tag, titled
 from orchestrator.console.pages.overview import cells, node_words
-from orchestrator.console.pages.service import READ_ONLY, form
+from orchestrator.console.pages.parts import READ_ONLY, form
 from orchestrator.console.reading import NodeDetails
 from orchestrator.console.usage import meters
 from orchestrator.wording import words
@@ -42,4 +42,4 @@ def availability(details: NodeDetails) -> Markup:
     node = details.node
     drained = node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE)
     made = form("activate", node.id, "Make active…") if drained else form("drain", node.id, "Drain…")
-    return tag("div", made if details.may_change else READ_ONLY, id="availability")
+    return tag("div", made if details.rights.is_admin else READ_ONLY, id="availability")

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from swarm.names import STACK_LABEL
 from swarm.specs.modes import is_job
 from swarm.specs.wording import enum_word
+from swarm.traffic import count, errors, percentile, total
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.traffic_pb2 import Traffic
 
+from orchestrator.console.chart import PERCENT, RATE, SECONDS
 from orchestrator.console.curve import Curves
 from orchestrator.console.health import BAD, DONE, GOOD, UPDATES, WAIT, Badge, badge_of, service_badge, service_problem
-from orchestrator.console.markup import Markup, Page, Region, breakable, join, tag, titled
-from orchestrator.console.paths import node_path, service_path
+from orchestrator.console.markup import Content, Markup, Page, Region, breakable, moment, prose, tag, titled
+from orchestrator.console.pages.parts import block, heading, pill
+from orchestrator.console.paths import node_path, service_path, stack_path
 from orchestrator.console.reading import Cluster, NamedTask
 from orchestrator.console.traffic import routes_line
 from orchestrator.console.usage import TaskUsage, meters
@@ -30,81 +32,82 @@ MAX_FINDINGS = 6
 
 def overview(cluster: Cluster, wanted: str = "", traffic: Traffic | None = None) -> Page:
     """The page shows only services whose names contain `wanted`."""
-    placed: dict[str, list[NamedTask]] = {}  # by node id, which is empty for tasks that have no node yet
-    for each in sorted(cluster.tasks, key=lambda each: (each.task.service_name, each.task.slot)):
-        placed.setdefault(each.task.node_id, []).append(each)
-    nodes = sorted(cluster.nodes, key=lambda node: (node.role != types.NODE_ROLE_MANAGER, name_of(node), node.id))
-    labelled = max(map(len, placed.values()), default=0) <= MAX_LABELLED
-    columns = {f"n-{node.id}": node_column(node, cluster, placed.pop(node.id, []), labelled) for node in nodes}
-    waiting = [each for tasks in placed.values() for each in tasks]
-    if waiting:
-        columns["n-none"] = tag(
-            "li",
-            tag("h3", "No node yet"),
-            tag("p", "These tasks wait", class_="note"),
-            cells(waiting, labelled),
-            id="n-none",
-            class_="node",
-        )
     shown = [each for each in cluster.services if wanted.lower() in each.service.spec.name.lower()]
     used = usage_of_services(cluster)
     rows = {
         f"s-{each.service.id}": service_row(each, cluster.curves, used.get(each.service.id), traffic) for each in shown
     }
     if not rows:
-        text = f'No service has "{wanted}" in its name.' if wanted else "Create one with `swarmctl service create`."
-        rows["s-none"] = tag("li", text, id="s-none", class_="note")
+        text = (
+            f'No service has "{wanted}" in its name.'
+            if wanted
+            else "No services yet. `swarmctl stack deploy` creates them."
+        )
+        rows["s-none"] = tag("li", prose(text), id="s-none", class_="empty")
+    kind, sign, message = verdict(cluster)
+    title = tag("h1", tag("span", sign, class_=f"sign {kind}", aria_hidden="true"), message, id="verdict-text")
     return Page(
-        f"Swarm of {words.plural(len(cluster.nodes), 'node')}",
+        "Overview",
         (
-            Region("verdict", {"verdict-text": verdict(cluster)}, attributes={"aria-live": "polite"}),
+            Region("verdict", {"verdict-text": title}, attributes={"aria-live": "polite"}),
             Region("headline", {"summary": headline(cluster)}),
-            tag("h2", "Nodes"),
-            legend(),
-            Region("nodes", columns, "ul", {"class": "nodes"}),
-            join(tag("h2", "Services", id="services-title"), search(wanted)),
+            block("figures", tag("ul", tiles(cluster, traffic), class_="tiles")),
+            *(node_section(cluster) if cluster.rights.sees_all else ()),
+            heading(tag("h2", "Services", id="services-title"), search(wanted)),
             Region("span", {"span-text": span_text(cluster.curves.span)}),
             Region("services", rows, "ul", {"class": "services"}),
         ),
     )
 
 
-def verdict(cluster: Cluster) -> Markup:
+def verdict(cluster: Cluster) -> Badge:
     """The most important message. Screen readers say it when it changes."""
-    problems = [finding for finding in cluster.findings or () if not finding.note]
     if not cluster.info.leader_id:
-        kind, sign, message = BAD, "!", "The managers have no leader: nothing can change until most of them run"
-    elif cluster.findings is None:
-        kind, sign, message = WAIT, "?", "The leader does not report the swarm's health"
-    elif problems:
-        kind, sign, message = BAD, "!", words.plural(len(problems), "problem")
-    else:
-        kind, sign, message = GOOD, "✓", "The swarm is healthy"
-    return tag("h1", tag("span", sign, class_=f"sign {kind}", aria_hidden="true"), message, id="verdict-text")
+        return Badge(BAD, "!", "The managers have no leader: nothing can change until most of them run")
+    if cluster.findings is None:
+        return Badge(WAIT, "?", "The leader does not report the swarm's health")
+    if problems := [finding for finding in cluster.findings if not finding.note]:
+        return Badge(BAD, "!", words.plural(len(problems), "problem"))
+    return Badge(GOOD, "✓", "The swarm is healthy" if cluster.rights.sees_all else "Your services are healthy")
 
 
 def headline(cluster: Cluster) -> Markup:
-    """The numbers, and the most urgent findings."""
+    """The most urgent findings."""
     findings = cluster.findings or ()
-    ready = sum(node.status.state == types.NODE_STATE_READY for node in cluster.nodes)
     return tag(
         "div",
-        tag(
-            "p",
-            f"{ready} of {words.plural(len(cluster.nodes), 'node')} ready · ",
-            tag("a", words.plural(len(cluster.services), "service"), href="#services-title"),
-            f" · {words.plural(len(cluster.tasks), 'task')}",
-            f" · {coverage(cluster.info.encryption) or 'not encrypted'}",
-            class_="note",
-        ),
         tag("ul", *map(finding_row, findings[:MAX_FINDINGS]), class_="findings") if findings else None,
         tag("p", tag("a", f"Show all {len(findings)}", href="findings")) if len(findings) > MAX_FINDINGS else None,
         id="summary",
     )
 
 
+def tiles(cluster: Cluster, traffic: Traffic | None) -> Iterator[Markup]:
+    if cluster.rights.sees_all:
+        ready = sum(node.status.state == types.NODE_STATE_READY for node in cluster.nodes)
+        yield _tile(
+            "Nodes ready", f"{ready} of {len(cluster.nodes)}", coverage(cluster.info.encryption) or "not encrypted"
+        )
+    yield _tile(
+        tag("a", "Services", href="#services-title"),
+        str(len(cluster.services)),
+        words.plural(len(cluster.tasks), "task"),
+    )
+    if traffic is None or not traffic.seconds:
+        return
+    responses = total(each for service in traffic.services.values() for each in service.routes.values())
+    requests, latency = count(responses), percentile(responses, 0.95)
+    failed = f"{PERCENT.text(errors(responses) / requests)} errors" if requests else "in the last minute"
+    yield _tile("Requests", RATE.text(requests / traffic.seconds), failed)
+    yield _tile("Latency", "–" if latency is None else SECONDS.text(latency), "95th percentile")
+
+
+def _tile(name: Content, value: str, detail: str) -> Markup:
+    return tag("li", tag("span", name, class_="note"), tag("b", value), tag("span", detail, class_="note"))
+
+
 def findings_page(findings: Sequence[Finding] | None) -> Page:
-    nothing = "The leader does not respond." if findings is None else "The swarm is healthy."
+    nothing = "The leader does not respond." if findings is None else "No problems."
     rows = (
         tag("ul", *map(finding_row, findings), id="all", class_="findings") if findings else tag("p", nothing, id="all")
     )
@@ -117,12 +120,11 @@ def finding_row(finding: Finding) -> Markup:
     if finding.name and finding.type in paths:
         name = tag("a", finding.name, href=paths[finding.type](finding.name))
     subject = (finding.type, " ", name, " ") if finding.name else ()
-    began = time.localtime(finding.since.ToSeconds()) if finding.HasField("since") else None
     return tag(
         "li",
         tag("p", *subject, finding.problem),
-        tag("p", time.strftime("since %d %b, %H:%M", began), class_="note") if began is not None else None,
-        tag("p", finding.advice, class_="note"),
+        tag("p", "since ", moment(finding.since.seconds, "date"), class_="note") if finding.HasField("since") else None,
+        tag("p", prose(finding.advice), class_="note"),
         class_="wait" if finding.note else "bad",
     )
 
@@ -147,15 +149,33 @@ def span_text(span: int) -> Markup:
 def search(wanted: str) -> Markup:
     return tag(
         "form",
-        tag("label", "Show only names with", for_="wanted"),
-        tag("input", type="search", name="q", id="wanted", value=wanted),
-        tag("button", "Show"),
+        tag("input", type="search", name="q", value=wanted, placeholder="Name", aria_label="Show only names with"),
+        tag("button", "Filter"),
         role="search",
-        class_="search",
     )
 
 
 # ---------------------------------------------------------------------------------------------------------------- nodes
+
+
+def node_section(cluster: Cluster) -> tuple[Markup, Region]:
+    placed: dict[str, list[NamedTask]] = {}  # by node id, which is empty for tasks that have no node yet
+    for each in sorted(cluster.tasks, key=lambda each: (each.task.service_name, each.task.slot)):
+        placed.setdefault(each.task.node_id, []).append(each)
+    nodes = sorted(cluster.nodes, key=lambda node: (node.role != types.NODE_ROLE_MANAGER, name_of(node), node.id))
+    labelled = max(map(len, placed.values()), default=0) <= MAX_LABELLED
+    columns = {f"n-{node.id}": node_column(node, cluster, placed.pop(node.id, []), labelled) for node in nodes}
+    waiting = [each for tasks in placed.values() for each in tasks]
+    if waiting:
+        columns["n-none"] = tag(
+            "li",
+            tag("h3", "No node yet"),
+            tag("p", "These tasks wait", class_="note"),
+            cells(waiting, labelled),
+            id="n-none",
+            class_="node",
+        )
+    return heading(tag("h2", "Nodes"), legend()), Region("nodes", columns, "ul", {"class": "nodes"})
 
 
 def node_column(node: types.Node, cluster: Cluster, tasks: Sequence[NamedTask], labelled: bool) -> Markup:
@@ -241,7 +261,7 @@ def service_row(
     seen = service_badge(summary, traffic)
     stack = service.spec.labels.get(STACK_LABEL, "")
     problem = service_problem(summary)
-    under_way = "" if problem else UPDATES.get(service.update_status.state, "")
+    under_way = "" if problem else UPDATES.get(service.update_status.state, "canary" if service.canary.tasks else "")
     return tag(
         "li",
         tag(
@@ -255,7 +275,12 @@ def service_row(
         curves.of(service.id),
         tag("span", breakable(words.short_image(service.spec.task.container.image)), class_="image"),
         tag("span", str(use or ""), class_="use"),
-        tag("span", " · ".join(filter(None, (f"stack {stack}" if stack else "", under_way))), class_="note"),
+        tag(
+            "span",
+            stack and tag("a", f"stack {stack}", href=stack_path(stack)),
+            under_way and pill(WAIT, under_way),
+            class_="note",
+        ),
         routes_line(service, traffic),
         tag("p", words.shorten(problem, 200), class_="problem") if problem else None,
         id=f"s-{service.id}",

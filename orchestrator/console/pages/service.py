@@ -4,41 +4,47 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from swarm.clock import seconds_of
-from swarm.names import and_more
+from swarm.names import STACK_LABEL, and_more
 from swarm.specs import ports
 from swarm.specs.modes import MAX_REPLICAS, replicas_of
 from swarm.v1 import types_pb2 as types
-from swarm.v1.traffic_pb2 import Traffic
+from swarm.v1.monitoring_pb2 import UsageHistory
+from swarm.v1.traffic_pb2 import Responses, Traffic
 
 from orchestrator.console import curve
-from orchestrator.console.health import DONE, GOOD, badge_of, service_badge, service_problem
-from orchestrator.console.markup import Markup, Page, Region, breakable, join, tag, titled
+from orchestrator.console.health import BAD, badge_of, service_badge, service_problem
+from orchestrator.console.markup import Markup, Page, Region, breakable, join, tag
+from orchestrator.console.pages.charts import charts
 from orchestrator.console.pages.overview import counted, short_name, sign_of
-from orchestrator.console.paths import event_path, log_path, service_path
+from orchestrator.console.pages.parts import READ_ONLY, Row, age, block, form, heading, link_button, table
+from orchestrator.console.paths import event_path, log_path, service_path, stack_path, terminal_path
 from orchestrator.console.reading import NamedTask, ServiceDetails, without_past_runs
-from orchestrator.console.traffic import route_rows, routes_line
+from orchestrator.console.traffic import route_rows, routes_line, traffic_of
 from orchestrator.wording import words
 from orchestrator.wording.objects import problem_of
+from orchestrator.wording.routes import response_figures
 
 MAX_ENDED = 20  # exited tasks that are listed, the newest first
 MAX_UPDATES = 10
 MAX_NEIGHBOURS = 20
+COMPARED = ("Last minute", "Image", "Requests", "5xx", "p50", "p95")
 
-READ_ONLY = tag("p", "Read-only: this dashboard uses a viewer's certificate.", class_="note")
 
-
-def service_page(details: ServiceDetails, traffic: Traffic | None = None) -> Page:
+def service_page(
+    details: ServiceDetails, traffic: Traffic | None = None, history: UsageHistory | None = None, span: str = ""
+) -> Page:
     service = details.summary.service
     wanted = [each for each in details.tasks if each.task.desired_state <= types.TASK_STATE_RUNNING]
     current = without_past_runs(wanted)
     shown = {each.task.id for each in current}
     ended = [each for each in details.tasks if each.task.id not in shown]
     ended.sort(key=lambda each: each.task.status.at.ToNanoseconds(), reverse=True)
-    return titled(
-        service.spec.name,
+    parts = (
+        block("title", title(details)),
         Region("state", {"now": state(details, traffic)}),
-        actions(service, may_change=details.may_change),
+        block("canary", canary_card(details, traffic)),
+        Region("actions", actions(details), attributes={"class": "actions"}),
+        *charts(details, history, span),
         tag("h2", "Tasks"),
         Region("tasks", _rows(current, details, "The service has no tasks."), "ul", {"class": "tasks"}),
         tag("h2", "Exited tasks"),
@@ -50,6 +56,7 @@ def service_page(details: ServiceDetails, traffic: Traffic | None = None) -> Pag
         tag("h2", "Updates"),
         Region("updates", dict(_updates(details)), "ol", {"class": "updates"}),
     )
+    return Page(service.spec.name, parts)
 
 
 def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
@@ -78,38 +85,74 @@ def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
     )
 
 
-def actions(service: types.Service, *, may_change: bool) -> Markup:
-    """What can be changed. Each button leads to a confirmation first."""
-    name = service.spec.name
-    replicas = replicas_of(service.spec)
-    number = tag("input", type="number", name="replicas", value=replicas, min=0, max=MAX_REPLICAS, required=True)
-    image = tag(
-        "input", name="image", value=service.spec.task.container.image, required=True, size=32, spellcheck="false"
+def title(details: ServiceDetails) -> Markup:
+    spec = details.summary.service.spec
+    stack = spec.labels.get(STACK_LABEL)
+    above = tag("a", f"Stack {stack}", href=stack_path(stack), class_="above") if stack else None
+    task = next((task for task, _ in details.tasks if _has_terminal(task, details)), None)
+    return heading(
+        (above, tag("h1", spec.name)),
+        link_button("Logs", log_path(spec.name)),
+        link_button("All logs", log_path(spec.name, archived=True)),
+        link_button("Events", event_path(spec.name)),
+        None if task is None else link_button("Terminal", terminal_path(task.id)),
     )
+
+
+def _has_terminal(task: types.Task, details: ServiceDetails) -> bool:
+    runs = task.status.state == task.desired_state == types.TASK_STATE_RUNNING
+    return runs and details.rights.may_change(task.service_name)
+
+
+def actions(details: ServiceDetails) -> dict[str, Markup]:
+    """What can be changed now, by the ids of the elements. Each button leads to a confirmation first."""
+    service = details.summary.service
+    name, image = service.spec.name, service.spec.task.container.image
+    if not details.rights.may_change(name):
+        return {"read-only": READ_ONLY}
+    forms = {}
+    if (replicas := replicas_of(service.spec)) is not None:
+        number = tag("input", type="number", name="replicas", value=replicas, min=0, max=MAX_REPLICAS, required=True)
+        forms["scale"] = form("scale", name, "Scale…", tag("label", "Replicas ", number))
+    if not service.HasField("canary"):
+        text = tag("input", name="image", value=image, required=True, size=32, spellcheck="false")
+        forms["image"] = form("image", name, "Update…", tag("label", "Image ", text))
+        forms["restart"] = form("restart", name, "Restart…")
+        if service.previous_revision_id:
+            forms["rollback"] = form("rollback", name, "Roll back…")
+    return {id_: tag("div", each, id=id_) for id_, each in forms.items()}
+
+
+def canary_card(details: ServiceDetails, traffic: Traffic | None) -> Markup | None:
+    """The canary beside the current revision, and the decision about it."""
+    service = details.summary.service
+    if not service.HasField("canary"):
+        return None
+    name, canary = service.spec.name, service.canary
+    share = f" · {canary.percent} % of the requests" if canary.HasField("percent") else ""
+    counted = traffic_of(service.id, traffic).revisions
+    sides = (
+        ("Current", service.spec.task.container.image, service.revision_id),
+        ("Canary", canary.image, canary.revision_id),
+    )
+    rows = {
+        side: Row((tag("strong", side), words.short_image(image), *response_figures(counted.get(id_) or Responses())))
+        for side, image, id_ in sides
+    }
     forms = (
-        form("scale", name, "Scale…", tag("label", "Replicas ", number)) if replicas is not None else None,
-        form("image", name, "Update…", tag("label", "Image ", image)),
-        form("rollback", name, "Roll back…"),
+        form("promote", name, "Promote…", canary=canary.revision),
+        form("rollback", name, "End canary…", canary=canary.revision),
     )
+    facts = f"{words.short_image(canary.image)} · {details.summary.canary_running}/{canary.tasks} tasks{share}"
     return tag(
-        "div",
-        forms if may_change else READ_ONLY,
-        tag("a", "Logs", class_="button", href=log_path(name)),
-        tag("a", "All logs", class_="button", href=log_path(name, archived=True)),
-        tag("a", "Events", class_="button", href=event_path(name)),
-        class_="actions",
-    )
-
-
-def form(change: str, subject: str, button: str, *fields: Markup) -> Markup:
-    """A form that asks before it changes something."""
-    return tag(
-        "form",
-        tag("input", type="hidden", name="change", value=change),
-        tag("input", type="hidden", name="of", value=subject),
-        *fields,
-        tag("button", button),
-        action="change",
+        "section",
+        heading(
+            (tag("h2", f"Canary of revision {canary.revision}"), tag("p", facts, class_="note")),
+            forms if details.rights.may_change(name) else None,
+        ),
+        tag("p", f"Paused: {canary.failure}", class_="problem") if canary.failure else None,
+        table("compared", COMPARED, rows, "").html() if service.spec.routes else None,
+        class_="card canary",
     )
 
 
@@ -124,7 +167,8 @@ def task_row(each: NamedTask, details: ServiceDetails) -> Markup:
     used = details.usage.of([task.id])
     seen = badge_of(task, names.node_problem)
     problem = problem_of(task) or names.node_problem or names.held_up
-    since = f", {words.ago(_rounded(details.now - seconds_of(task.status.at)))}" if task.status.HasField("at") else ""
+    terminal = tag("a", "terminal", href=terminal_path(task.id), aria_label=f"terminal of {names.task}")
+    since = f", {age(task.status.at, details.now)}" if task.status.HasField("at") else ""
     return tag(
         "li",
         tag("span", sign_of(seen), class_=seen.kind),
@@ -133,7 +177,8 @@ def task_row(each: NamedTask, details: ServiceDetails) -> Markup:
         tag("span", f"on {names.node}" if names.node else "no node yet", class_="note"),
         tag("span", str(used), class_="note") if used else None,
         tag("a", "logs", href=log_path(task.id), aria_label=f"logs of {names.task}"),
-        tag("p", problem, class_="note" if seen.kind in (DONE, GOOD) else "problem") if problem else None,
+        terminal if _has_terminal(task, details) else None,
+        tag("p", problem, class_="problem" if seen.kind == BAD else "note") if problem else None,
         id=f"t-{task.id}",
         tabindex="-1",
     )
@@ -151,22 +196,17 @@ def _connections(details: ServiceDetails) -> Iterator[tuple[str, Markup]]:
         yield f"w-{network}", tag("li", tag("strong", f"Network {network}"), " with ", *shown, more, id=f"w-{network}")
 
 
-def _rounded(seconds: float) -> float:
-    """So that a page does not change each second because of its ages."""
-    return seconds if seconds >= 60 else seconds // 10 * 10
-
-
 def _updates(details: ServiceDetails) -> Iterator[tuple[str, Markup]]:
     for revision in details.revisions[:MAX_UPDATES]:
         current = revision.id == details.summary.service.revision_id
-        age = words.ago(_rounded(details.now - seconds_of(revision.meta.created_at)))
+        created = age(revision.meta.created_at, details.now)
         yield (
             f"r-{revision.id}",
             tag(
                 "li",
                 tag("strong", f"Revision {revision.number}"),
                 join(" ", revision.spec.task.container.image.partition("@")[0]),
-                tag("span", f" {age}{' · current' if current else ''}", class_="note"),
+                tag("span", f" {created}{' · current' if current else ''}", class_="note"),
                 id=f"r-{revision.id}",
             ),
         )

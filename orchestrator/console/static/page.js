@@ -9,9 +9,41 @@ const connection = document.getElementById("connection");
 const notice = document.getElementById("notice");
 const log = document.getElementById("log");
 
+const MINUTE = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
+const SECOND = { ...MINUTE, second: "2-digit" };
+const TIME_STYLES = {
+  minute: new Intl.DateTimeFormat("en-GB", MINUTE),
+  second: new Intl.DateTimeFormat("en-GB", SECOND),
+  date: new Intl.DateTimeFormat("en-GB", { ...SECOND, day: "2-digit", month: "short" }),
+};
+
+function showLocalTimes(root) {
+  for (const time of root.querySelectorAll("time")) time.textContent = TIME_STYLES[time.dataset.style].format(new Date(time.dateTime));
+}
+showLocalTimes(document);
+
+// All charts show their values for the time at which the user points in one of them.
+function point(event) {
+  const box = event.type === "pointerleave" ? null : event.target.closest("svg")?.getBoundingClientRect();
+  event.currentTarget.classList.toggle("pointing", Boolean(box));
+  if (!box) return;
+  for (const plot of event.currentTarget.querySelectorAll("svg")) {
+    const { width, height } = plot.viewBox.baseVal;
+    const place = Math.round(width * Math.min(1, Math.max(0, (event.clientX - box.left) / box.width)));
+    const time = TIME_STYLES.minute.format(1000 * (Number(plot.dataset.start) + place * plot.dataset.step));
+    plot.querySelector(".cursor").setAttribute("d", `M${place} 0V${height}`);
+    plot.parentNode.querySelector(".pointed").textContent = `${plot.dataset.readings.split("|")[place] || "–"} at ${time}`;
+  }
+}
+for (const type of ["pointerdown", "pointermove", "pointerleave"]) document.getElementById("charts")?.addEventListener(type, point);
+
+// On a phone, the links of the header scroll.
+document.querySelector("header [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
+
 function element(html) {
   const template = document.createElement("template");
   template.innerHTML = html;
+  showLocalTimes(template.content);
   return template.content.firstElementChild;
 }
 
@@ -81,12 +113,18 @@ let again; // the timer for the next attempt
 let position = ""; // of the last line
 let ended = false;
 
+async function reloadIfLoggedOut() {
+  const response = await fetch(document.body.dataset.live, { method: "HEAD", redirect: "manual" }).catch(() => null);
+  if (response?.status === 401 || response?.type === "opaqueredirect") location.reload();
+}
+
 function connect() {
   events = new EventSource(`${document.body.dataset.live}&after=${position}`);
   events.onopen = () => show("live", "live");
   events.onerror = () => {
     events.close(); // browsers give up after some errors, so this page tries again itself
-    show("lost", "not connected – does `swarmctl dashboard` still run?");
+    show("lost", "not connected");
+    reloadIfLoggedOut();
     again = setTimeout(connect, PAUSE);
   };
   events.onmessage = (event) => {

@@ -22,9 +22,9 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
-from orchestrator.console.inventory import KNOWN
+from orchestrator.console.contents import Shared, page_at
+from orchestrator.console.layout import SECTIONS
 from orchestrator.console.reading import Managers
-from orchestrator.console.site import Shared, page_at
 from orchestrator.store import Update, copy_of
 from tests import ROOT
 from tests.unit.orchestrator.api.support import CONTEXT
@@ -265,8 +265,8 @@ async def test_the_dashboard_of_a_viewer(world: World) -> None:
     def pages() -> str:
         shared = Shared(lambda: Session(target.find()), lambda read: read())
         with closing(Session(target.find())) as session:
-            paths = ("", "findings", "service", "node", "volumes", "images", *KNOWN)
+            paths = ("findings", "service", "node", "stack", *(SECTIONS.keys() - {"audit"}))
             return repr([page_at(path, {"name": NAME}, Managers.of(session), shared, 1.7e9) for path in paths])
 
     shown = await asyncio.to_thread(pages)
-    assert "Read-only: this dashboard" in shown and FOR_ADMINS not in shown and FOR_NO_ROLE not in shown
+    assert "Read-only" in shown and FOR_ADMINS not in shown and FOR_NO_ROLE not in shown

@@ -32,7 +32,7 @@ def test_stacks_volumes_secrets_and_configs_name_their_services(tmp_path: Path) 
         stacks = items_page("stacks", read_stacks(managers)).html()
         secrets = items_page("secrets", read_files(managers, "secret", now)).html()
         configs = items_page("configs", read_files(managers, "config", now)).html()
-    assert words_in(stacks) == "Stacks shop 1 service shop_web"
+    assert words_in(stacks) == "Stacks shop 1 service · 0 running tasks shop_web"
     assert words_in(secrets).startswith("Secrets key ") and "shop_web" in secrets
     assert "&lt;b&gt;" in configs and "<b>" not in configs
     assert "There is no volume" in items_page("volumes", []).html()

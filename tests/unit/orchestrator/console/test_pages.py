@@ -21,6 +21,7 @@ from orchestrator.console.pages.node import node_page
 from orchestrator.console.pages.overview import findings_page, overview
 from orchestrator.console.pages.service import service_page
 from orchestrator.console.reading import Cluster, NamedTask, NodeDetails, ServiceDetails, without_past_runs
+from orchestrator.console.rights import ADMIN, VIEWER
 
 NOW = 1_700_000_000.0
 
@@ -106,9 +107,9 @@ def test_only_the_newest_run_of_a_job_shows() -> None:
 
 
 def test_viewers_see_why_there_are_no_buttons() -> None:
-    for may_change in (True, False):
-        service = service_page(ServiceDetails(NOW, summary("web", 1, 1), may_change=may_change)).html()
-        node = node_page(NodeDetails(types.Node(id="n1"), may_change=may_change)).html()
+    for rights, may_change in ((ADMIN, True), (VIEWER, False)):
+        service = service_page(ServiceDetails(NOW, summary("web", 1, 1), rights=rights)).html()
+        node = node_page(NodeDetails(types.Node(id="n1"), rights=rights)).html()
         for page in (service, node):
             assert ("<form" in page) is may_change
             assert ("viewer" in words_in(page)) is not may_change
@@ -138,7 +139,7 @@ def test_every_finding_can_be_read() -> None:
     front = overview(cluster(findings=findings)).html()
     assert "node w8" not in words_in(front) and 'href="findings">Show all 9' in front
     assert "node w8 is down" in words_in(findings_page(findings).html())
-    assert "The swarm is healthy" in words_in(findings_page([]).html())
+    assert "No problems" in words_in(findings_page([]).html())
 
 
 def test_a_service_says_what_is_wrong_with_it() -> None:
@@ -163,6 +164,7 @@ def test_services_can_be_searched() -> None:
 
 def test_the_notice_of_a_running_task_is_no_error() -> None:
     running = task("web.1", message="running; the host lacks a capability")
+    running.task.status.health = types.HEALTH_STATE_STARTING
     row = service_page(ServiceDetails(NOW, summary("web", 1, 1), [running])).regions()["tasks"].children["t-id-web.1"]
     assert '<p class="note">the host lacks a capability' in row
 

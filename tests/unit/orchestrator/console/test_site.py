@@ -16,10 +16,11 @@ import pytest
 from swarm.http.messages import Document, Pairs, Request, sent
 from swarm.v1 import control_pb2 as control
 
+from orchestrator.client.objects import change_service, get_service
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoints, Target
 from orchestrator.console.guard import Guard
-from orchestrator.console.layout import PAGES
+from orchestrator.console.layout import SECTIONS
 from orchestrator.console.site import Site
 from tests.unit.orchestrator.api.support import ServedApi, web
 
@@ -115,6 +116,9 @@ async def test_other_sites_cannot_use_the_browser(browser: Browser, guard: Guard
     form = {"change": "scale", "of": "web", "replicas": "5"}
     assert (await browser.post("change", "https://example.org", **form)).status.startswith("403")
     assert replicas(served) == 2
+    browser.headers |= {"sec-websocket-key": "key", "origin": "http://127.0.0.1:8081"}
+    assert (await browser.get("shell", of="web")).status.startswith("403")
+    del browser.headers["sec-websocket-key"]
     browser.headers["host"] = "example.org:8080"  # its name leads to 127.0.0.1 by now
     assert (await browser.get("")).status.startswith("403")
 
@@ -133,7 +137,7 @@ async def test_a_change_is_asked_for_and_then_made(browser: Browser, guard: Guar
 async def test_a_refused_change_says_why(browser: Browser, guard: Guard) -> None:
     await browser.open(guard.link(8080))
     refused = await browser.get("change", change="rollback", of="web")
-    assert refused.status.startswith("502") and "no previous version to return to" in text(refused)
+    assert refused.status.startswith("409") and "no previous version to return to" in text(refused)
     assert "incomplete" in text(await browser.get("change", change="format"))
     assert (await browser.get("service", name="none")).status.startswith("404")
 
@@ -198,6 +202,46 @@ async def test_a_service_names_those_that_can_reach_it(browser: Browser, guard: 
 
 async def test_every_page_that_the_links_name_is_there(browser: Browser, guard: Guard) -> None:
     await browser.open(guard.link(8080))
-    for path in PAGES:
+    for path, title in SECTIONS.items():
         page = await browser.get(path)
-        assert page.status == "200 OK" and f"<h1>{path.capitalize()}</h1>" in text(page)
+        assert page.status == "200 OK" and f"<title>{title} –" in text(page)
+
+
+async def test_a_malformed_address_gets_a_sentence(browser: Browser, guard: Guard) -> None:
+    await browser.open(guard.link(8080))
+    for number in ("x", "-1", "²", "9" * 30):
+        assert "not a valid number" in text(await browser.get("audit", before=number))
+        events = (await browser.get("live/events", after=number)).body
+        assert not isinstance(events, bytes)
+        assert [b"not a valid number" in event async for event in events] == [True]
+    for path in ("service", "node", "stack", "terminal", "shell", "xterm/../page.css"):
+        assert (await browser.get(path)).status[:3] in ("400", "404"), path
+    assert (await browser.get("service", name="web", span="1y")).status == "200 OK"
+
+
+async def test_a_restart_keeps_the_image(browser: Browser, guard: Guard, served: ServedApi) -> None:
+    await browser.open(guard.link(8080))
+    before = get_service(served.session.control(), "web").spec.task
+    served.api.images["nginx:1"] = "sha256:" + "7" * 64
+    assert "Restart web?" in text(await browser.get("change", change="restart", of="web"))
+    await browser.post("change", change="restart", of="web")
+    after = get_service(served.session.control(), "web").spec.task
+    assert (after.force_update, after.container) == (1, before.container)
+
+
+@pytest.mark.parametrize(("change", "image"), [("promote", "nginx:3"), ("rollback", "nginx:1")])
+async def test_a_decision_is_about_the_canary_that_the_user_saw(
+    browser: Browser, guard: Guard, served: ServedApi, change: str, image: str
+) -> None:
+    await browser.open(guard.link(8080))
+    managers = served.session.control()
+    change_service(managers, "web", lambda _: web(image="nginx:2"), canary_tasks=1)
+    page = text(await browser.get("service", name="web"))
+    assert "Promote…" in page and 'name="canary" value="2"' in page and "Restart…" not in page
+    change_service(managers, "web", lambda _: web(image="nginx:3"), canary_tasks=1)
+    assert "has changed meanwhile" in text(await browser.post("change", change=change, of="web", canary="2"))
+    assert "nginx:3" in text(await browser.get("change", change=change, of="web", canary="3"))
+    for status in ("303", "409"):  # a second click must not roll back the service
+        assert (await browser.post("change", change=change, of="web", canary="3")).status.startswith(status)
+    service = get_service(managers, "web")
+    assert service.spec.task.container.image == image and not service.HasField("canary")

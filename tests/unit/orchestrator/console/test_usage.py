@@ -69,7 +69,7 @@ def test_slow_values_are_read_once_for_all_pages_and_not_too_often() -> None:
         1,
     )  # no caller waits, and no request is repeated
     waiting.pop()()
-    assert (value.latest(), value.version, len(waiting)) == ("first", 1, 0)
+    assert (value.latest(), len(waiting)) == ("first", 0)
     for moment, expected in ((40, "first"), (80, "second")):  # a failure keeps the last value
         now[0] = moment
         value.latest()

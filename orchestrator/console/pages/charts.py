@@ -1,0 +1,64 @@
+"""The charts on the page of a service: requests, errors, latency, CPU and memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from swarm.clock import seconds_of
+from swarm.monitoring.usage import PERIOD
+from swarm.traffic import count, errors, percentile
+from swarm.v1.monitoring_pb2 import UsageHistory, UsagePoint
+
+from orchestrator.console.chart import BYTES, PERCENT, RATE, SECONDS, Values, chart
+from orchestrator.console.markup import Markup, Region, tag
+from orchestrator.console.pages.parts import block, heading
+from orchestrator.console.paths import service_path
+from orchestrator.console.reading import ServiceDetails
+
+SPANS = {"15m": 900, "1h": 3600, "6h": 6 * 3600}  # seconds
+DEFAULT_SPAN = "1h"
+
+
+def charts(details: ServiceDetails, history: UsageHistory | None, span: str) -> tuple[Markup | Region, ...]:
+    """`history` is None while the nodes are being asked."""
+    span = span if span in SPANS else DEFAULT_SPAN
+    path = service_path(details.summary.service.spec.name)
+    links = (tag("a", name, href=f"{path}&span={name}#usage", aria_current=name == span and "true") for name in SPANS)
+    notes = [] if history is None else list(history.missing)
+    if history is not None and not history.points and not notes:
+        notes = ["No data yet. The nodes add a point each minute."]
+    return (
+        heading(tag("h2", "Usage", id="usage"), tag("nav", links, class_="choice", aria_label="Time range")),
+        block("chart-notes", (tag("p", note, class_="note") for note in notes)),
+        Region("charts", _drawn(details, history or UsageHistory(), SPANS[span])),
+    )
+
+
+def _drawn(details: ServiceDetails, history: UsageHistory, seconds: int) -> dict[str, Markup]:
+    end = int(details.now) // PERIOD * PERIOD
+    times = range(end - seconds, end + 1, PERIOD)
+    points = {point.at + PERIOD: point for point in history.points}  # by the end of their minute
+
+    def line(value: Callable[[UsagePoint], float | None]) -> Values:
+        return [value(points[at]) if at in points else None for at in times]
+
+    def latency(share: float) -> Values:
+        return line(lambda point: percentile(point.responses, share))
+
+    of_routes = (
+        ("requests", "Requests", RATE, {"": line(lambda point: count(point.responses) / PERIOD)}),
+        ("errors", "Errors (5xx)", PERCENT, {"": line(_error_share)}),
+        ("latency", "Latency", SECONDS, {"p95": latency(0.95), "p50": latency(0.5)}),
+    )
+    of_tasks = (
+        ("cpu", "CPU (100 % is one core)", PERCENT, {"": line(lambda point: point.cpu_seconds / PERIOD)}),
+        ("memory", "Memory", BYTES, {"": line(lambda point: point.memory_bytes)}),
+    )
+    shown = (*of_routes, *of_tasks) if details.summary.service.spec.routes else of_tasks
+    marks = [seconds_of(revision.meta.created_at) for revision in details.revisions if revision.number > 1]
+    return {id_: chart(id_, title, unit, lines, times=times, marks=marks) for id_, title, unit, lines in shown}
+
+
+def _error_share(point: UsagePoint) -> float | None:
+    requests = count(point.responses)
+    return errors(point.responses) / requests if requests else None

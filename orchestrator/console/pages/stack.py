@@ -1,0 +1,56 @@
+"""The page of one stack: its services, and its releases with their rollback."""
+
+from __future__ import annotations
+
+from swarm.names import some_of
+from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED, Release
+from swarm.v1.traffic_pb2 import Traffic
+
+from orchestrator.console.health import BAD, DONE, GOOD, WAIT
+from orchestrator.console.markup import Page, Region, breakable, tag
+from orchestrator.console.pages.overview import service_row
+from orchestrator.console.pages.parts import READ_ONLY, Row, age, block, form, heading, pill, table
+from orchestrator.console.reading import StackDetails
+from orchestrator.stacks.states import has_failed, has_outcome, has_served
+from orchestrator.wording.releases import CURRENT, changes_of, commit_of, images_of, outcome_of
+
+COLUMNS = ("Release", "Created", "User", "Commit", "New images", "Changes", "")
+_NO_RELEASES = "No releases yet. `swarmctl stack deploy` records them, once all managers support them."
+
+
+def stack_page(details: StackDetails, traffic: Traffic | None) -> Page:
+    services = {f"s-{each.service.id}": service_row(each, details.curves, None, traffic) for each in details.services}
+    releases = {str(release.number): _row(release, details) for release in details.history.releases}
+    drift = some_of(list(details.history.drift))
+    title = (tag("a", "Stacks", href="stacks", class_="above"), tag("h1", details.name))
+    return Page(
+        details.name,
+        (
+            heading(title, None if details.rights.may_change(details.name) else READ_ONLY),
+            Region("services", services, "ul", {"class": "services"}),
+            tag("h2", "Releases"),
+            block("drift", drift and tag("p", f"Changed since the last release: {drift}", class_="warning")),
+            table("releases", COLUMNS, releases, _NO_RELEASES),
+        ),
+    )
+
+
+def _row(release: Release, details: StackDetails) -> Row:
+    history = details.history
+    outcome = outcome_of(release, history.releases)
+    failed = has_failed(release) and release.state != RELEASE_STATE_SUPERSEDED
+    kind = GOOD if outcome == CURRENT else BAD if failed else DONE if has_outcome(release) else WAIT
+    differs = outcome != CURRENT or bool(history.drift)
+    can_return = has_served(release) and differs and details.rights.may_change(details.name)
+    cells = (
+        (tag("strong", f"#{release.number} "), pill(kind, outcome)),
+        age(release.meta.created_at, details.now),
+        release.actor.user,
+        release.commit and tag("code", commit_of(release)),
+        breakable(images_of(release, history.releases)),
+        changes_of(release),
+        form("release", details.name, f"Roll back to #{release.number}…", number=release.number)
+        if can_return
+        else None,
+    )
+    return Row(cells, "" if release.state == RELEASE_STATE_SUPERSEDED else release.error)

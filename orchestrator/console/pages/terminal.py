@@ -1,0 +1,25 @@
+"""The page of a terminal in a task. `static/terminal.js` connects it to `shell`."""
+
+from __future__ import annotations
+
+from urllib.parse import urlencode
+
+from orchestrator.console.markup import Page, tag
+from orchestrator.console.pages.parts import heading
+from orchestrator.console.paths import service_path
+from orchestrator.console.reading import NamedTask
+
+FILES = ("xterm/xterm.css", "xterm/xterm.js", "xterm/addon-fit.js", "terminal.js")
+
+
+def terminal_page(target: NamedTask) -> Page:
+    task, names = target
+    title = f"Terminal of {names.task}"
+    above = tag("a", task.service_name, href=service_path(task.service_name), class_="above")
+    again = tag("button", "New shell", id="again", hidden=True)
+    screen = tag("div", tag("div", id="terminal", data_shell=f"shell?{urlencode({'of': task.id})}"), class_="screen")
+    return Page(
+        title,
+        (heading((above, tag("h1", title)), tag("span", f"on {names.node}", class_="note"), again), screen),
+        FILES,
+    )

@@ -1,0 +1,48 @@
+"""The charts of a service."""
+
+from __future__ import annotations
+
+import re
+
+from hypothesis import given
+from hypothesis import strategies as st
+from swarm.v1.monitoring_pb2 import UsageHistory
+from swarm.v1.traffic_pb2 import Responses
+
+from orchestrator.console.chart import BYTES, MAX_STEPS, PERCENT, RATE, SECONDS, Unit, ticks
+from orchestrator.console.pages.service import service_page
+from orchestrator.console.reading import ServiceDetails
+from tests.unit.orchestrator.console.test_pages import NOW, summary, words_in
+
+
+@given(st.sampled_from((RATE, PERCENT, SECONDS, BYTES)), st.floats(1, 1e7))
+def test_an_axis_fits_its_values_and_has_distinct_labels(unit: Unit, factor: float) -> None:
+    highest = unit.least * factor
+    levels = ticks(highest)
+    assert levels[0] == 0 and 0.999 * highest < levels[-1] <= 2 * highest
+    assert len({unit.text(level, levels[-1]) for level in levels}) == len(levels) <= MAX_STEPS + 1
+
+
+def test_charts_have_axes_units_and_gaps() -> None:
+    shop, history = summary("shop", 1, 1), UsageHistory()
+    shop.service.spec.routes.add(domain="shop.test")
+    responses = Responses(classes={2: 540, 5: 60}, latency={25: 600})
+    for minutes_ago in (99, 5, 2, 1):
+        at = 60 * (int(NOW) // 60 - minutes_ago)
+        history.points.add(at=at, responses=responses, cpu_seconds=90, memory_bytes=1_200_000_000)
+    charts = service_page(ServiceDetails(NOW, shop), None, history, "15m").regions()["charts"].children
+    assert [words_in(html).removesuffix(" 21:58 22:03 22:08 22:13") for html in charts.values()] == [
+        "Requests 10/s 10/s 7.5/s 5/s 2.5/s 0/s",
+        "Errors (5xx) 10 % 10 % 7.5 % 5 % 2.5 % 0 %",
+        "Latency p95 p50 24.2 ms · 17.5 ms 30 ms 20 ms 10 ms 0 ms",
+        "CPU (100 % is one core) 150 % 150 % 100 % 50 % 0 %",
+        "Memory 1.2 GB 1.5 GB 1 GB 0.5 GB 0 GB",
+    ]
+    assert re.findall(r'd="([^"]*)" class="line"', charts["memory"]) == ["M11 20.0h0M14 20.0L15 20.0h0"]
+
+
+def test_empty_charts_say_why() -> None:
+    details = ServiceDetails(NOW, summary("db", 1, 1))
+    assert list(service_page(details).regions()["charts"].children) == ["cpu", "memory"]
+    assert "No data yet" in service_page(details, None, UsageHistory()).html()
+    assert "w1 is down" in service_page(details, None, UsageHistory(missing=["w1 is down"])).html()

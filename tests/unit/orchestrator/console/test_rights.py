@@ -1,0 +1,84 @@
+"""Each kind of user follows every link and form of the pages, against the real API."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import closing
+from html import unescape
+from pathlib import Path
+from urllib.parse import parse_qsl, urlencode
+
+import pytest
+from swarm.http.messages import Document, Pairs, Request, sent
+from swarm.names import STACK_LABEL
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+from swarm.v1.teams_pb2 import Team, TeamSpec
+
+from orchestrator.client.session import Session
+from orchestrator.client.target import Target
+from orchestrator.console.site import Site
+from orchestrator.store import Create
+from tests.support.members import served_to_members
+from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.unit.orchestrator.console.test_site import text
+
+pytestmark = pytest.mark.slow
+DEPLOYS = {"scale", "image", "restart"}
+
+
+@pytest.fixture
+def site(user: str, tmp_path: Path) -> Iterator[Site]:
+    with ServedApi(tmp_path / "s") as served, served_to_members(served, tmp_path) as host:
+        for team in ("shop", "blog"):
+            served.commit([Create(Team(id=team, spec=TeamSpec(name=team, domains=[f"{team}.test"])))])
+            spec = web(f"{team}_web")
+            spec.labels[STACK_LABEL] = team
+            spec.routes.add(domain=f"{team}.test", port=80)
+            spec.task.networks.add(network=team)
+            served.call("CreateNetwork", control.CreateNetworkRequest(spec=types.NetworkSpec(name=team)))
+            service = served.call("CreateService", control.CreateServiceRequest(spec=spec)).service
+            task = types.Task(id=f"{team}1", service_id=service.id, revision_id=service.revision_id, slot=1)
+            task.service_name, task.node_id = spec.name, "m1"
+            task.desired_state = task.status.state = types.TASK_STATE_RUNNING
+            served.commit([Create(task)])
+        target = Target(host=host, tls=str(tmp_path / user))
+        with closing(Site(lambda: Session(target.find(), failover_timeout=0.0))) as site:
+            yield site
+
+
+async def get(site: Site, link: str) -> Document:
+    path, _, query = link.removeprefix("./").partition("?")
+    return await site.handle(Request("GET", path, Pairs(parse_qsl(query))), path)
+
+
+def links_in(html: str) -> Iterator[str]:
+    yield from map(unescape, re.findall(r'<a [^>]*href="(?!https:)([^"#]+)', html))
+    for form in re.findall(r'<form action="change">(.*?)</form>', html):
+        yield "change?" + urlencode(re.findall(r'name="(.*?)" value="(.*?)"', form))
+
+
+@pytest.mark.parametrize(
+    ("user", "changes"), [("admin", {*DEPLOYS, "drain", "renew"}), ("viewer", set()), ("ann", DEPLOYS), ("eve", set())]
+)
+async def test_users_are_offered_what_they_may_do(site: Site, user: str, changes: set[str]) -> None:
+    pages, waiting = dict[str, str](), {"./"}
+    while waiting:
+        page = await get(site, link := waiting.pop())
+        assert page.status == "200 OK", (link, text(page).partition("<main")[2])
+        pages[link] = text(page)
+        waiting |= set(links_in(pages[link])) - pages.keys()
+    assert set(re.findall(r"change=(\w+)", " ".join(pages))) == changes
+    assert ("terminal?of=shop1" in pages) == bool(changes)
+    assert ("blog" in "".join(pages.values())) == (user in ("admin", "viewer"))
+    assert ("audit" in pages) == (user == "admin")
+
+
+@pytest.mark.parametrize("user", ["eve"])
+async def test_what_is_not_offered_is_refused(site: Site) -> None:
+    for link in ("service?name=blog_web", "stack?name=blog", "terminal?of=blog1"):
+        assert (await get(site, link)).status.startswith("404")
+    assert (await get(site, "audit")).status.startswith("403")
+    restart = Request("POST", "change", body=sent(b"change=restart&of=shop_web"))
+    assert (await site.handle(restart, "change")).status.startswith("403")
