@@ -20,11 +20,12 @@ from swarm.errors import NodeRemoved, ResourceExhausted, SwarmError
 from swarm.host.logs import one_line
 from swarm.identity.peers import TlsFiles
 from swarm.mesh import HOSTS, address_in, agent_host
-from swarm.names import AGENT_PORT
+from swarm.names import AGENT_PORT, ENROLMENT_PORT
 from swarm.rpc.cancellation import carried_through
 from swarm.rpc.channels import open_channel
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
+from swarm.specs.console import ConsoleSettings
 from swarm.specs.ports import PortKey, conflict_messages
 from swarm.specs.proxies import PROXY_PORTS
 from swarm.supervision import Loop
@@ -51,6 +52,8 @@ from agent.node.paths import PathWatch, Port, neighbour_ports
 from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
 from agent.node.role import NodeRole
 from agent.node.routing import Routing
+from agent.proxy.console import ConsoleProcess
+from agent.proxy.proxy import PROXY_DIRECTORY
 from agent.proxy.snapshot import ProxySnapshot
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
@@ -104,6 +107,7 @@ class Member:
         self._addresses = PeerAddresses(lambda peer: peer.address)
         self._data_paths = PeerAddresses(lambda peer: peer.data_path_address)
         self.proxy = parts.proxy
+        self._console = ConsoleProcess(self._options.run / PROXY_DIRECTORY, self._console_settings)
         self.assigned = Assigned(
             self._options.state / "assignments",
             self.data_plane,
@@ -213,6 +217,7 @@ class Member:
             "networks": self.assigned.networks.run,
             "mesh": partial(self.data_plane.watch_mesh, self.session.describe),
             "proxy": self.proxy.run,
+            "console": self._console.run,
             "routes": self.assigned.proxy.run,
             "large services": partial(self.assigned.interest.run, self.session.want),
             "session": self.session.run,
@@ -441,8 +446,18 @@ class Member:
         return Self(record.node_id, record.number, record.address, record.data_path_address, record.behind_nat)
 
     async def _apply_proxy(self, snapshot: ProxySnapshot | None) -> None:
-        await self.proxy.apply(snapshot)
+        try:
+            await self.proxy.apply(snapshot)
+        finally:  # the proxy retries a change that failed
+            self._console.follow(snapshot)
         self.firewall.changed()
+
+    def _console_settings(self, domain: str) -> ConsoleSettings:
+        """This host's manager comes first, on loopback: only there does it believe the addresses of browsers."""
+        record = self.record
+        own = [port for host, port in map(split_address, record.managers) if host == record.address]
+        managers = [*(join_address("127.0.0.1", port) for port in own), *record.managers]
+        return ConsoleSettings(domain, managers, ENROLMENT_PORT, self.tls.read().ca.decode())
 
     def _members(self) -> Members:
         record, mirror = self.record, self.assigned.mirror

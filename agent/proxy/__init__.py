@@ -3,6 +3,7 @@
 * Pure: `snapshot` (what the managers assigned), `sites` (checks it, and chooses tasks and certificates),
   `configuration` (HAProxy's files) and `commands` (the difference of two configurations, for the runtime API).
 * With I/O: `directory` (the files), `process` (one HAProxy process) and `proxy`, which the agent calls.
+* `console` runs the console's process, and `logins` has the rules of the route option `login`.
 * `traffic` counts and logs requests.
 
 Of the agent, it imports only `agent.network.kernel`, `agent.logs` and `agent.host`.

@@ -28,12 +28,15 @@ from swarm.specs.proxies import CHALLENGE_PATH, PROXY_PORTS
 from swarm.traffic import PLACEHOLDER
 from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C, ProxySpec, Route
 
+from agent.proxy import logins
+from agent.proxy.responses import answer, error_file
 from agent.proxy.sites import Site, Sites
 from agent.proxy.traffic import access_log, counters
 
 MAIN = "haproxy.cfg"
 CERTIFICATES = "certificates.list"
 CHROOT = "root"
+CONSOLE_SOCKET = "console.sock"  # in CHROOT
 SOCKET_VARIABLE = "SWARM_PROXY_SOCKET"  # in HAProxy's environment: the descriptor of the runtime API's socket
 CLOSING = "proc.closing"  # a variable of HAProxy; while it is true, the health path fails
 HEALTH_PATH = "/.well-known/swarm/health"
@@ -132,9 +135,10 @@ class Configuration:
         }
 
     def with_tasks_of(self, newer: Configuration) -> Configuration:
-        """The same routes and certificates. A route that `newer` lacks has no tasks."""
+        """The same routes and certificates, with newer tasks and logins. A route that `newer` lacks has no tasks."""
         servers = {path: server for path, server in newer.servers.items() if path.partition("/")[0] in self.backends}
-        return replace(self, servers=servers, maps={**self.maps, "tasks.map": newer.maps["tasks.map"]})
+        maps = {name: newer.maps[name] for name in ("tasks.map", logins.MAP)}
+        return replace(self, servers=servers, maps={**self.maps, **maps})
 
 
 @dataclass
@@ -142,6 +146,7 @@ class _Paths:
     """What a route must know about the other routes of its domain."""
 
     exist: bool = False  # some route has a path
+    have_login: bool = False  # browsers send its cookie to all routes of the domain
     guards: Counter[str] = field(default_factory=Counter)  # the number of guarded routes, by `_plain_prefix`
 
 
@@ -154,7 +159,8 @@ def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration
     routes = [site for _, site in sorted(sites.routes.items())]
     by_domain: dict[str, _Paths] = defaultdict(_Paths)
     for site in routes:
-        by_domain[site.route.domain].exist |= bool(site.route.path)
+        by_domain[site.route.domain].exist |= bool(site.route.path) and not site.is_console
+        by_domain[site.route.domain].have_login |= bool(site.route.login)
         if site.is_guarded:
             by_domain[site.route.domain].guards[_plain_prefix(site)] += 1
     main = [
@@ -174,7 +180,7 @@ def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration
     return Configuration(
         fixed_files={
             MAIN: "".join(main),
-            "503.http": _page("503 Service Unavailable", _UNAVAILABLE),
+            "503.http": error_file("503 Service Unavailable", _UNAVAILABLE),
             counters.BUCKETS_FILE: counters.BUCKETS,
             "trusted.list": "".join(f"{subnet}\n" for subnet in sites.trusted),
             "domains.map": "".join(f"{domain} {domain}\n" for domain in by_domain),
@@ -197,6 +203,7 @@ def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration
             "certified.map": certified,
             "unchallenged.map": dict.fromkeys(sorted(sites.unchallenged), "yes"),
             "tasks.map": dict(entry for site in routes for entry in _choices(site)),
+            logins.MAP: sites.logins,
         },
         certificates=sites.certificates,
     )
@@ -204,15 +211,6 @@ def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration
 
 def _section(title: str, *lines: str) -> str:
     return f"\n{title}\n" + "".join(f"  {line}\n" for line in lines)
-
-
-def _page(status: str, text: str) -> str:
-    headers = f"content-type: text/plain\r\ncache-control: no-cache\r\ncontent-length: {len(text) + 1}"
-    return f"HTTP/1.1 {status}\r\n{headers}\r\n\r\n{text}\n"
-
-
-def _answer(status: int, text: str) -> str:
-    return f'http-request return status {status} content-type text/plain string "{text}\\n"'
 
 
 def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: Host) -> Iterator[str]:
@@ -230,15 +228,15 @@ def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: Host) -> Iterato
     yield from _routing(wildcards=any(name.startswith("*") for name in sites.routes))
     yield from _built_in_paths(sites.thumbprint)
     # In a tunnel to a task, a client could send requests that no rule sees.
-    yield f"{_answer(405, 'CONNECT is not allowed.')} if METH_CONNECT"
+    yield f"{answer(405, 'CONNECT is not allowed.')} if METH_CONNECT"
     yield "http-request del-header upgrade if { req.hdr(upgrade) -i -m beg h2 }"
     yield from _client(scheme, trusting=bool(sites.trusted))
-    yield f"{_answer(404, 'No site has this address.')} unless {{ var(txn.route) -m found }}"
+    yield f"{answer(404, 'No site has this address.')} unless {{ var(txn.route) -m found }}"
     if not secure:
         plain = "{ req.hdr(x-forwarded-proto) -m str http }"
-        waiting = _answer(503, "This site has no certificate yet. Try again later.")
+        waiting = answer(503, "This site has no certificate yet. Try again later.")
         yield f"{waiting} if {plain} !{{ var(txn.domain),map_str(certified.map) -m found }}"
-        yield f"{_answer(403, _FLEXIBLE)} if {plain} {{ req.fhdr(cf-visitor) -m sub https }}"  # a redirect would loop
+        yield f"{answer(403, _FLEXIBLE)} if {plain} {{ req.fhdr(cf-visitor) -m sub https }}"  # a redirect would loop
         yield f"http-request redirect prefix https://%[var(txn.host)] code 308 if {plain}"
     yield "use_backend %[var(txn.route)]"
     yield f"default_backend next-{scheme}"
@@ -248,8 +246,8 @@ def _built_in_paths(thumbprint: str) -> Iterator[str]:
     """Answers health checks and challenges, unless a route names their path. Load balancers may send them with TLS."""
     yield "acl overridden var(txn.route) -m str -f overriding.list"
     yield f"acl health path {HEALTH_PATH}"
-    yield f"{_answer(503, 'shutting down')} if health !overridden {{ var({CLOSING}) -m bool }}"
-    yield f"{_answer(200, 'ok')} if health !overridden"
+    yield f"{answer(503, 'shutting down')} if health !overridden {{ var({CLOSING}) -m bool }}"
+    yield f"{answer(200, 'ok')} if health !overridden"
     yield f"acl challenge path_reg '^{re.escape(CHALLENGE_PATH)}/[A-Za-z0-9_-]+$'"
     yield "acl unchallenged var(txn.domain),map_str(unchallenged.map) -m found"
     yield "http-request set-var(txn.token) path,field(-1,/) if challenge !unchallenged"
@@ -325,6 +323,9 @@ def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:
     yield from counters.RULES
     if site.closed:
         return
+    if site.is_console:
+        yield from (*_limits(route), *logins.IDENTIFY)
+        return
     if paths.exist:
         yield from _unambiguous_path(site, paths)
     if route.redirect:
@@ -336,6 +337,10 @@ def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:
         yield f"http-request {_proof(thumbprint)} if {_HAS_TOKEN} {{ nbsrv eq 0 }}"
         yield f"http-response {_proof(thumbprint)} if {_HAS_TOKEN} !{{ status 200 }}"
     yield from _limits(route)
+    if route.login:
+        yield from logins.admit(route.login)
+    if paths.have_login:
+        yield from logins.STRIP_COOKIE
     if site.users:
         yield f"http-request auth realm {route.domain} unless {{ http_auth({site.backend}) }}"
     if route.strip_auth:
@@ -356,7 +361,7 @@ def _unambiguous_path(site: Site, paths: _Paths) -> Iterator[str]:
     """Refuses paths that a task could read as those of another route, as in `/a/../admin`, `//admin` or `/%41dmin`.
 
     Other paths reach the task unchanged."""
-    refuse = _answer(400, "The path is ambiguous.")
+    refuse = answer(400, "The path is ambiguous.")
     separators = r"regsub('[;#?][^/\x5c]*','',g),regsub('[/\x5c]+','/',g)".replace("\\", "\\\\")
     yield f'http-request set-var(txn.plain) "path,url_dec,lower,concat(/),{separators}"'
     yield f"{refuse} if !{{ var(txn.plain) -m found }} || {{ var(txn.plain) -m sub /../ /./ }} || {{ path_sub %00 }}"
@@ -375,17 +380,17 @@ def _plain_prefix(site: Site) -> str:
 def _limits(route: Route) -> Iterator[str]:
     if route.allow:
         yield from (f"acl allowed src {subnet}" for subnet in route.allow)
-        yield f"{_answer(403, 'Your address is not allowed.')} unless allowed"
+        yield f"{answer(403, 'Your address is not allowed.')} unless allowed"
     if route.rate:
         yield "stick-table type ipv6 size 100k expire 10s store gpc0,gpc0_rate(1s)"
         yield "http-request track-sc0 src"
-        yield f"{_answer(429, 'Too many requests.')} hdr retry-after 1 if {{ sc0_gpc0_rate ge {route.rate} }}"
+        yield f"{answer(429, 'Too many requests.')} hdr retry-after 1 if {{ sc0_gpc0_rate ge {route.rate} }}"
         yield "http-request sc-inc-gpc0(0)"  # refused requests do not count
     if route.max_body_bytes:
-        too_large = _answer(413, f"The body is larger than {route.max_body_bytes} bytes.")
+        too_large = answer(413, f"The body is larger than {route.max_body_bytes} bytes.")
         yield f"{too_large} if {{ req.hdr_val(content-length) gt {route.max_body_bytes} }}"
         # HAProxy cannot count a body while it passes. In HTTP/2, only the first byte shows that there is one.
-        no_length = _answer(411, "The request needs a Content-Length.")
+        no_length = answer(411, "The request needs a Content-Length.")
         yield "acl sized req.hdr(content-length) -m found"
         yield f"{no_length} if {{ req.hdr(transfer-encoding) -m found }}"
         yield "http-request wait-for-body time 30s at-least 1 if !sized !{ req.hdr(upgrade) -m found }"
@@ -403,7 +408,7 @@ def _task_choice(site: Site) -> Iterator[str]:
         yield f'http-response add-header set-cookie "{cookie}=%s; {attributes}" unless {{ srv_name,strcmp(txn.cookie) eq 0 }}'
     asked = "{ req.hdr(swarm-canary) -m str always } || { req.cook(swarm-canary) -m str always }"
     yield f"{choose.format(f'rand({_CANARY_CHOICES})')} if {asked}"
-    yield f"{_answer(503, _UNAVAILABLE)} if {{ var(txn.task) -m str {PLACEHOLDER} }}"
+    yield f"{answer(503, _UNAVAILABLE)} if {{ var(txn.task) -m str {PLACEHOLDER} }}"
     yield "use-server %[var(txn.task)] if { var(txn.task) -m found }"
 
 
@@ -417,6 +422,8 @@ def _choices(site: Site) -> Iterator[tuple[str, str]]:
 
 
 def _servers(site: Site, host: Host) -> Iterator[tuple[str, Server]]:
+    if site.is_console and not site.closed:
+        yield "console", Server(f"unix@/{CONSOLE_SOCKET}")
     protocol = " proto h2" if site.route.protocol == ROUTE_PROTOCOL_H2C else ""
     waits = site.has_tasks and not _takes_challenges(site)  # an authority would not wait that long
     yield PLACEHOLDER, Server(f"127.0.0.1:{host.closed_port} backup", enabled=waits)

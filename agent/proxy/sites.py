@@ -11,11 +11,12 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 
 from swarm.errors import InvalidArgument
 from swarm.routing import task_port
+from swarm.specs.console import CONSOLE_ID, SITE_LOGIN_PATH
 from swarm.specs.domains import WILDCARD, check_stored, parse_domain, parse_subnet
 from swarm.specs.proxies import INTERNAL_ISSUER
 from swarm.specs.route_secrets import users_of
@@ -24,6 +25,7 @@ from swarm.v1.dispatcher_pb2 import Endpoint
 from swarm.v1.proxy_pb2 import RoutedService
 from swarm.v1.routes_pb2 import Route, RouteSecret
 
+from agent.proxy.logins import entries_of
 from agent.proxy.snapshot import ProxySnapshot, backend_name
 
 MAX_WEIGHT = 256  # HAProxy's limit
@@ -55,7 +57,12 @@ class Site:
     @property
     def is_guarded(self) -> bool:
         """Whether it refuses some requests."""
-        return bool(self.closed or self.users or self.route.allow or self.route.rate or self.route.max_body_bytes)
+        route = self.route
+        return bool(self.closed or self.users or route.login or route.allow or route.rate or route.max_body_bytes)
+
+    @property
+    def is_console(self) -> bool:
+        return self.service_id == CONSOLE_ID
 
     @cached_property
     def backend(self) -> str:
@@ -69,6 +76,7 @@ class Sites:
     trusted: list[str] = field(default_factory=list)
     thumbprint: str = ""
     unchallenged: set[str] = field(default_factory=set)  # domains for which the swarm never uses HTTP-01
+    logins: dict[str, str] = field(default_factory=dict)  # the entries of HAProxy's map
     problems: list[str] = field(default_factory=list)
 
     @contextmanager
@@ -117,7 +125,25 @@ def sites_of(snapshot: ProxySnapshot, usable_pem: Callable[[bytes], str]) -> Sit
             if route.certificate.name and name in sites.routes:  # also of a closed route: the whole domain needs it
                 with sites.checking(f"the certificate of {route.domain!r}"):
                     sites.certificates[route.domain] = usable_pem(_data(snapshot, route.certificate))
+    _add_logins(sites, snapshot)
     return sites
+
+
+def _add_logins(sites: Sites, snapshot: ProxySnapshot) -> None:
+    """Leads the login path of each domain with `login` to the console. Without a console, closes these routes."""
+    console = snapshot.console_domain
+    for name, site in list(sites.routes.items()):
+        if site.route.domain == console and not site.is_console:  # its tasks would get the console's cookie
+            del sites.routes[name]
+            sites.problems.append(f"the route {name!r}: the console has this domain")
+        elif site.route.login and console:
+            route = Route(domain=site.route.domain, path=SITE_LOGIN_PATH)
+            sites.routes[route_name(route)] = Site(CONSOLE_ID, route)
+        elif site.route.login:
+            sites.routes[name] = replace(site, closed=True, targets=(), has_tasks=False, has_canary=False)
+    for login in snapshot.logins if console else ():
+        with sites.checking(f"a login of {login.user!r}"):
+            sites.logins.update(entries_of(login))
 
 
 @lru_cache(maxsize=8192)

@@ -6,9 +6,10 @@ import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from swarm.specs.console import CONSOLE_ID
 from swarm.specs.routes import route_name
 from swarm.v1.dispatcher_pb2 import Endpoint
-from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
+from swarm.v1.proxy_pb2 import ProxyLogin, ProxySettings, RoutedService
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
@@ -22,6 +23,12 @@ class ProxySnapshot:
     endpoints: tuple[Endpoint, ...] = ()  # of the ingress network, also those that do not serve
     certificates: tuple[SiteCertificate, ...] = field(default=(), repr=False)
     secrets: Mapping[str, bytes] = field(default_factory=dict, repr=False)  # the data, by id
+    logins: tuple[ProxyLogin, ...] = ()
+
+    @property
+    def console_domain(self) -> str:
+        """Empty while the console is off."""
+        return next((route.domain for one in self.services if one.id == CONSOLE_ID for route in one.routes), "")
 
 
 def backend_name(service_id: str, route: Route) -> str:

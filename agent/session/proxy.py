@@ -12,10 +12,11 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from swarm.errors import SwarmError
+from swarm.older_agents import with_logins_opened
 from swarm.rpc.cancellation import cancelled
 from swarm.specs.routes import route_secrets
 from swarm.v1 import types_pb2 as types
-from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
+from swarm.v1.proxy_pb2 import ProxyLogin, ProxySettings, RoutedService
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from agent.proxy.snapshot import ProxySnapshot
@@ -31,7 +32,7 @@ def snapshot_of(mirror: Mirror, me: Self) -> ProxySnapshot | None:
     settings = next(iter(mirror.every(ProxySettings)), None)
     if settings is None:
         return None
-    services = {service.id: service for service in mirror.every(RoutedService)}
+    services = {service.id: with_logins_opened(service) for service in mirror.every(RoutedService)}
     endpoints = (each for each in mirror.endpoints_for(me).values() if each.service_id in services)
     secret_ids = {secret.id for service in services.values() for secret in route_secrets(service.routes)}
     ingress_id = _ingress_id(mirror)
@@ -41,6 +42,7 @@ def snapshot_of(mirror: Mirror, me: Self) -> ProxySnapshot | None:
         tuple(sorted((each for each in endpoints if each.network_id == ingress_id), key=lambda each: each.task_id)),
         tuple(sorted(mirror.every(SiteCertificate), key=lambda each: each.id)),
         {id_: secret.spec.data for id_ in secret_ids if (secret := mirror.find(types.Secret, id_)) is not None},
+        tuple(sorted(mirror.every(ProxyLogin), key=lambda each: each.id)),
     )
 
 

@@ -41,6 +41,7 @@ nav:
           - guides/production.md
           - guides/security.md
           - guides/teams.md
+          - guides/console.md
           - guides/access.md
           - guides/encryption.md
           - guides/observing.md
@@ -73,6 +74,7 @@ nav:
       - reference/teams.md
       - reference/identity.md
       - reference/users.md
+      - reference/console.md
       - reference/observing.md
       - reference/audit.md
       - reference/monitoring.md

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 
 from swarm.addresses import join_address
@@ -9,6 +10,7 @@ from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.identity.peers import Role
 from swarm.identity.tokens import new_secret
 from swarm.rpc.servers import current_peer
+from swarm.specs.console import console_spec
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api import views
@@ -16,8 +18,9 @@ from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.encryption import check_encryption_change
 from orchestrator.api.hidden import shown
 from orchestrator.api.images import saving
-from orchestrator.api.services.guard_warnings import trusted_warnings
-from orchestrator.api.site_calls import check_acme_change
+from orchestrator.api.services.guard_warnings import console_warnings, trusted_warnings
+from orchestrator.api.services.routes import check_proxy_ports, check_secrets
+from orchestrator.api.site_calls import check_acme_change, check_console_change
 from orchestrator.api.volumes import backups
 from orchestrator.findings.encryption import mesh_progress
 from orchestrator.identity import rotation, unlock_key
@@ -61,12 +64,18 @@ class ClusterCalls(Calls):
         check_cluster_spec(request.spec)
         trusted = require_cluster(self.store.snapshot()).spec.proxy.trusted
         added = [subnet for subnet in request.spec.proxy.trusted if subnet not in trusted]
+        old_console, console = map(console_spec, (require_cluster(self.store.snapshot()).spec, request.spec))
+        warnings: list[str] = []
+        if console.routes and console != old_console:
+            await asyncio.to_thread(check_secrets, self.store.snapshot(), console, old_console)
+            warnings += await check_proxy_ports(self.store.snapshot(), self.agent_channel)
 
         def decide(snapshot: Snapshot) -> list[Change]:
             cluster = copy_of(require_cluster(snapshot))
             check_may_allow_snapshots(cluster.spec, request.spec, current_peer())
             backups.check_swarm_plan(snapshot, cluster.spec, request.spec, current_peer())
             check_acme_change(snapshot, cluster.spec.acme, request.spec.acme)
+            check_console_change(snapshot, cluster.spec, request.spec)
             if request.spec.data_path_port != cluster.spec.data_path_port:
                 raise InvalidArgument("data_path_port: only `swarm init` chooses it; it cannot change")
             before = require_cluster(snapshot).spec
@@ -78,7 +87,11 @@ class ClusterCalls(Calls):
             return [Update(unlock_key.renewed(cluster))]
 
         written = await self._write(types_pb2.Cluster, request.request_id, decide)
-        warnings = trusted_warnings(self.store.snapshot(), added)
+        after = self.store.snapshot()
+        warnings += trusted_warnings(after, added)
+        if console != old_console:
+            warnings += console_warnings(after, (service.spec for service in after.services.routed()))
+            await self.until_served(console)
         return control_pb2.UpdateClusterResponse(cluster=shown(require_written(written)), warnings=warnings)
 
     async def GetJoinTokens(

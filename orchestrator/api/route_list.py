@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping
 from functools import cache
 
 from swarm.clock import timestamp
+from swarm.identity.peers import Peer
+from swarm.specs.console import CONSOLE_ID
 from swarm.specs.routes import default_port, route_name
 from swarm.v1.control_pb2 import ListRequest, ListRoutesResponse, RouteSummary
 
@@ -13,6 +15,7 @@ from orchestrator.api.listing import Predicate, matching, ordered_page
 from orchestrator.https.state import CertificateState, certificate_state
 from orchestrator.https.upkeep import deciding_routes
 from orchestrator.store import Snapshot
+from orchestrator.teams.sight import seen_routed
 
 _FILTERS: Mapping[str, Predicate[RouteSummary]] = {
     "name": lambda summary, value: summary.name.startswith(value),
@@ -20,16 +23,16 @@ _FILTERS: Mapping[str, Predicate[RouteSummary]] = {
 }
 
 
-def list_routes(snapshot: Snapshot, request: ListRequest, now: float) -> ListRoutesResponse:
+def list_routes(snapshot: Snapshot, request: ListRequest, caller: Peer, now: float) -> ListRoutesResponse:
     routes = (
         RouteSummary(
             name=route_name(route),
             route=route,
-            service_id=service.id,
+            service_id="" if service.id == CONSOLE_ID else service.id,
             service_name=service.spec.name,
             port=0 if route.redirect else route.port or default_port(service.spec),
         )
-        for service in snapshot.services.routed()
+        for service in seen_routed(snapshot, caller)
         for route in service.spec.routes
     )
     found = sorted(matching(routes, request.filters, _FILTERS), key=_key)

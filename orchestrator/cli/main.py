@@ -105,6 +105,14 @@ GROUPS: dict[str, Group] = {
             "rm": Entry(".trust:rm", "Remove rules"),
         },
     ),
+    "console": Group(
+        "Serve the dashboard at a domain, with logins",
+        {
+            "enable": Entry(".console:enable", "Turn the console on, or change its domain"),
+            "disable": Entry(".console:disable", "Turn the console off"),
+            "open": Entry(".console:open_", "Print and open a link that logs you in"),
+        },
+    ),
     "stack": Group(
         "Run the services of Compose files",
         {

@@ -16,7 +16,6 @@ import grpc
 from google.protobuf.message import Message
 from swarm.audit.accounts import Account, own_account
 from swarm.errors import SwarmError, Unauthenticated, Unavailable, from_rpc
-from swarm.identity.peers import TlsFiles
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.channels import open_channel, open_local
@@ -63,8 +62,8 @@ class AsyncCaller:
         account = served_account.get()
         if (endpoint, account) not in self._channels:
             self._channels[endpoint, account] = (
-                open_channel(endpoint.address, TlsFiles(endpoint.tls).read(), MANAGER_TLS_NAME)
-                if endpoint.tls
+                open_channel(endpoint.address, tls, MANAGER_TLS_NAME)
+                if (tls := endpoint.material())
                 else open_local(Path(endpoint.address), account or own_account(endpoint.ssh_user))
             )
         return self._channels[endpoint, account]

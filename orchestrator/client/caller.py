@@ -244,15 +244,13 @@ class Caller(Generic[StubT]):
                 raise NoListener("this connection was closed")
             if endpoint.socket is not None:
                 channel = open_blocking_local(endpoint.socket, own_account(endpoint.ssh_user))
-            elif endpoint.tls is not None:
-                from swarm.identity.peers import TlsFiles  # most commands use the local socket
-
-                from orchestrator.client.login.renewal import renew_if_due
+            else:
+                from orchestrator.client.login.renewal import renew_if_due  # most commands use the local socket
 
                 renew_if_due(endpoint)
-                channel = open_blocking_channel(endpoint.address, TlsFiles(endpoint.tls).read(), MANAGER_TLS_NAME)
-            else:
-                raise FailedPrecondition(f"{endpoint.name} needs a certificate; give its directory with --tls")
+                if (tls := endpoint.material()) is None:
+                    raise FailedPrecondition(f"{endpoint.name} needs a certificate; give its directory with --tls")
+                channel = open_blocking_channel(endpoint.address, tls, MANAGER_TLS_NAME)
             found = self._open[endpoint] = (channel, self._make_stub(channel))
         return found[1]
 

@@ -89,13 +89,13 @@ class Session:
 
     def peer(self) -> Peer:
         """This client as the managers see it. Asks them for the rights of a user who logged in."""
-        from swarm.identity.peers import LOCAL_PEER, TlsFiles, peer_from_certificate
+        from swarm.identity.peers import LOCAL_PEER
         from swarm.identity.users import holding
         from swarm.v1.users_pb2 import WhoAmIRequest
         from swarm.v1.users_pb2_grpc import UsersStub
 
-        directory = next((manager.tls for manager in self._endpoints.control), None)
-        peer = peer_from_certificate(TlsFiles(directory).certificate.read_bytes()) if directory else LOCAL_PEER
+        tls = next((manager.material() for manager in self._endpoints.control), None)
+        peer = tls.peer if tls else LOCAL_PEER
         if not peer.session:
             return peer
         return holding(peer, [self.managers(UsersStub).call(lambda stub: stub.WhoAmI, WhoAmIRequest()).rights])

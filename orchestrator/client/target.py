@@ -12,13 +12,17 @@ the sockets of the local daemons. Only for `ssh://` does it open a connection. I
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from swarm.addresses import join_address
 
 from orchestrator.client import labs
 from orchestrator.client.labs import NODE_SOCKET
+
+if TYPE_CHECKING:
+    from swarm.identity.peers import TlsMaterial
 
 RUN_DIRECTORY = Path("/run/swarm")
 LAB_DIRECTORY = labs.RUN_ROOT
@@ -35,6 +39,15 @@ class Endpoint:
     address: str
     tls: Path | None = None
     ssh_user: str | None = None  # if ssh forwards the socket
+    in_memory: TlsMaterial | None = field(default=None, repr=False)  # in place of `tls`
+
+    def material(self) -> TlsMaterial | None:
+        """The key and the certificates. Raises FailedPrecondition if they cannot be read."""
+        if self.tls is None:
+            return self.in_memory
+        from swarm.identity.peers import TlsFiles  # most commands use the local socket
+
+        return TlsFiles(self.tls).read()
 
     @property
     def socket(self) -> Path | None:

@@ -30,6 +30,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
+from orchestrator.store.routes import all_routed
 
 
 def remember_routes(revision: ServiceRevision, service: Service) -> list[Change]:
@@ -69,7 +70,7 @@ def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevisi
     )
     revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number)
     last = {prefix_of(route): route for revision in revisions for route in revision.spec.routes}
-    table = table_with(service.spec, snapshot.services.routed())
+    table = table_with(service.spec, all_routed(snapshot))
     earlier_ports = {
         updated[prefix].port: route.port
         for prefix, route in before.items()
@@ -119,9 +120,9 @@ def _problem(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> str:
     for secret in route_secrets(spec.routes):
         if snapshot.get(kinds.SECRET, secret.id) is None:
             return f'secret "{secret.name}" of a route was removed'
-    routed = snapshot.services.routed()
+    routed = all_routed(snapshot)
     for prefix, _, _ in changed_guards(table_with(service.spec, routed), table_with(spec, routed)):
-        return f"{prefix} would lose its basic-auth or allow"
+        return f"{prefix} would lose its basic-auth, login or allow"
     holders = [other.spec for other in routed]
     if not holders:
         proxy = snapshot.cluster.spec.proxy if snapshot.cluster else ProxySpec()

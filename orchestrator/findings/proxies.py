@@ -6,35 +6,57 @@ from collections.abc import Iterator
 
 from swarm.feature_levels import level_of_node
 from swarm.names import NO_PROXY, some_of
+from swarm.specs.console import ENABLE
 from swarm.specs.proxies import DEFAULT_CONSTRAINTS, is_proxy_node
+from swarm.specs.routes import route_name
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, ServiceSpec
 
 from orchestrator.findings.finding import CRITICAL, finding
 from orchestrator.store import Snapshot, features
+from orchestrator.store.routes import all_routed, console_service
 from orchestrator.store.tables import node_name
 
 
 def proxy_nodes(snapshot: Snapshot) -> list[Node]:
     """The nodes that must run a proxy, also those that are down."""
-    if snapshot.cluster is None or not snapshot.services.routed():
+    if snapshot.cluster is None or not all_routed(snapshot):
         return []
     return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster.spec.proxy, node)]
 
 
 def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    if not snapshot.services.routed():
+    if not all_routed(snapshot):
         return
     missing = list(missing_proxies(snapshot))
     yield from missing
     alive = [node for node in proxy_nodes(snapshot) if node.status.state != NODE_STATE_DOWN]
     if missing or (alive and all(map(_cannot_run_proxy, alive))):
         yield from unserved_routes(snapshot, "")  # the finding about the nodes has the advice
+    yield from _login_findings(snapshot, alive)
+
+
+def closed_logins(snapshot: Snapshot, spec: ServiceSpec) -> str:
+    """Says which routes are closed because the console is off. Empty if none is."""
+    names = [route_name(route) for route in spec.routes if route.login]
+    if not names or console_service(snapshot):
+        return ""
+    return f"is closed at {some_of(names)}: login needs the console, which is off"
+
+
+def _login_findings(snapshot: Snapshot, proxies: list[Node]) -> Iterator[Finding]:
+    for service in snapshot.services.routed():
+        if not service.stopped and (problem := closed_logins(snapshot, service.spec)):
+            yield finding("service", service.spec.name, "no-console", problem, ENABLE)
+    for node in proxies if console_service(snapshot) else ():
+        if level_of_node(node.description) < features.USERS:
+            problem = "has a proxy, but its swarmd is too old for the console"
+            yield finding("node", node_name(node), "no-console", problem, "swarmctl swarm upgrade")
 
 
 def unserved_routes(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
     """Names the services that are affected while no proxy runs."""
-    for service in sorted(snapshot.services.routed(), key=lambda service: service.spec.name):
+    for service in sorted(all_routed(snapshot), key=lambda service: service.spec.name):
         if not service.stopped and not service.removing:
             domains = some_of(sorted({route.domain for route in service.spec.routes}))
             problem = f"is not reachable at {domains}: no proxy is known to run"

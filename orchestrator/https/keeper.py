@@ -24,6 +24,7 @@ from orchestrator.https.issuers import directory_of
 from orchestrator.https.upkeep import acme_spec, dns_secret, upkeep
 from orchestrator.identity.membership import require_cluster
 from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.store.routes import all_routed
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -105,7 +106,7 @@ class CertificateKeeper:
     async def _keep_up(self) -> None:
         """A swarm that never had a route gets no keys, so nothing is written below their feature level."""
         snapshot = self.store.snapshot()
-        if snapshot.services.routed() or snapshot.table(kinds.SITE_CERTIFICATE):
+        if all_routed(snapshot) or snapshot.table(kinds.SITE_CERTIFICATE):
             await self.transactions.update(lambda newest: internal_ca.missing_keys(newest, self.clock.wall()))
             await self.transactions.commit_in_parts(await asyncio.to_thread(self._upkeep, self.store.snapshot()))
 

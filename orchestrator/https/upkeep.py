@@ -20,6 +20,7 @@ from orchestrator.https.issuers import INTERNAL, issuer_of, wildcard_of
 from orchestrator.identity.authority import DAY
 from orchestrator.identity.membership import require_cluster
 from orchestrator.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.store.routes import all_routed
 
 SHORT_LIFE = 10 * DAY  # such a certificate is renewed with half of its life left, others with a third
 RATE_LIMIT = "rate-limit"  # the kind of a failure whose delay nothing shortens
@@ -89,7 +90,7 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
 
 def deciding_routes(snapshot: Snapshot) -> dict[str, Route]:
     """For each domain, the route that chooses its certificate."""
-    routes = (route for service in snapshot.services.routed() for route in service.spec.routes)
+    routes = (route for service in all_routed(snapshot) for route in service.spec.routes)
     return {
         route.domain: route for route in sorted(routes, key=lambda route: bool(route.certificate.name or route.issuer))
     }

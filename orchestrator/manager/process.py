@@ -39,7 +39,7 @@ from swarm.v1.image_peers_pb2_grpc import add_ImageTrackerServicer_to_server
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
 from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
-from swarm.v1.types_pb2 import RaftSettings
+from swarm.v1.types_pb2 import RaftSettings, ServiceSpec
 from swarm.version import VERSION
 
 from orchestrator.api.control import ControlService
@@ -54,6 +54,7 @@ from orchestrator.api.overview import EventRecorder, OverviewService
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.users.login import LoginService
 from orchestrator.api.users.sessions import UsersService
+from orchestrator.api.users.site_logins import SiteLoginService
 from orchestrator.consensus import Leadership, Member
 from orchestrator.controllers.loop import ControlLoop
 from orchestrator.dispatcher.service import DispatcherService
@@ -295,7 +296,11 @@ class Manager:
             add_InsideServicer_to_server(inside, server.server)
             add_SystemServicer_to_server(system, server.server)
             server.server.add_generic_rpc_handlers((node_calls,))
+        site_logins = SiteLoginService(
+            self._transactions, partial(self._control.until_served, ServiceSpec()), self._clock
+        )
         for server in (cluster, enrolment):
+            site_logins.register(server, forwarder)
             logins.register(server, forwarder)
             forwarder.register(
                 server, add_EnrolmentServicer_to_server, joining, {"GetSource": Route.ANYWHERE}, admit=joining.admit

@@ -176,7 +176,14 @@ RELEASE_FILE = declare(
 
 USER = declare(Kind("user", User, since=features.USERS))
 CREDENTIAL = declare(
-    Kind("credential", Credential, tables.UnnamedTable, rules.allow_all, hidden=("secret_hash",), since=features.USERS)
+    Kind(
+        "credential",
+        Credential,
+        tables.UnnamedTable,
+        rules.allow_all,
+        hidden=("secret_hash", "site_cookies"),
+        since=features.USERS,
+    )
 )
 PROVIDER = declare(Kind("provider", IdentityProvider, hidden=("spec.client_secret",), since=features.USERS))
 

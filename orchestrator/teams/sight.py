@@ -16,10 +16,11 @@ from swarm.errors import InvalidArgument
 from swarm.identity.authorization import is_member
 from swarm.identity.peers import Peer
 from swarm.specs.teams import name_matcher, owns_domain, prefixes_of
-from swarm.v1.types_pb2 import Cluster, Image, Node
+from swarm.v1.types_pb2 import Cluster, Image, Node, Service
 
 from orchestrator.images import catalog
 from orchestrator.store import Kind, Snapshot, kinds
+from orchestrator.store.routes import all_routed
 from orchestrator.teams.images import owns_image
 
 # The name that decides which team owns an object.
@@ -46,6 +47,11 @@ _PUBLIC_FIELDS = {
 def seen_by(snapshot: Snapshot, caller: Peer) -> Snapshot:
     """Only for reading. Responses must pass its cluster and its nodes through `hide_private`."""
     return Sight(snapshot, caller).view() if is_member(caller) else snapshot
+
+
+def seen_routed(snapshot: Snapshot, caller: Peer) -> Sequence[Service]:
+    """The services with routes. Members do not see the route of the console."""
+    return seen_by(snapshot, caller).services.routed() if is_member(caller) else all_routed(snapshot)
 
 
 def seen_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) -> Sequence[str] | None:

@@ -12,8 +12,10 @@ from swarm.specs.checks import (
     check_range,
     refuse,
 )
+from swarm.specs.console import check_console_route
 from swarm.specs.proxies import check_proxy_spec
 from swarm.specs.references import parse_image_reference
+from swarm.specs.routes import check_route
 from swarm.specs.sources import MAX_SOURCES, parse_source
 from swarm.v1 import types_pb2
 
@@ -39,6 +41,9 @@ def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
         parse_source(source, "allow_from")
     check_proxy_spec(spec.proxy)
     check_acme_spec(spec.acme)
+    if spec.HasField("console"):
+        check_route("console", spec.console)
+        check_console_route("console", spec.console)
     if spec.encryption.path_mtu:
         check_range("encryption.path_mtu", spec.encryption.path_mtu, SMALLEST_PATH_MTU, LARGEST_MTU)
     check_duration("encryption.key_rotation", spec.encryption.key_rotation, minimum=SHORTEST_KEY_ROTATION)

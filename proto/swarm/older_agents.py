@@ -3,13 +3,20 @@
 An older agent does not know `PortConfig.host_ip` and would open such a port on all addresses. It does not know
 `Network.encrypted` and would send plain packets. So these ports and networks are in fields of `AssignedObject` that it
 does not know either, and it does not set them up at all.
+
+It does not know `Route.login` either. If it lacked the route, a shorter one would get the requests. So it gets the route
+with an entry in `allow` that is no subnet, closes the route, and quotes that entry in its problem.
 """
 
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import Any
 
 from swarm.v1.dispatcher_pb2 import AssignedObject
+from swarm.v1.proxy_pb2 import RoutedService
+
+_NO_SUBNET = "login needs a newer swarmd"
 
 
 def separated(whole: AssignedObject) -> AssignedObject:
@@ -26,6 +33,25 @@ def joined(received: AssignedObject) -> AssignedObject:
         return AssignedObject(network=received.encrypted_network)
     limited = [*received.limited_ports, *received.ipv6_ports]
     return _with_ports(received, [*_ports(received), *limited], []) if limited else received
+
+
+def with_logins_closed(service: RoutedService) -> RoutedService:
+    """The service as it is sent."""
+    made = deepcopy(service)
+    for route in made.routes:
+        if route.login:
+            route.allow.append(_NO_SUBNET)
+    return made
+
+
+def with_logins_opened(received: RoutedService) -> RoutedService:
+    """The reverse of `with_logins_closed`."""
+    if not any(route.login for route in received.routes):
+        return received
+    made = deepcopy(received)
+    for route in made.routes:
+        route.allow[:] = [subnet for subnet in route.allow if subnet != _NO_SUBNET]
+    return made
 
 
 def _ports(assigned: AssignedObject) -> Any:

@@ -2,6 +2,7 @@
 
 All three run on the lab's only host, and send to the same task. It is an HAProxy that responds by itself, so that it costs
 little. `h2load` runs on this machine. The subjects take turns, and a ratio is the median of the ratios of each round.
+The subject `login=` is our proxy again, at a route with that option.
 """
 
 from __future__ import annotations
@@ -25,13 +26,14 @@ from tests.bench import uploads
 from tests.bench.ours import usable
 from tests.support.https.lab import host_programs
 from tests.support.https.site import Site
+from tests.support.https.visitor import Visitor, enable_console, invitation_link
 from tests.support.lab import TestLab, temporary_lab
 from tests.support.programs import program
 from tests.support.waiting import eventually
 
-DOMAIN = "bench.test"
+DOMAIN, GUARDED = "bench.test", "guarded.test"
 NAMES, SERVICES = 500, 10
-PORTS = {"swarmctl": 443, "HAProxy": 1443, "Traefik": 2443}
+PORTS = {"swarmctl": 443, "login=": 443, "HAProxy": 1443, "Traefik": 2443}
 # Short, so that other work on the machine disturbs all subjects alike. With `--duration`, h2load sometimes never exits.
 LOADS = {
     "HTTP/1.1, 32 connections": ("--h1", "--clients=32", "--requests=12800"),
@@ -77,11 +79,13 @@ def main(runs: int) -> None:
         lab.build_web()
         (directory / "task.cfg").write_text(TASK)
         lab.swarmctl("config", "create", "task", str(directory / "task.cfg"))
-        _create(lab, "bench", DOMAIN)
+        _create(lab, "bench", f"{GUARDED},login=@admins", DOMAIN)
+        guarded = (f"--header=cookie: {_logged_in(lab)}", f"https://{GUARDED}/")
         with _subjects(lab, directory) as subjects:
             found: dict[tuple[str, str], list[Figures]] = defaultdict(list)
             for _, load, (subject, pids) in product(range(runs), LOADS, subjects.items()):
-                found[load, subject].append(_measure(lab, PORTS[subject], LOADS[load], pids, directory / "log"))
+                arguments = LOADS[load] + (guarded if subject == "login=" else (f"https://{DOMAIN}/",))
+                found[load, subject].append(_measure(lab, PORTS[subject], arguments, pids, directory / "log"))
         _report(found)
         _new_sites(lab, runs)
 
@@ -95,6 +99,15 @@ def _create(lab: TestLab, name: str, *domains: str) -> float:
     lab.swarmctl("service", "create", "--detach", f"--name={name}", *routes, "--config=task", *MOUNTS, "web", *command)
     eventually(lambda: site.request().status == 200, timeout=300, period=0.02)
     return time.monotonic() - began
+
+
+def _logged_in(lab: TestLab) -> str:
+    """Returns the cookie for GUARDED."""
+    enable_console(lab, "console.test")
+    visitor = Visitor(lab.host("m1").address)
+    visitor.log_in(invitation_link(lab, "bench", "--admin"))
+    assert visitor.open(f"https://{GUARDED}/").status == 200
+    return visitor.cookie_header(GUARDED)
 
 
 @contextlib.contextmanager
@@ -120,7 +133,7 @@ def _subjects(lab: TestLab, directory: Path) -> Iterator[dict[str, list[int]]]:
         "--global.checknewversion=false", "--global.sendanonymoususage=false",
     ]  # fmt: skip
     with contextlib.ExitStack() as stack:
-        subjects = {"swarmctl": ours}
+        subjects = {"swarmctl": ours, "login=": ours}
         for name, command in commands.items():
             enter = ["nsenter", f"--net={host.namespace_path}"]
             # A session of its own, as our proxy has: the kernel may share the CPUs out by session.
@@ -140,8 +153,7 @@ def _cpu_seconds(pids: list[int]) -> float:
 def _measure(lab: TestLab, port: int, load: tuple[str, ...], pids: list[int], log: Path) -> Figures:
     log.unlink(missing_ok=True)
     before = _cpu_seconds(pids)
-    target = (f"--connect-to={lab.host('m1').address}:{port}", f"https://{DOMAIN}/")
-    command = ["h2load", *load, f"--log-file={log}", *target]
+    command = ["h2load", f"--log-file={log}", f"--connect-to={lab.host('m1').address}:{port}", *load]
     output = subprocess.run(
         command, check=True, capture_output=True, text=True, timeout=120, start_new_session=True
     ).stdout

@@ -27,6 +27,7 @@ from swarm.v1.node_pb2 import AccessFilter
 from agent.logs.reading import LogLine, read
 from agent.logs.rotation import Rotation
 from agent.proxy.snapshot import ProxySnapshot
+from agent.proxy.sockets import listening_at
 
 log = logging.getLogger(__name__)
 
@@ -87,16 +88,7 @@ class AccessLog:
     async def _serve(self) -> None:
         """Returns when the log is turned off, or when the proxy's files are removed. Raises OSError."""
         self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._socket.unlink(missing_ok=True)
-        with socket.socket(socket.AF_UNIX) as listener:
-            listener.setblocking(False)
-            root = os.open(self._socket.parent, os.O_PATH)
-            try:
-                listener.bind(f"/proc/self/fd/{root}/{SOCKET}")  # the whole path may be too long for a socket
-            finally:
-                os.close(root)
-            self._socket.chmod(0o666)  # HAProxy is not root; the directories above keep other users out
-            listener.listen()
+        with listening_at(self._socket) as listener:
             async with asyncio.TaskGroup() as group:
                 accepting = group.create_task(self._accept(listener))
                 while self._is_on() and self._socket.exists():  # noqa: ASYNC110 – nothing announces either change

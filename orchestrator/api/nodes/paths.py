@@ -15,6 +15,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.api.nodes.agents import call_agents
 from orchestrator.findings.paths import PROXY, PUBLISHED, Path
 from orchestrator.store import Snapshot
+from orchestrator.store.routes import all_routed
 
 MAX_PUBLISHED = 5  # ports that are tried on each node
 ATTEMPTS = 3  # connections that confirm a closed published port; each may go to another task
@@ -51,7 +52,7 @@ def _paths(snapshot: Snapshot, chosen: Collection[str], partners: Mapping[str, S
     ingress = [port for one in serving for port in one.published_ports if port.mode != types.PUBLISH_MODE_HOST]
     proxy = (snapshot.cluster or types.Cluster()).spec.proxy
     # Behind outer load balancers, the ports may be open to these alone.
-    has_public_proxies = bool(snapshot.services.routed()) and not proxy.trusted
+    has_public_proxies = bool(all_routed(snapshot)) and not proxy.trusted
     for sender, others in partners.items():
         if not nodes[sender].behind_nat:  # calls from and to such nodes use the mesh, which has its own probes
             direct = (other for other in others if not nodes[other].behind_nat)

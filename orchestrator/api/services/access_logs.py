@@ -13,7 +13,8 @@ from orchestrator.api.lookup import find_service
 from orchestrator.api.services.logs import LogStream, NodeLogs
 from orchestrator.findings.proxies import proxy_nodes
 from orchestrator.store import Snapshot
-from orchestrator.teams.sight import seen_by
+from orchestrator.store.routes import all_routed
+from orchestrator.teams.sight import seen_routed
 
 
 class AccessLogStream(LogStream):
@@ -31,7 +32,7 @@ class AccessLogStream(LogStream):
             yield [line for line in batch if sees_all or line.source.notice or line.source.task_id in self._names]
 
     def _new_readers(self, snapshot: Snapshot) -> list[NodeLogs]:
-        routed = seen_by(snapshot, self.caller).services.routed()
+        routed = seen_routed(snapshot, self.caller)
         self._names.update((service.id, service.spec.name) for service in routed)
         new = [node.id for node in proxy_nodes(snapshot) if node.id not in self._begun]
         self._begun.update(new)
@@ -48,7 +49,8 @@ def _filter(snapshot: Snapshot, reference: str) -> AccessFilter:
     domain = reference.lower().removeprefix("https://").removesuffix("/")
     if "/" in domain:
         raise InvalidArgument(f"access logs are chosen by domain or service, not by path; write {domain.split('/')[0]}")
-    if any(map(snapshot.services.with_domain, (domain, f"*.{domain.partition('.')[2]}"))):
+    served = {route.domain for service in all_routed(snapshot) for route in service.spec.routes}
+    if served & {domain, f"*.{domain.partition('.')[2]}"}:
         return AccessFilter(domain=domain)
     try:
         return AccessFilter(service_id=find_service(snapshot, reference).id)

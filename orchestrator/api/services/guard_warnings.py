@@ -11,12 +11,14 @@ from functools import lru_cache
 from ipaddress import ip_network
 
 from swarm.names import DEFAULT_NETWORK, some_of
+from swarm.specs.console import ENABLE
 from swarm.specs.route_guards import changed_guards, guards_of, has_guards_of, prefix_of, table_with
 from swarm.specs.routes import route_name
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import Cluster, Service, ServiceRevision, ServiceSpec
 
 from orchestrator.allocator.networks import DEFAULT_POOLS
+from orchestrator.findings.proxies import closed_logins
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_networks import networks_of
@@ -35,7 +37,14 @@ def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollb
     return [
         *(_kept(snapshot, after) if rollback else _removed(snapshot, old, new)),
         *(warning for warning in _bypasses(snapshot, new) if warning not in known),
+        *console_warnings(snapshot, [new]),
     ]
+
+
+def console_warnings(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Iterator[str]:
+    for spec in specs:
+        if problem := closed_logins(snapshot, spec):
+            yield f'service "{spec.name}" {problem}; `{ENABLE}` turns it on'
 
 
 def removal_warnings(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:

@@ -11,7 +11,7 @@ from swarm.specs.proxies import PROXY_PORTS, is_proxy_node, publishes_proxy_port
 from swarm.specs.route_conflicts import route_conflicts
 from swarm.specs.route_guards import prefix_of
 from swarm.specs.route_secrets import check_contents
-from swarm.specs.routes import route_secrets, without_routes
+from swarm.specs.routes import ADMINS, route_secrets, without_routes
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
@@ -19,6 +19,7 @@ from orchestrator.api.lookup import find
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.services.port_conflicts import port_users
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
+from orchestrator.store.routes import all_routed
 
 
 def name_secrets(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
@@ -65,8 +66,16 @@ def release_routes(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
 def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> None:
     """Raises AlreadyExists if another service has one of the routes, or if a service and the proxy would need one port.
 
-    `before` is the stored spec, which is empty for a new service."""
-    others = [service.spec for service in snapshot.services.routed() if service.spec.name != spec.name]
+    `before` is the stored spec, which is empty for a new service. Raises NotFound if `login` names no team."""
+    for team in sorted(
+        {route.login for route in spec.routes} - {"", ADMINS, *(route.login for route in before.routes)}
+    ):
+        if snapshot.table(kinds.TEAM).by_name(team) is None:
+            raise NotFound(
+                f'service "{spec.name}": login={team} names no team; create it with `swarmctl team create {team}`, '
+                f"or write login={ADMINS}"
+            )
+    others = [service.spec for service in all_routed(snapshot) if service.spec.name != spec.name]
     for conflict in route_conflicts(spec, others):
         raise AlreadyExists(f'service "{spec.name}": {conflict}; {conflict.advice}')
     if not others and not spec.routes:
@@ -94,7 +103,7 @@ async def check_proxy_ports(snapshot: Snapshot, agent_channel: AgentChannel) -> 
     """For the first route of the swarm: a warning if processes use the proxy's ports on some proxy nodes.
 
     Raises InUse if they do on all. Once routes exist, the proxies report this themselves."""
-    if snapshot.services.routed() or snapshot.cluster is None:
+    if all_routed(snapshot) or snapshot.cluster is None:
         return []
     ready = map(snapshot.nodes.__getitem__, snapshot.nodes.ids_in(types.NODE_STATE_READY))
     nodes = [node for node in ready if is_proxy_node(snapshot.cluster.spec.proxy, node)]

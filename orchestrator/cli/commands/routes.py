@@ -46,7 +46,7 @@ def _row(summary: RouteSummary) -> list[str | Cell]:
     return [
         Cell(summary.name, "bold"),
         summary.service_name,
-        f"-> {summary.route.redirect}" if summary.route.redirect else f":{summary.port}",
+        f"-> {summary.route.redirect}" if summary.route.redirect else f":{summary.port}" if summary.service_id else "",
         Cell(summary.issuer, short=None if " " in summary.issuer else ".".join(summary.issuer.split(".")[-2:])),
         Cell(summary.state, _STYLES.get(summary.state, "red")),
         Cell(expires, value=summary.expires_at.ToJsonString() if summary.HasField("expires_at") else ""),

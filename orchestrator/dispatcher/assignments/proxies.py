@@ -1,4 +1,4 @@
-"""Follows the proxy nodes and what they hold: the proxy's settings, and the routes with their certificates and secrets.
+"""Follows the proxy nodes and what they hold: settings, and the routes with their certificates, secrets and logins.
 
 All proxy nodes hold the same, so each object is serialized once. Secrets go through `Needs`, because a task of the node
 may use them as well. A drained node stays a proxy node, because DNS still names it. Pure.
@@ -10,11 +10,13 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from swarm.feature_levels import level_of_node
+from swarm.older_agents import with_logins_closed
 from swarm.routing import routed_service
+from swarm.specs.console import CONSOLE_ID
 from swarm.specs.proxies import is_proxy_node
 from swarm.specs.routes import route_secrets
 from swarm.v1 import types_pb2 as types
-from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
+from swarm.v1.proxy_pb2 import ProxyLogin, ProxySettings, RoutedService
 from swarm.v1.routes_pb2 import ProxySpec
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 
@@ -22,7 +24,9 @@ from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.needs import Needs
 from orchestrator.dispatcher.assignments.sections import Section
 from orchestrator.dispatcher.assignments.wire import Fragments
+from orchestrator.identity.users.site_cookies import proxy_login
 from orchestrator.store import Key, Kind, Snapshot, features, kinds
+from orchestrator.store.routes import console_service
 
 SETTINGS_ID = "proxy"
 
@@ -53,6 +57,8 @@ class Proxies:
         for id_ in touched.get(kinds.SITE_CERTIFICATE, ()):
             stored = snapshot.table(kinds.SITE_CERTIFICATE).get(id_)
             self._put(SiteCertificate, id_, _for_proxies(stored) if stored is not None and stored.in_use else None)
+        for id_ in _touched_sessions(snapshot, touched):
+            self._put(ProxyLogin, id_, proxy_login(snapshot, id_))
         cluster = snapshot.cluster or types.Cluster()
         self._put(ProxySettings, SETTINGS_ID, _settings(cluster) if self._routed else None)
 
@@ -77,6 +83,8 @@ class Proxies:
     def _touched_services(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Collection[str]:
         """The services that changed, or that got or lost a revision."""
         service_ids = dict.fromkeys(touched.get(kinds.SERVICE, ()))
+        if kinds.CLUSTER in touched or kinds.SECRET in touched:
+            service_ids[CONSOLE_ID] = None
         for revision_id in touched.get(kinds.REVISION, ()):
             if (revision := snapshot.revisions.get(revision_id)) is not None:
                 service_ids[revision.service_id] = None
@@ -85,12 +93,13 @@ class Proxies:
         return service_ids
 
     def _follow_service(self, snapshot: Snapshot, service_id: str) -> None:
-        service, routed = snapshot.services.get(service_id), None
+        service = console_service(snapshot) if service_id == CONSOLE_ID else snapshot.services.get(service_id)
+        routed = None
         self._used.remove(service_id, list(self._used.of(service_id)))
         self._routed.discard(service_id)
         if service is not None and service.spec.routes and not service.removing:  # its domains are free already
             revisions = snapshot.revisions.of_service(service_id)
-            routed = routed_service(service, revisions)
+            routed = with_logins_closed(routed_service(service, revisions))
             self._routed.add(service_id)
             self._service_of.update({revision.id: service_id for revision in revisions})
             self._used.add(service_id, {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)})
@@ -109,6 +118,13 @@ class Proxies:
         change = self._held.put(key, wire.changed_other(message, memory_only=True) if message is not None else None)
         if change is not None:
             self._changes[key] = change
+
+
+def _touched_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Iterable[str]:
+    """The sessions that changed, or whose rights may have."""
+    yield from touched.get(kinds.CREDENTIAL, ())
+    if kinds.USER in touched or kinds.PROVIDER in touched:
+        yield from (session.id for session in snapshot.table(kinds.CREDENTIAL) if session.site_cookies)
 
 
 def _runs_proxy(cluster: types.Cluster, node: types.Node) -> bool:

@@ -86,6 +86,8 @@ class Mirrors:
             kinds.SERVICE,
             kinds.TASK,
             kinds.SITE_CERTIFICATE,
+            kinds.CLUSTER,
+            kinds.CREDENTIAL,
         ]
         self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
         self._needs.take()

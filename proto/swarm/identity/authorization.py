@@ -147,6 +147,8 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.Users/GetRights": _LOCAL,
     **{"/swarm.v1.Users/" + method: _WRITE | {Role.USER} for method in ("CreateLink", "LogOut")},
     **{"/swarm.v1.Users/" + method: _WRITE for method in ("Invite", "ListCredentials", "RevokeCredentials")},
+    "/swarm.v1.SiteLogin/CreateSiteCode": frozenset({Role.USER, Role.ADMIN}),
+    "/swarm.v1.SiteLogin/RedeemSiteCode": _ANONYMOUS,
     "/swarm.v1.Enrolment/GetSource": _NODE,
     "/swarm.v1.NodeAgent/TaskLogs": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeAgent/FindLogs": _MANAGER_OR_LOCAL,

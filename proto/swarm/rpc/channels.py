@@ -54,8 +54,10 @@ _FOR_SESSIONS = {
 def open_channel(
     address: str, tls: TlsMaterial, expected_name: str, options: Mapping[str, int] | None = None
 ) -> grpc.aio.Channel:
-    """A channel to `address` (HOST:PORT). The server's certificate must be from our CA and carry `expected_name`."""
-    credentials = grpc.ssl_channel_credentials(tls.ca, tls.key, tls.certificate)
+    """A channel to `address` (HOST:PORT). The server's certificate must be from our CA and carry `expected_name`.
+
+    Without a key in `tls`, the calls are anonymous."""
+    credentials = grpc.ssl_channel_credentials(tls.ca, tls.key or None, tls.certificate or None)
     merged = {**dict(_OPTIONS), **(options or {}), "grpc.ssl_target_name_override": expected_name}
     return grpc.aio.secure_channel(_target(address), credentials, options=list(merged.items()))
 

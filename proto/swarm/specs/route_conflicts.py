@@ -1,7 +1,7 @@
 """What the routes of all services must agree on. Pure.
 
 A domain and path belong to one service. A domain has one certificate: any of its routes may choose it, and the others
-share it.
+share it. The console shares its domain with no service, whose tasks would get its cookie.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from swarm.specs.console import CONSOLE_NAME
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import ServiceSpec
 
@@ -26,6 +27,8 @@ class RouteConflict(NamedTuple):
         return self.wanted.path == self.held.path
 
     def __str__(self) -> str:
+        if self.holder.name == CONSOLE_NAME:
+            return f"{self.held.domain} is the domain of the console"
         if self.is_taken:
             return f'{self.held.domain}{self.held.path} is already routed to service "{self.holder.name}"'
         return (
@@ -35,6 +38,8 @@ class RouteConflict(NamedTuple):
 
     @property
     def advice(self) -> str:
+        if self.holder.name == CONSOLE_NAME:
+            return "choose another domain"
         if self.is_taken:
             return "choose another domain or path, or remove it there"
         return "a domain has one certificate, so name it in one route only"
@@ -54,7 +59,9 @@ def route_conflicts(spec: ServiceSpec, holders: Iterable[ServiceSpec]) -> Iterat
     for holder in holders if paths else ():
         for held in holder.routes if holder.name != spec.name else ():
             chosen = choices.get(held.domain)
-            if (held.domain, held.path) in paths:
+            if holder.name == CONSOLE_NAME:
+                yield from (RouteConflict(route, held, holder) for route in spec.routes if route.domain == held.domain)
+            elif (held.domain, held.path) in paths:
                 yield RouteConflict(paths[held.domain, held.path], held, holder)
             elif chosen is not None and certificate_choice(held) not in ("", certificate_choice(chosen)):
                 yield RouteConflict(chosen, held, holder)

@@ -56,7 +56,9 @@ CLOSED = {  # a refusal of the method
     "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring",
     "BuildHost": "Build Pull List Prune Import Load Save Resolve",
     "Users": "Invite ListCredentials RevokeCredentials",
+    "SiteLogin": "RedeemSiteCode",
 }
+BY_ROUTE = {"SiteLogin": "CreateSiteCode"}  # the option `login` decides; see test_site_cookies.py
 CLOSED_SERVICES = """Certificates Containers Dispatcher DispatcherRelay Enrolment ImagePeers ImageTracker Images LocalNode
     ManagerLock Metrics NodeAgent NodeContainers NodeCopies NodeInside NodeProxy NodeSystem NodeUsage NodeVolumes Raft
     RaftMembership System UserLogin"""
@@ -127,7 +129,7 @@ async def answers(world: World, user: str) -> dict[tuple[str, str], tuple[str, b
 
 
 def test_every_method_was_considered() -> None:
-    open_ = paths(FILTERED) | paths(HARMLESS) | paths(NOT_FOUND) | paths(NOT_THEIRS)
+    open_ = paths(FILTERED) | paths(HARMLESS) | paths(NOT_FOUND) | paths(NOT_THEIRS) | paths(BY_ROUTE)
     assert set(METHODS) - open_ - ALL_CLOSED == set(), "decide what members may do with it, and add it to a table above"
     assert {method for method in METHODS if allowed(with_rights(Peer("bob", Role.USER, "c")), method)} == open_
 

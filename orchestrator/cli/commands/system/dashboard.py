@@ -4,16 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
 import secrets
 import sys
-import tempfile
 import webbrowser
-from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from functools import partial
-from html import escape
-from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -22,6 +17,7 @@ from swarm.http.messages import Limits
 from swarm.http.server import HttpServer
 from swarm.v1 import control_pb2 as control
 
+from orchestrator.cli.browser import BrowserFlag, has_desktop, private_page
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import new_session
 from orchestrator.console.guard import Guard
@@ -39,9 +35,7 @@ def dashboard(
         int,
         typer.Option("--port", metavar="PORT", min=0, max=65535, show_default="any free one", help="Port on 127.0.0.1"),
     ] = 0,
-    browser: Annotated[
-        bool, typer.Option("--browser/--no-browser", show_default=False, help="Open a browser if there is one")
-    ] = True,
+    browser: BrowserFlag = True,
 ) -> None:
     """Show the swarm in a browser, until Ctrl-C.
 
@@ -63,32 +57,10 @@ async def _serve(guard: Guard, site: Site, port: int, browser: bool) -> None:
     output.line(link)
     sys.stdout.flush()
     output.note("Open this link on this machine. It works in one browser. Ctrl-C stops the dashboard.")
-    if browser and _has_desktop():
-        with _private_page(link) as page:
+    if browser and has_desktop():
+        with private_page(link) as page:
             await asyncio.to_thread(webbrowser.open, page.as_uri())
             with suppress(TimeoutError):
                 async with asyncio.timeout(BROWSER_TIMEOUT):
                     await guard.opened.wait()
     await asyncio.Event().wait()
-
-
-@contextmanager
-def _private_page(link: str) -> Iterator[Path]:
-    """A page that leads to the link. All users of this machine can read a browser's arguments, so these name only this
-    file. It is in the home directory, because browsers from Snap packages see neither /tmp nor hidden directories."""
-    home = os.path.expanduser("~")  # noqa: PTH111 – Path raises if there is none
-    directory = home if os.access(home, os.W_OK) else None
-    descriptor, name = tempfile.mkstemp(prefix="swarm-dashboard-", suffix=".html", dir=directory)  # with mode 0600
-    try:
-        with os.fdopen(descriptor, "w") as file:
-            file.write(
-                f'<!doctype html><title>swarm</title><meta http-equiv="refresh" content="0; url={escape(link)}">'
-            )
-        yield Path(name)
-    finally:
-        Path(name).unlink(missing_ok=True)
-
-
-def _has_desktop() -> bool:
-    """Without one, `webbrowser` would open a text browser in this terminal."""
-    return sys.platform == "darwin" or bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))

@@ -12,6 +12,7 @@ from swarm.addresses import join_address, split_address
 from swarm.errors import AlreadyExists, FailedPrecondition
 from swarm.feature_levels import FINISH_UPGRADE, USER_LOGINS
 from swarm.specs.checks import check_duration
+from swarm.specs.console import login_link
 from swarm.specs.quantities import duration
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import users_pb2 as users
@@ -56,6 +57,9 @@ def invite(context: typer.Context, name: UserName, *, options: InviteFlags) -> N
         return
     output.line(f"Send this command to {name}. It works once, and expires {when(expires_at)}:\n")
     output.line(f"    swarmctl user login {shlex.quote(str(invitation))}\n")
+    if domain := cluster.spec.console.domain:
+        output.line("Or use it for the console instead, with this link:\n")
+        output.line(f"    {login_link(domain, invitation.token)}\n")
     _note_firewall(cluster)
 
 

@@ -33,7 +33,10 @@ def test_only_a_host_without_a_certificate_may_join(role: Role) -> None:
     authorize(ANONYMOUS_PEER, "/swarm.v1.Enrolment/Join")
 
 
-@pytest.mark.parametrize("method", sorted(set(ALLOWED) - {"/swarm.v1.Enrolment/Join"}))
+OPEN = "Enrolment/Join UserLogin/GetLoginOptions UserLogin/StartLogin UserLogin/LogIn SiteLogin/RedeemSiteCode"
+
+
+@pytest.mark.parametrize("method", sorted(set(ALLOWED) - {f"/swarm.v1.{name}" for name in OPEN.split()}))
 def test_nothing_else_is_open_to_a_host_without_one(method: str) -> None:
     with pytest.raises(Unauthenticated, match="needs a certificate"):
         authorize(ANONYMOUS_PEER, method)

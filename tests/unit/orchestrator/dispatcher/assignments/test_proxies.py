@@ -13,12 +13,14 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.proxy_pb2 import ProxySettings
 from swarm.v1.routes_pb2 import Route, RouteSecret
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
+from swarm.v1.users_pb2 import Credential, Rights, SiteCookie, User, UserSpec
 
 from agent.proxy.sites import sites_of
 from agent.proxy.snapshot import ProxySnapshot
 from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.assignments.tracker import Mirrors
+from orchestrator.findings.proxies import proxy_findings
 from orchestrator.store import Change, Create, Remove, Snapshot, Update, copy_of, features, kinds
 from tests.unit.orchestrator.dispatcher.assignments.test_tracker import complete
 from tests.unit.orchestrator.dispatcher.worlds import BACK, INGRESS, World, node, revision, service, task
@@ -211,3 +213,22 @@ def _change_selection(swarm: Swarm, rng: random.Random, step: int) -> Change:
 
 
 _CHANGES = (_change_service, _change_certificate, _change_node, _change_selection)
+
+
+async def test_proxy_nodes_follow_the_console_and_the_logins() -> None:
+    swarm = await Swarm().start()
+    await swarm.commit(Create(routed("web", Route(domain="a.test", login="shop"))))
+    assert swarm.held("n1")["web"].routes[0].allow, "an older agent closes it"
+    assert [(each.type, each.kind) for each in proxy_findings(swarm.snapshot)] == [("service", "no-console")]
+
+    cluster = copy_of(swarm.snapshot.cluster)
+    cluster.spec.console.CopyFrom(Route(domain="c.test", certificate=RouteSecret(name="pem")))
+    ann = User(id="u", spec=UserSpec(name="ann", rights=Rights(admin=True)))
+    session = Credential(id="session", user_id="u", site_cookies=[SiteCookie(host="a.test", digest="D")])
+    await swarm.commit(Update(cluster), Create(secret("pem")), Create(ann), Create(session))
+    assert swarm.held("n1").keys() == {"proxy", "web", "console", "pem", "session"} and not swarm.held("n2")
+    assert [(each.type, each.kind) for each in proxy_findings(swarm.snapshot)] == [("node", "no-console")]
+
+    newer = types.Secret(id="newer", number=2, spec=secret("pem").spec)
+    await swarm.commit(Create(newer), Remove(kinds.USER, "u"))
+    assert swarm.held("n1").keys() == {"proxy", "web", "console", "newer"}

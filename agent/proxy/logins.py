@@ -1,0 +1,61 @@
+"""HAProxy's rules and map for the route option `login`. Pure.
+
+The cookie is random. HAProxy looks its digest and the host up in a map, which the agent changes without a reload. So a
+request needs neither the console nor a manager, and a login ends when its entry is removed. Signed cookies would cost
+more for each request, and would still need a list of the revoked ones.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from urllib.parse import quote
+
+from swarm.errors import InvalidArgument
+from swarm.specs.console import SITE_COOKIE, SITE_LOGIN_PATH, USER_HEADER
+from swarm.specs.routes import ADMINS
+from swarm.v1.proxy_pb2 import ProxyLogin
+
+from agent.proxy.responses import answer
+
+MAP = "logins.map"
+
+# `txn.began` is the time of the request in milliseconds (`traffic.counters`).
+_LOOK_UP = (
+    f"http-request set-var(txn.login) req.cook({SITE_COOKIE}),sha2,hex,concat(@,txn.host),map_str({MAP})",
+    "acl logged_in var(txn.login),field(1,:),sub(txn.began) gt 0",
+)
+_NAME_USER = f"http-request add-header {USER_HEADER} %[var(txn.login),field(2,:)]"  # frontends remove the client's
+
+IDENTIFY = (*_LOOK_UP, f"{_NAME_USER} if logged_in")
+STRIP_COOKIE = (
+    f"http-request replace-header cookie '^(?:{SITE_COOKIE}=[^;]*;? *|(.*?); *{SITE_COOKIE}=[^;]*)(.*)' '\\1\\2'",
+    "http-request del-header cookie unless { req.fhdr(cookie) -m len gt 0 }",
+)
+
+
+def entries_of(login: ProxyLogin) -> Iterator[tuple[str, str]]:
+    """`DIGEST@HOST` and `EXPIRY:USER:/TEAM/TEAM/` for each cookie. Raises InvalidArgument."""
+    teams = "/".join(quote(team, safe="@") for team in login.teams)
+    for cookie in login.cookies:
+        key = f"{cookie.digest}@{cookie.host}"
+        if not re.fullmatch(r"[0-9A-F]{64}@[a-z0-9._-]+", key):
+            raise InvalidArgument("a cookie has no valid digest and host")
+        yield key, f"{cookie.expires_at.ToMilliseconds()}:{quote(login.user, safe='@+')}:/{teams}/"
+
+
+def admit(team: str) -> Iterator[str]:
+    """Lets only the team's members and administrators pass."""
+    yield from _LOOK_UP
+    yield "acl navigates req.hdr(sec-fetch-mode) -m str navigate"
+    yield "acl navigates req.hdr_cnt(sec-fetch-mode) eq 0"
+    yield f"http-request redirect location {SITE_LOGIN_PATH}?back=%[pathq,url_enc] if !logged_in METH_GET navigates"
+    yield f"{answer(401, 'Load the page again to log in.')} unless logged_in"
+    yield f"{answer(403, 'This site is not for your teams.')} unless {{ var(txn.login) -m sub /{team}/ /{ADMINS}/ }}"
+    # Browsers also send the cookie from sibling domains, which may be another team's.
+    yield "acl own_origin req.hdr_cnt(origin) eq 0"
+    yield "acl own_origin req.hdr(sec-fetch-site) -m str same-origin"
+    yield "http-request set-var-fmt(txn.origin) https://%[req.hdr(host)] unless own_origin"
+    foreign = "{ var(txn.origin) -m found } !{ req.fhdr(origin),strcmp(txn.origin) eq 0 }"
+    yield f"{answer(403, 'This request comes from another site.')} if {foreign}"
+    yield _NAME_USER

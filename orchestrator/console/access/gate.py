@@ -1,0 +1,91 @@
+"""Checks each request to the console, and passes it to a login or to the pages of its session."""
+
+from __future__ import annotations
+
+import logging
+from urllib.parse import quote, urlencode
+
+from swarm import errors
+from swarm.clock import Clock
+from swarm.http.messages import Document, Request, plain
+from swarm.specs.console import SITE_LOGIN_PATH
+
+from orchestrator.console import layout
+from orchestrator.console.access import browsers, site_login
+from orchestrator.console.access.login import CALLBACK, Login
+from orchestrator.console.access.login_pages import refusal_page
+from orchestrator.console.access.managers import Managers
+from orchestrator.console.access.sessions import Sessions
+
+log = logging.getLogger(__name__)
+
+_STATUSES = {
+    errors.InvalidArgument: "400 Bad Request",
+    errors.FailedPrecondition: "400 Bad Request",
+    errors.Unauthenticated: "401 Unauthorized",
+    errors.PermissionDenied: "403 Forbidden",
+    errors.NotFound: "404 Not Found",
+    errors.AlreadyExists: "409 Conflict",
+    errors.ResourceExhausted: "429 Too Many Requests",
+}
+
+
+class Gate:
+    def __init__(self, managers: Managers, clock: Clock) -> None:
+        self._managers, self._attempts = managers, browsers.Attempts(clock)
+        self.sessions = Sessions(managers, self._attempts, clock)
+        login = Login(managers, self.sessions, self._attempts)
+        self._public = {
+            ("GET", "/login"): login.begin,
+            ("POST", "/login"): login.with_token,
+            ("GET", CALLBACK): login.from_provider,
+            ("POST", "/logout"): login.end,
+        }
+
+    async def handle(self, request: Request) -> Document:
+        at_console = browsers.host_of(request) == self._managers.settings.domain
+        try:
+            if browsers.is_foreign(request):
+                raise errors.PermissionDenied("this request comes from another site")
+            response = await (self._at_console(request) if at_console else self._at_site(request))
+        except errors.SwarmError as error:
+            status, reason = _refusal(error)
+            response = layout.document(refusal_page(reason), status=status) if at_console else plain(status, reason)
+        return layout.finished(response, request)
+
+    async def _at_site(self, request: Request) -> Document:
+        if (request.method, request.path) != ("GET", SITE_LOGIN_PATH):
+            raise errors.NotFound("there is no such page")
+        return await site_login.at_site(self._managers, self._attempts, request)
+
+    async def _at_console(self, request: Request) -> Document:
+        if file := layout.file(request.path.removeprefix("/")):
+            return file
+        if public := self._public.get((request.method, request.path)):
+            return await public(request)
+        session = await self.sessions.of(request)
+        if session is None:
+            return _to_login(request)
+        if request.path == site_login.AUTHORIZE:
+            return await site_login.at_console(session, request)
+        return await session.handle(request)
+
+
+def _to_login(request: Request) -> Document:
+    if browsers.navigates(request):
+        back = f"{quote(request.path)}?{urlencode(request.query)}".removesuffix("?")
+        response = browsers.redirect("/login" if back == "/" else f"/login?{urlencode({'back': back})}")
+    else:
+        response = layout.document(refusal_page("You are not logged in."), status="401 Unauthorized")
+    if browsers.cookie_of(request, browsers.SESSION_COOKIE):  # or each request with it would count as an attempt
+        return browsers.with_cookie(response, browsers.SESSION_COOKIE, "", 0)
+    return response
+
+
+def _refusal(error: errors.SwarmError) -> tuple[str, str]:
+    """The status and the reason. Failures name internal addresses, so only the log gets those."""
+    for kind, status in _STATUSES.items():
+        if isinstance(error, kind):
+            return status, f"{str(error)[:1].upper()}{str(error)[1:]}."
+    log.warning("a login failed: %s", error)
+    return "503 Service Unavailable", "The managers or the identity provider do not answer. Try again later."

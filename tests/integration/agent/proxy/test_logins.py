@@ -1,0 +1,114 @@
+"""The route option `login` in the real HAProxy, and the console's process beside it. No manager runs."""
+
+import asyncio
+import os
+import signal
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from swarm.clock import timestamp
+from swarm.errors import InternalError
+from swarm.older_agents import with_logins_closed, with_logins_opened
+from swarm.rpc.cancellation import cancelled
+from swarm.specs.console import CONSOLE_ID, SITE_COOKIE, SITE_LOGIN_PATH, ConsoleSettings, cookie_digest
+from swarm.specs.routes import ADMINS
+from swarm.v1.proxy_pb2 import ProxyLogin
+from swarm.v1.users_pb2 import SiteCookie
+
+from agent.host.unprivileged import NOBODY
+from agent.proxy.console import ConsoleProcess
+from agent.proxy.snapshot import ProxySnapshot
+from tests.integration.agent.proxy.support import Node, service, snapshot, task
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.root
+
+ROUTES = ("shop.test", "shop.test/admin,login=shop", "shop.test/root,login=@admins", "*.apps.test,login=shop")
+
+
+def login(user: str, *teams: str, host: str = "shop.test", seconds: float = 3600) -> ProxyLogin:
+    """Its cookie is the user's name."""
+    cookie = SiteCookie(host=host, digest=cookie_digest(user), expires_at=timestamp(time.time() + seconds))
+    return ProxyLogin(id=user, user=user, teams=teams, cookies=[cookie])
+
+
+def guarded(port: int, *logins: ProxyLogin) -> ProxySnapshot:
+    services = [service("a", *ROUTES), service(CONSOLE_ID, "console.test")]
+    return replace(snapshot(services, [task("a", "a1", port)]), logins=logins)
+
+
+def status(node: Node, user: str, path: str = "/admin", host: str = "shop.test", **headers: str) -> int:
+    return node.site(host).request(path, headers={"Cookie": f"{SITE_COOKIE}={user}", **headers}).status
+
+
+def test_only_the_teams_members_and_administrators_pass(node: Node, one: int) -> None:
+    others = login("root", ADMINS), login("bob", "shop-2"), login("late", "shop", seconds=-1)
+    node.apply(guarded(one, login("ann", "blog", "shop"), login("cy", "shop", host="a.apps.test"), *others))
+    expected = {"ann": 200, "root": 200, "bob": 403, "late": 302, "cy": 302, "": 302, cookie_digest("ann"): 302}
+    assert {user: status(node, user) for user in expected} == expected
+    assert [status(node, user, "/root") for user in ("ann", "root")] == [403, 200]
+    assert [status(node, "cy", host=host) for host in ("a.apps.test", "b.apps.test")] == [200, 302]
+    assert {status(node, "", path) for path in ("//admin", "/x/../admin", "/%61dmin", "/ADMIN")} == {400}
+
+    shop = node.site("shop.test")
+    assert shop.request("/admin?a=1&b").headers["location"] == f"{SITE_LOGIN_PATH}?back=%2Fadmin%3Fa%3D1%26b"
+    assert shop.request("/admin", b"form").status == status(node, "", **{"Sec-Fetch-Mode": "cors"}) == 401
+    origins = {"https://shop.test": 200, "https://blog.shop.test": 403, "http://shop.test": 403, "null": 403}
+    assert {origin: status(node, "ann", Origin=origin) for origin in origins} == origins
+
+    before = node.proxy.pid
+    node.apply(guarded(one, login("bob", "shop")))
+    assert (status(node, "ann"), status(node, "bob"), node.proxy.pid) == (302, 200, before)
+
+
+def test_tasks_get_the_users_name_and_not_the_cookie(node: Node, one: int) -> None:
+    ann = login("ann", "shop")
+    ann.user = "änn: x;@example.com"
+    node.apply(guarded(one, ann))
+    cookies = {"{}": None, "{}; b=2": "b=2", "a=1; {}": "a=1", "a=1,x; {}; b=2": "a=1,x; b=2"}
+    for path, user in (("/admin", "%C3%A4nn%3A%20x%3B@example.com"), ("/", None)):
+        for sent, kept in cookies.items():
+            headers = {"Cookie": sent.format(f"{SITE_COOKIE}=ann"), "X-Forwarded-User": "root"}
+            seen = node.site("shop.test").request(path, headers=headers).json()["headers"]
+            assert (seen.get("cookie"), seen.get("x-forwarded-user")) == (kept, user)
+
+
+def test_the_route_is_closed_without_a_console_and_for_agents_that_do_not_know_it(node: Node, one: int) -> None:
+    whole = guarded(one, login("ann", "shop"))
+    sent = with_logins_closed(whole.services[0])
+    assert with_logins_opened(sent) == whole.services[0]
+    for route in sent.routes:
+        route.ClearField("login")
+    for alone in (whole.services[0], sent):
+        node.apply(replace(whole, services=(alone,)))
+        assert [status(node, "ann", path) for path in ("/admin", "/")] == [503, 200]
+    assert "login needs a newer swarmd" in node.problems()
+
+
+@pytest.mark.slow
+async def test_the_console_runs_without_root_and_has_its_whole_domain(node: Node, one: int) -> None:
+    services = [service("z", "console.test/login", "shop.test,login=shop"), service(CONSOLE_ID, "console.test")]
+    wanted = snapshot(services, [task("z", "z1", one)])
+    node.apply(wanted)
+    console = ConsoleProcess(node.directory, lambda domain: ConsoleSettings(domain, [], 0, ""))
+    console.follow(wanted)
+    running = asyncio.create_task(console.run())
+    try:
+        pid = await until(lambda: console.pid)
+        assert b"works once" in (await asyncio.to_thread(node.site("console.test").request, "/login?token=a")).body
+        assert node.site("shop.test").request(SITE_LOGIN_PATH).headers["location"].startswith("https://console.test/")
+        assert node.site("shop.test").request(f"{SITE_LOGIN_PATH}/x").status == 404
+        lines = Path(f"/proc/{pid}/status").read_text().splitlines()
+        assert {"Uid:" + f"\t{NOBODY}" * 4, f"CapPrm:\t{0:016}", "NoNewPrivs:\t1"} <= set(lines)
+        os.kill(pid, signal.SIGKILL)
+        with pytest.raises(InternalError, match="the console exited"):
+            await running
+
+        running = asyncio.create_task(console.run())
+        pid = await until(lambda: console.pid)
+        console.follow(None)
+        await until(lambda: not Path(f"/proc/{pid}").exists())
+    finally:
+        await cancelled(running)

@@ -1,0 +1,55 @@
+"""`swarmctl console` and the route option `login`, through the commands."""
+
+# ruff: noqa: F811  the fixture is imported
+
+from __future__ import annotations
+
+from tests.integration.agent.proxy.support import certificate
+from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
+
+
+def said(swarm: Swarm, line: str, *, fails: bool = False) -> str:
+    return " ".join(swarm.run(line, fails=fails).split())
+
+
+def test_the_console_needs_a_whole_domain_of_its_own(swarm: Swarm) -> None:
+    swarm.run("service create -d --domain a.test/shop web")
+    refused = {
+        "a.test": 'a domain of service "web"',
+        "*.c.test": "one whole domain",
+        "c.test/x": "one whole domain",
+        "c.test,port=80": "only the options",
+        "c.test,certificate=none": "secret create none",
+    }
+    for domain, reason in refused.items():
+        assert reason in said(swarm, f"console enable --domain {domain}", fails=True)
+    assert "the console is off" in said(swarm, "console open", fails=True)
+
+    own = certificate("c.test")
+    swarm.run(f"secret create pem {swarm.file(own.chain_pem + own.private_key_pem)}")
+    swarm.run("console enable --domain c.test,certificate=pem")
+    assert "c.test (console)" in said(swarm, "route ls")
+    assert "certificate of the console" in said(swarm, "secret rm pem", fails=True)
+    assert "domain of the console" in said(swarm, "service update -d --domain-add c.test/x web", fails=True)
+    assert "user invite" in said(swarm, "console open", fails=True)
+
+
+def test_the_console_needs_the_ports_of_the_proxy(swarm: Swarm) -> None:
+    swarm.run("service create -d --publish 443:443 web")
+    assert "port 443" in said(swarm, "console enable --domain c.test", fails=True)
+    swarm.run("service rm web")
+    swarm.run("console enable --domain c.test")
+    assert "port 443" in said(swarm, "service create -d --name other --publish 443:443 web", fails=True)
+
+
+def test_login_is_a_guard_that_needs_its_team_and_the_console(swarm: Swarm) -> None:
+    swarm.run("service create -d --domain a.test web")
+    for option, reason in (("login=shop", "names no team"), ("login=A/b", "@admins"), ("login=", "login")):
+        assert reason in said(swarm, f"service update -d --domain a.test,{option} web", fails=True)
+    closed = "is closed at a.test"
+    assert closed in said(swarm, "service update -d --image next --domain a.test,login=@admins web")
+    assert closed not in said(swarm, "console enable --domain c.test")
+    swarm.run("service rollback -d web")
+    assert swarm.routes("web") == ["a.test,login=@admins"]
+    assert closed in said(swarm, "console disable")
+    assert "no longer guarded by login" in said(swarm, "service update -d --domain a.test web")
