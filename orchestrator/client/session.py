@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
@@ -98,7 +98,8 @@ class Session:
         peer = tls.peer if tls else LOCAL_PEER
         if not peer.session:
             return peer
-        return holding(peer, [self.managers(UsersStub).call(lambda stub: stub.WhoAmI, WhoAmIRequest()).rights])
+        with closing(self.managers(UsersStub)) as users:
+            return holding(peer, [users.call(lambda stub: stub.WhoAmI, WhoAmIRequest()).rights])
 
     def may_change(self) -> bool:
         """Whether the managers accept changes from this user. They refuse them from viewers."""

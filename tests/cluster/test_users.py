@@ -25,7 +25,7 @@ def test_a_login_survives_new_cas_and_ends_with_its_user(
     ann, job, socket = Laptop(tmp_path / "ann"), Laptop(tmp_path / "job"), tmp_path / "api"
     with temporary_lab(1, 0) as lab:
         provide_web_image(lab)
-        lab.swarmctl("team", "create", "shop")
+        lab.swarmctl("team", "create", "--network", "default", "shop")
         lab.swarmctl("service", "create", "--name", "shop-web", "web")
         ann("user", "login", lab.swarmctl("user", "invite", "-q", "ann", "--team", "shop"))
         token = lab.swarmctl("user", "token", "ci", "--team", "shop")

@@ -83,14 +83,19 @@ class UsersService(UsersServicer):
             )
         if self._links.take(user.id, self.clock.monotonic()):
             raise ResourceExhausted(f"user {user.spec.name!r} creates links too often; repeat in a moment")
-        return await self._add(user, Credential.INVITATION, LINK_VALIDITY, seconds_of(session.ends_at))
+        return await self._add(user, Credential.INVITATION, LINK_VALIDITY, session)
 
     async def _add(
-        self, user: users.User, type_: Credential.Type.ValueType, validity: float, ends_at: float = 0.0
+        self, user: users.User, type_: Credential.Type.ValueType, validity: float, parent: Credential | None = None
     ) -> users.TokenResponse:
         token, now = self.ids() + new_secret(), self.clock.wall()
-        new = new_credential(token, user, type_, now + validity, ends_at)
-        await self.transactions.update(lambda snapshot: credentials.add(snapshot, new, now))
+        new = new_credential(token, user, type_, now + validity, seconds_of(parent.ends_at) if parent else 0.0)
+
+        def decide(snapshot: Snapshot) -> list[Change]:
+            held = [credentials.hold(snapshot, parent.id, now)] if parent else []
+            return [*held, *credentials.add(snapshot, new, now)]
+
+        await self.transactions.update(decide)
         return users.TokenResponse(token=token, expires_at=new.expires_at)
 
     async def ListCredentials(

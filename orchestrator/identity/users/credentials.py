@@ -85,6 +85,14 @@ def end(credential: Credential) -> Change:
     return Update(ended)
 
 
+def hold(snapshot: Snapshot, session_id: str, now: float) -> Change:
+    """Conflicts with a simultaneous `end` of the session, so that no link escapes a revocation. Raises Unauthenticated."""
+    session = snapshot.table(kinds.CREDENTIAL).get(session_id)
+    if session is None or not owner(snapshot, session, now):
+        raise Unauthenticated("your session has ended; log in again with `swarmctl user login`")
+    return Update(copy_of(session))
+
+
 def extended(credential: Credential, now: float) -> Credential:
     """The credential after a use. It changes at most once a day."""
     until = min(now + IDLE_TIMEOUT, seconds_of(credential.ends_at) or float("inf"))

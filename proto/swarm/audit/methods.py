@@ -26,7 +26,10 @@ _ACCESSES = (
     "/GetJoinTokens", "/GetUnlockKey", "/SaveSnapshot", "/GetReport",
 )  # fmt: skip
 _NOUNS = {"NodeContainers": "container", "Images": "image", "NodeVolumes": "volume", "LocalNode": "swarm"}
-_NAMING = ("reference", "references", "name", "names", "target", "tags", "volume", "domain", "stack")
+_ACTIONS = {  # of the methods whose names are not a verb and a noun
+    "LogIn": "login", "LogOut": "logout", "WhoAmI": "user whoami", "Invite": "user invite", "RevokeCredentials": "user revoke",
+}  # fmt: skip
+_NAMING = ("reference", "references", "name", "names", "target", "tags", "volume", "domain", "stack", "user")
 _PARTS = ("opening", "options", "start", "spec")  # the messages in a request that may name its target
 _OPENINGS = {"copy": "cp", "forward": "port-forward"}  # the others have the names of their commands
 
@@ -60,6 +63,8 @@ def _action(method: str, request: Any) -> str:
     service, _, name = method.rpartition(".")[2].partition("/")
     if service.endswith("Inside") and name == "Connect":
         return "exec"
+    if name in _ACTIONS:
+        return "user token" if getattr(request, "reusable", False) else _ACTIONS[name]
     verb, *nouns = (word.lower() for word in re.findall("[A-Z][a-z]*", name.replace("RollBack", "Rollback")))
     noun = getattr(request, "kind", "") or "-".join(nouns) or _NOUNS.get(service, "system")
     return f"{noun} {verb}"

@@ -85,7 +85,7 @@ def test_every_field_that_sounds_sensitive_was_considered() -> None:
 # ------------------------------------------------------------------------------------------------------------------ gRPC
 
 
-def requests_of(method: str) -> list[bytes]:
+def requests_of(method: str, role: Role) -> list[bytes]:
     """Requests for the planted objects. Those that could change something are empty."""
     kind = message_factory.GetMessageClass(METHODS[method].input_type)
     wanted = (
@@ -94,7 +94,9 @@ def requests_of(method: str) -> list[bytes]:
         else {}
     )
     fields = {name: value for name, value in wanted.items() if name in kind.DESCRIPTOR.fields_by_name}
-    variants = [{"kind": name} for row, name in ALLOWED_KINDS if row == method] or [{}]
+    variants = [{"kind": name} for (row, name), roles in ALLOWED_KINDS.items() if row == method and role in roles] or [
+        {}
+    ]
     return [kind(**fields, **variant).SerializeToString() for variant in variants]
 
 
@@ -120,7 +122,7 @@ async def test_grpc(world: World, role: Role) -> None:
             for method in sorted(METHODS, key=lambda method: method not in FOR_VIEWERS):
                 if method.endswith("/SaveSnapshot") and role in (Role.ADMIN, Role.MANAGER):
                     continue  # has its own rule, and its own tests
-                for request in requests_of(method):
+                for request in requests_of(method, role):
                     code, answer = await first_answer(channel, method, request)
                     if code is grpc.StatusCode.UNIMPLEMENTED:
                         continue

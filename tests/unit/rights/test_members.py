@@ -17,6 +17,7 @@ from swarm.packing import packed
 from swarm.rpc.channels import open_channel
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import Team, TeamSpec
+from swarm.v1.users_pb2 import Credential
 
 from orchestrator.api.generic import PLAIN
 from orchestrator.store import Create, Remove, Update, copy_of, features, kinds
@@ -55,7 +56,7 @@ CLOSED = {  # a refusal of the method
         MoveService CheckLogin VerifyImage RemoveVolumeCopy TransferVolume PromoteVolume""",
     "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring",
     "BuildHost": "Build Pull List Prune Import Load Save Resolve",
-    "Users": "Invite ListCredentials RevokeCredentials",
+    "Users": "GetRights Invite ListCredentials RevokeCredentials",
     "SiteLogin": "RedeemSiteCode",
 }
 BY_ROUTE = {"SiteLogin": "CreateSiteCode"}  # the option `login` decides; see test_site_cookies.py
@@ -147,6 +148,8 @@ async def test_a_member_neither_sees_nor_changes_the_things_of_another_team(worl
         is_open = kind in ("", "secret", "config", "volume") or (kind == "team" and re.search("/Get|/List", method))
         if method in ALL_CLOSED or not is_open:
             assert status == "PERMISSION_DENIED" and b"administrator" in answer, about
+        elif method.endswith("/CreateLink"):
+            assert status == "FAILED_PRECONDITION", about  # these members have no stored session
         elif method in paths(NOT_THEIRS):
             assert status == "PERMISSION_DENIED" and b"swarmctl team update" in answer, about
         elif method in paths(NOT_FOUND):
@@ -161,5 +164,8 @@ async def test_a_member_neither_sees_nor_changes_the_things_of_another_team(worl
 async def test_the_port_of_docker_is_closed_to_members(world: World) -> None:
     made, files = member_certificate(world.authority, "ann"), TlsFiles(world.directory / "member")
     files.write(made.key, made.certificate, made.ca)
+    user = world.api.snapshot.table(kinds.USER).by_name(NAME)
+    session = Credential(id=made.peer.session, user_id=user.id, expires_at={"seconds": 2**32})
+    await world.api.transactions.commit([Create(session)])
     status, answer = await world.ask(files, "GET /containers/json")
     assert status == 403 and "swarmctl docker-api" in answer

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.addresses import join_address, split_address
+from swarm.addresses import split_address
 from swarm.errors import AlreadyExists, FailedPrecondition
 from swarm.feature_levels import FINISH_UPGRADE, USER_LOGINS
 from swarm.specs.checks import check_duration
@@ -71,7 +71,7 @@ def token(context: typer.Context, name: UserName, *, options: InviteFlags) -> No
     invitation, expires_at, cluster = _invite(context, name, options, reusable=True)
     output.line(str(invitation))
     if not options.quiet:
-        output.note(f"Store it as a secret of your CI system. It expires {when(expires_at)}. A job runs:")
+        output.note(f"Store it as a secret in CI. It expires {when(expires_at)}. A job runs:")
         output.note('  echo "$SWARM_TOKEN" | swarmctl user login -')
         _note_firewall(cluster)
 
@@ -118,9 +118,10 @@ def _login_address(client: Session, given: list[str] | None) -> tuple[LoginAddre
     if cluster.feature_level < USER_LOGINS:
         raise FailedPrecondition(f"the swarm is too old for users; {FINISH_UPGRADE}")
     if not given:
-        advertised = managers.call(lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest()).addresses
-        port = split_address(advertised[0])[1]
-        given = [*(join_address(host, port) for host in client.manager_hosts()), *advertised]
+        members = managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest()).raft.members
+        given = [*client.manager_hosts(), *(split_address(member.address)[0] for member in members)]
+    if not given:
+        raise FailedPrecondition("the managers do not show you their addresses; name one with --address")
     return LoginAddress(tuple(dict.fromkeys(map(parse_manager, given))), digest_of(cluster.ca.certificate_pem)), cluster
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import shutil
+import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -26,7 +28,7 @@ from tests.integration.orchestrator.users.conftest import Swarm
 from tests.support.laptop import TIMEOUT, Laptop
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.exhaustive]
 CSR = new_key_and_request("").csr_pem
 
 
@@ -36,6 +38,11 @@ def attempt(port: LoginPort, token: str, csr_pem: bytes = CSR, client_address: s
         return type(port.call(lambda stub: stub.LogIn, request))
     except SwarmError as error:
         return type(error)
+
+
+def new_link(swarm: Swarm, files: TlsFiles) -> str:
+    with closing(Session(Target(swarm.second.address, str(files.directory)).find())) as session:
+        return session.managers(UsersStub).call(lambda stub: stub.CreateLink, users.CreateLinkRequest()).token
 
 
 def test_an_invitation_logs_in_once_until_the_logout(swarm: Swarm, laptop: Laptop, tmp_path: Path) -> None:
@@ -48,7 +55,10 @@ def test_an_invitation_logs_in_once_until_the_logout(swarm: Swarm, laptop: Lapto
     assert "blog:view, shop:deploy" in laptop("user", "whoami")
     laptop.refused("user", "update", "--admin", "ann@example.com")
     assert "has members (ann@example.com" in swarm.admin.refused("team", "rm", "blog")
-    eventually(lambda: "ann@example.com" in swarm.admin("audit", "--filter=type=login"))
+    for record in (r"user invite +ann@", r"ann@example.com +login +invitation", "refused: login"):
+        eventually(lambda record=record: re.search(record, swarm.admin("audit")))
+    port, link = find_port(parse_address(invitation))[0], new_link(swarm, laptop.files("ann"))
+    assert [attempt(port, link) for _ in "12"] == [users.LogInResponse, Unauthenticated]
 
     stolen = shutil.copytree(laptop.files("ann").directory, tmp_path / "stolen", symlinks=True)
     laptop("user", "logout")
@@ -95,9 +105,8 @@ def test_a_token_works_until_it_is_revoked_and_makes_no_link(swarm: Swarm, lapto
     laptop("user", "login", "-", stdin=old)
     laptop("user", "logout")
     laptop("user", "login", old)
-    target = Target(swarm.first.address, str(laptop.files("builder").directory))
-    with closing(Session(target.find())) as session, pytest.raises(SwarmError, match="personal login"):
-        session.managers(UsersStub).call(lambda stub: stub.CreateLink, users.CreateLinkRequest())
+    with pytest.raises(SwarmError, match="personal login"):
+        new_link(swarm, laptop.files("builder"))
     swarm.admin("user", "revoke", "builder", old_id)
     assert "has ended" in laptop.refused("service", "ls")
     assert "revoked" in laptop.refused("user", "login", old)
@@ -122,6 +131,16 @@ def test_open_streams_end_on_every_manager(swarm: Swarm, laptop: Laptop, name: s
         for stream in (one, other):
             assert stream.wait(TIMEOUT) == 6
             assert message in stream.stdout.read()
+
+
+def test_a_manager_without_a_leader_stops_serving_users(swarm: Swarm, laptop: Laptop) -> None:
+    laptop("user", "login", swarm.address("invite", "-q", "cut", "--team=shop"))
+    swarm.first.process.send_signal(signal.SIGSTOP)
+    try:
+        eventually(lambda: "cannot confirm your rights" in laptop.refused("user", "whoami"), timeout=TIMEOUT, period=2)
+    finally:
+        swarm.first.process.send_signal(signal.SIGCONT)
+    eventually(lambda: laptop("team", "ls"))
 
 
 def outdate(files: TlsFiles, age: float) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from swarm.errors import Unauthenticated, Unavailable
+from swarm.errors import Conflict, Unauthenticated, Unavailable
 from swarm.identity.peers import LOCAL_PEER, Peer, Role
 from swarm.v1.users_pb2 import Credential, IdentityProvider, JobTrust, Rights, User, UserSpec
 
@@ -57,6 +57,14 @@ async def test_no_use_extends_a_token_or_the_link_of_a_limited_session(api: Api)
     linked = await use(api, await issue(api, Credential.INVITATION, 300, ends_at=5 * DAY), 0)
     for token in (linked, await issue(api, Credential.TOKEN, 5 * DAY)):
         assert [await use(api, token, days * DAY) for days in (4, 5)] == [token, ""]
+
+
+async def test_a_revocation_that_missed_a_new_link_is_decided_again(api: Api) -> None:
+    token = await issue(api, Credential.SESSION, DAY)
+    _, session = credentials.proven_by(api.snapshot, token, 0)
+    await api.transactions.commit([credentials.hold(api.snapshot, session.id, 0)])
+    with pytest.raises(Conflict):
+        await api.transactions.commit([credentials.end(session)])
 
 
 async def test_credentials_do_not_pile_up(api: Api) -> None:
