@@ -191,6 +191,7 @@ class SessionClient:
             async with self.connect(address, self.tls(), MANAGER_TLS_NAME, PING) as channel:
                 yield channel
         except grpc.aio.AioRpcError as error:
+            raise_if_cancelled()
             raise from_rpc(error, f"manager {address}") from error
 
     @property

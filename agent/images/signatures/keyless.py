@@ -18,6 +18,7 @@ from urllib.parse import quote
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 from cryptography.x509 import verification as chains
+from cryptography.x509.oid import ExtendedKeyUsageOID
 from sigstore.errors import Error as SigstoreError
 from sigstore.models import Bundle, TrustedRoot
 from sigstore.verify import Verifier, policy
@@ -72,7 +73,7 @@ def _logged_at(claim: Claim, certificate: x509.Certificate, logs: list[Any]) -> 
 
 def _check_chain(certificate: x509.Certificate, root: TrustedRoot, at: datetime) -> None:
     def signs_code(_policy: object, _certificate: object, usages: x509.ExtendedKeyUsage) -> None:
-        if x509.ExtendedKeyUsageOID.CODE_SIGNING not in usages:
+        if ExtendedKeyUsageOID.CODE_SIGNING not in usages:
             raise ValueError("the certificate is not for signing code")
 
     usage, either = x509.ExtendedKeyUsage, chains.Criticality.AGNOSTIC

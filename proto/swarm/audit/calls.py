@@ -39,7 +39,7 @@ class AuditedCall:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, PermissionDenied | Unauthenticated):
-            self._refused(error)
+            self.refused(str(error))
         elif not isinstance(error, Exception):  # a call that its client cancelled may have had its effect
             self.succeeded()
         self.actor = None  # tasks that the call started inherit it, but work for the swarm
@@ -65,12 +65,13 @@ class AuditedCall:
             if record.type:
                 self.record(record)
 
-    def _refused(self, error: Exception) -> None:
+    def refused(self, reason: str) -> None:
+        """Handlers call this only if they hide a refusal behind another error."""
         if self.actor is None or self.is_forwarded:
             return
         if self.actor.role != Role.LOCAL.value or type_of(self.method):  # otherwise a registry has refused a look-up
             record = describe(self.method, self.request)
-            record.MergeFrom(AuditRecord(type=REFUSAL, actor=self.actor, detail=str(error)))
+            record.MergeFrom(AuditRecord(type=REFUSAL, actor=self.actor, detail=reason))
             self.record(record)
 
 

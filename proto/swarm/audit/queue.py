@@ -15,7 +15,6 @@ from swarm.audit.methods import REFUSAL
 from swarm.clock import Clock, seconds_of, timestamp
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.identity.peers import Role
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1.audit_pb2 import Actor, AuditRecord
 
 log = logging.getLogger(__name__)
@@ -94,7 +93,6 @@ class AuditQueue:
         except FailedPrecondition:
             unsent = []
         except (SwarmError, TimeoutError) as error:
-            raise_if_cancelled()
             log.debug("audit records wait: %r", error)
         finally:
             for record in unsent:

@@ -141,6 +141,8 @@ async def test_a_member_neither_sees_nor_changes_the_things_of_another_team(worl
     service_id = before.services.by_name(NAME).id.encode()
     of_viewer, of_stranger = await answers(world, "eve"), await answers(world, "bob")
     assert world.api.snapshot.index == before.index
+    audited = {(each.type, each.action) for each in world.audited if each.actor.user == "bob"}
+    assert audited >= {("refusal", "service remove"), ("refusal", "node remove")}
     assert {method for method, _ in of_stranger} >= paths(FILTERED) | paths(NOT_FOUND) | paths(NOT_THEIRS)
     for (method, kind), (status, answer) in of_stranger.items():
         seen, about = of_viewer[method, kind][1], (method, kind, status, answer)

@@ -122,6 +122,7 @@ class World:
         self.api, self.directory = api, directory
         self.authority = TestAuthority()
         self.authority.root = api.authority
+        self.audited: list[Any] = []  # the records of the manager's server
         self.ports: dict[str, int] = {}
         self.routes: list[tuple[str, str]] = []  # method and path of each of Docker's routes
 
@@ -208,7 +209,8 @@ async def running_world(directory: Path) -> AsyncIterator[World]:
         to_agent = await stack.enter_async_context(open_local(directory / "agent"))
         api = await Api(lambda _: to_agent).start()
         await _plant(api)
-        world, manager, agent = World(api, directory), RpcServer(with_rights=with_rights), RpcServer()
+        world = World(api, directory)
+        manager, agent = RpcServer(with_rights=with_rights, audit=world.audited.append), RpcServer()
         own = world.certificate(Role.MANAGER, "own")
         api.service.register(manager)
         api.users.register(manager, api.forwarder)
