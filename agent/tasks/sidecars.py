@@ -18,7 +18,7 @@ from agent.host import processes
 from agent.host.layout import Directories, Owner
 from agent.network.interface import ContainerNetwork
 
-TIMEOUT = 20.0  # seconds that a sidecar waits for its partner, which may be starting too
+TIMEOUT = 20.0  # seconds that a sidecar waits for a partner to appear
 POLL = 0.25
 _FILE = "partner"
 
@@ -43,15 +43,19 @@ async def join(
     backends: Backends,
     progress: Callable[[str, str], None],
 ) -> Partner:
-    """Chooses the partner, and records it. Raises NotFound if none runs in time, and OSError."""
-    for attempt in range(int(TIMEOUT / POLL)):
-        if partner := find(name):
+    """Chooses the partner, and records it. Raises NotFound if none appears in time, and OSError.
+
+    A partner that is starting may take any time, because it has images to pull and steps to run."""
+    missing_for, has_reported = 0.0, False
+    while missing_for < TIMEOUT:
+        if (partner := find(name)) and partner.pid:
             path = backends.directories.container(task_id, Owner.TASK) / _FILE
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             path.write_text(f"{partner.id} {partner.pid}")
             return partner
-        if not attempt:
+        if not has_reported:
             progress(f"waiting for {name} to run on this node", "")
+        missing_for, has_reported = 0.0 if partner else missing_for + POLL, True
         await backends.sleep(POLL)
     raise NotFound(
         f'network container:{name}: no container or task of a service "{name}" runs on this node; '
@@ -62,10 +66,9 @@ async def join(
 def least_used(partners: Sequence[Partner], siblings: Sequence[str], directories: Directories) -> Partner | None:
     """The partner that the fewest of the tasks `siblings` have. So each replica of a service gets a sidecar.
 
-    None if that partner does not run yet. The sidecar must wait for it, or two would share one replica after an update."""
+    That partner may not run yet. The sidecar must wait for it, or two would share one replica after an update."""
     taken = [_recorded(task_id, directories) for task_id in siblings]
-    best = min(partners, key=lambda partner: (taken.count(partner), not partner.pid), default=None)
-    return best if best and best.pid else None
+    return min(partners, key=lambda partner: (taken.count(partner), not partner.pid), default=None)
 
 
 def network_of(partner: Partner, directories: Directories) -> ContainerNetwork:

@@ -256,7 +256,7 @@ class TaskSupervisor:
         return ports_of(task, self._mirror)
 
     def partner(self, sidecar: types.Task, name: str) -> Partner | None:
-        """A running container for a sidecar. `name` is its name or id, or the name of its service.
+        """A running or starting container for a sidecar. `name` is its name or id, or the name of its service.
 
         A short prefix of an id does not count, because `db` may also be a service."""
         for container in self._engine.all(Owner.STANDALONE):

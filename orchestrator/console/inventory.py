@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from swarm.clock import seconds_of
 from swarm.names import STACK_LABEL, some_of
 from swarm.packing import unpacked
+from swarm.specs.task_parts import containers_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
@@ -77,7 +78,7 @@ def read_files(managers: Caller[ControlStub], kind: str, now: float) -> list[Ite
     """The secrets or configs, without their content. All versions of a name are one item."""
     used_by: dict[str, set[str]] = defaultdict(set)
     for service in (summary.service for summary in read_services(managers)):
-        for used in getattr(service.spec.task.container, f"{kind}s"):
+        for used in (used for each in containers_of(service.spec.task) for used in getattr(each, f"{kind}s")):
             used_by[used.name].add(service.spec.name)
     newest: dict[str, Any] = {}
     for page in listed(managers, lambda stub: stub.ListObjects, kind=kind):

@@ -124,6 +124,9 @@ def _object(node: Node, problems: Problems) -> Object | None:
     if found.hooks and not found.hooks & _DEPLOYING_HOOKS:
         root.warn(f"ignored: Helm creates it only for {' and '.join(sorted(found.hooks))}")
         return None
+    if kind in ("Pod", "ReplicaSet", "Job") and metadata["ownerReferences"]:
+        root.warn("ignored: a cluster made it from another object")
+        return None
     if root["sops"]:
         root["sops"].refuse("the file is encrypted; pipe the output of `sops decrypt` to `--compose-file -`")
         return None

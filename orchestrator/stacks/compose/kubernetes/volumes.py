@@ -80,12 +80,15 @@ class Mounts:
         for kind, source in volume.pairs().items():
             if kind not in ("name", "emptyDir", "ephemeral") and source and "emptyDir" not in volume:
                 source.refuse("the swarm has no such volumes; use a persistentVolumeClaim, nfs or hostPath")
-        empty, containers = volume["emptyDir"], (*self._pod.containers, *self._pod.steps)
-        uses = [one for each in containers for one in each["volumeMounts"].entries() if one["name"].text() == name]
-        if empty["medium"].peek() == "Memory" and len(uses) == 1 and not _subpath(uses[0]):
+        empty = volume["emptyDir"]
+        if empty["medium"].peek() == "Memory" and self._is_mounted_once(name):
             empty["medium"].accept()
             return {"type": "tmpfs", "tmpfs": {"size": empty["sizeLimit"].quantity() or None, "x-exec": True}}
         return {"type": "volume", "volume": {**self._new_directory(0o777), "x-shared-as": name}}
+
+    def _is_mounted_once(self, name: str) -> bool:
+        mounts = (one for each in (*self._pod.containers, *self._pod.steps) for one in each["volumeMounts"].entries())
+        return [_subpath(one) for one in mounts if one["name"].text() == name] == [""]
 
     def _of_storage(self, source: Field, name: str) -> Keys | None:
         """For the kinds that both a pod and a PersistentVolume can name."""

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from swarm.errors import NotFound
 
 from agent.host.layout import Directories, Owner
-from agent.tasks.sidecars import Partner, least_used
+from agent.tasks.sidecars import POLL, TIMEOUT, Partner, join, least_used
 
 
 def test_a_sidecar_waits_for_a_starting_replica_instead_of_sharing_another(tmp_path: Path) -> None:
@@ -15,7 +21,15 @@ def test_a_sidecar_waits_for_a_starting_replica_instead_of_sharing_another(tmp_p
     record.write_text("web1 11")
     first, starting, started = Partner("web1", 11), Partner("web2", 0), Partner("web2", 12)
 
-    assert least_used([first, starting], ["sibling"], directories) is None
+    assert least_used([first, starting], ["sibling"], directories) == starting
     assert least_used([first, started], ["sibling"], directories) == started
     assert least_used([starting, first], [], directories) == first
     assert least_used([first], ["sibling"], directories) == first
+
+
+async def test_the_timeout_applies_only_while_no_partner_is_starting(tmp_path: Path) -> None:
+    backends: Any = SimpleNamespace(directories=Directories(tmp_path, tmp_path), sleep=lambda _: asyncio.sleep(0))
+    answers = iter([*[Partner("web", 0)] * int(2 * TIMEOUT / POLL), Partner("web", 11)])
+    assert (await join("side", "web", lambda _: next(answers), backends, lambda *_: None)).pid == 11
+    with pytest.raises(NotFound):
+        await join("side", "web", lambda _: None, backends, lambda *_: None)

@@ -144,6 +144,7 @@ WARNINGS = {
     "the key appears twice": pod("image: y"),
     "a.yaml:6: NetworkPolicy o: ignored: all services": pod() + other("NetworkPolicy", "networking.k8s.io/v1"),
     "Secret o: ignored: nothing uses it": pod() + other("Secret"),
+    "a cluster made it": pod().replace("name: p", "name: p, ownerReferences: [{kind: ReplicaSet}]"),
     "only for test": pod().replace("name: p", "name: p, annotations: {helm.sh/hook: test}"),
     "a.yaml:6 replaces it": f"{pod()}---\n{pod()}",
     "also gets /.volumes/o": pod(spec=f"initContainers: [{{name: i, image: x, {MOUNT}}}], {CLAIM}"),
