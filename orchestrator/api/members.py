@@ -123,6 +123,10 @@ class _Request:
         self._specs(kinds.SECRET, (file.spec for file in contents.secrets))
         self._specs(kinds.CONFIG, (file.spec for file in contents.configs))
         self._specs(kinds.SERVICE, contents.services)
+        seen = seen_by(self._snapshot, self.caller)
+        for each in contents.external:  # the plan would say whether it exists
+            if each.kind != kinds.NETWORK.name or not seen.networks.named(each.name):
+                self.name(each.kind[:80], each.name)
 
     def check_images(self, request: control.CheckImagesRequest) -> None:
         digests = {image.partition("@")[2] for image in request.images} - {""}

@@ -141,6 +141,15 @@ def test_releases_have_the_rights_of_the_team(swarm: Swarm) -> None:
     assert not state.services.by_name("shop_web").spec.task.container.mounts
 
 
+def test_a_stack_uses_a_shared_network_and_a_volume_that_was_declared_for_it(swarm: Swarm) -> None:
+    swarm.run("admin", "network create -d overlay mail")
+    swarm.run("admin", "team update --network-add mail shop")
+    swarm.run("admin", "volume create -o type=none -o o=bind -o device=/srv shop-files")
+    external = "networks: {mail: {external: true}}\nvolumes: {shop-files: {external: true}}"
+    swarm.run("ann", swarm.deploy("networks: [mail], volumes: ['shop-files:/d']", external))
+    assert "belongs to no team" in swarm.refused("ann", "network rm mail")
+
+
 def test_quotas_refuse_only_growth(swarm: Swarm) -> None:
     limited = "deploy: {replicas: %d, resources: {limits: {memory: 64m}}}"
     swarm.run("admin", "team update shop --quota-replicas 4 --quota-memory 192m")
