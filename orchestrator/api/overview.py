@@ -245,4 +245,5 @@ def status_of(
         services=len(services),
         running_tasks=sum(counts.of(service).running - missing[service.id] for service in services),
         encryption=views.encryption(snapshot),
+        only_teams=is_member(caller),
     )

@@ -15,9 +15,10 @@ from typing import Any
 
 from swarm.errors import PermissionDenied
 from swarm.identity.redaction import HIDDEN_PASSWORD
-from swarm.images.rights import check_image
+from swarm.images.rights import check_digest, check_image
 from swarm.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.domains import WILDCARD
+from swarm.specs.registries import PUBLIC_REGISTRY, registry_of
 from swarm.specs.routes import route_secrets
 from swarm.specs.task_parts import containers_of, image_users
 from swarm.specs.teams import owns_domain, owns_name, owns_port, prefixes_of, who_can
@@ -87,6 +88,14 @@ def check_spec(snapshot: Snapshot, teams: Collection[str], kind: Kind[Any], spec
             references.check_service(spec)
         elif kind is kinds.VOLUME:
             references.check_volume(spec)
+
+
+def check_pinned(snapshot: Snapshot, teams: Collection[str], spec: types.ServiceSpec) -> None:
+    """A member's own registry could answer with the digest of another's image. Once stored, the spec would vouch for it."""
+    team = owning_team(snapshot, teams, "service", spec.name)
+    for each in image_users(spec.task):
+        if registry_of(each.image) != PUBLIC_REGISTRY:
+            check_digest(image_rights(snapshot, [team], [each.image_digest]), each.image_digest)
 
 
 def check_opening(snapshot: Snapshot, teams: Collection[str], task: types.Task, opening: Opening) -> None:

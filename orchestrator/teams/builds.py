@@ -24,6 +24,7 @@ from orchestrator.teams.images import image_owner, image_rights
 from orchestrator.teams.settings import check_settings
 
 _MOUNT_NAMESPACE = "BUILDKIT_CACHE_MOUNT_NS"
+_OWNER_LABEL = "swarm.team"
 _KEPT_CONTEXT = "client:"  # before the key under which the node keeps its copy
 
 
@@ -70,6 +71,7 @@ def _limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildIn
         urls=all(allows(team, Allowance.BUILD_URL) for team in teams),
     )
     options.limits.CopyFrom(limits)
+    options.labels[_OWNER_LABEL] = limits.cache  # or equal builds of two teams would have one id, which the first owns
     options.build_args[_MOUNT_NAMESPACE] = f"{limits.cache}/{options.build_args.get(_MOUNT_NAMESPACE, '')}"
     for name, source in list(options.contexts.items()):
         if source.startswith(_KEPT_CONTEXT):

@@ -76,14 +76,16 @@ def test_a_member_deploys_watches_and_rolls_back_a_stack(swarm: TestLab, tmp_pat
     ann.run("stack rollback shop")
     site = Site("shop.test", swarm.host("m1").address, ann.run("route ca"))
     eventually(lambda: site.request("/version").body == b"A")
-    eventually(lambda: "2 services" in ann.run("status"))
+    eventually(lambda: "Your services are healthy" in ann.run("status"))
     eventually(lambda: "/version" in ann.run("route logs"))
     assert "sesame" in ann.run("service logs shop_db")
     capabilities = ann.run("exec shop_web /bin/busybox grep CapBnd /proc/self/status")
     assert not int(capabilities.split()[1], 16) & NET_RAW
 
     assert "shop" not in bob.run("route logs") + bob.run("volume ls")
-    assert "sesame" not in bob.run("service logs shop_db", fails=True)
+    ann.run("service rm shop_db")
+    eventually(lambda: "sesame" in ann.run("service logs --all shop_db"))
+    assert "sesame" not in bob.run("service logs --all shop_db", fails=True)
 
 
 def test_builds_share_neither_images_nor_caches(swarm: TestLab, tmp_path: Path) -> None:
@@ -100,4 +102,6 @@ def test_builds_share_neither_images_nor_caches(swarm: TestLab, tmp_path: Path) 
     for source in ("red/app", f"base@{image_id}", image_id[7:11]):
         assert "administrator" in build("green", f"FROM base\nCOPY --from={source} / /", fails=True)
     assert "--allow-add build-url" in build("green", "FROM base\nADD http://127.0.0.1:9/file /", fails=True)
+    for team in members:
+        build(team, "FROM base")
     members["red"].run("image rm red/app")

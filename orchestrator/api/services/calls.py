@@ -9,6 +9,7 @@ from functools import partial
 
 from swarm.errors import InvalidArgument, SwarmError
 from swarm.feature_levels import check_managers
+from swarm.identity.authorization import is_member
 from swarm.rpc.servers import current_peer
 from swarm.specs.registries import registry_of
 from swarm.specs.routes import route_secrets, take_labels
@@ -53,6 +54,7 @@ from orchestrator.images.publishing import publish
 from orchestrator.images.trust import added_to
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.threads import in_thread
+from orchestrator.teams.admission import check_pinned
 from orchestrator.teams.sight import seen_by, seen_service_ids
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
@@ -333,6 +335,8 @@ class ServiceCalls(TrustCalls):
         )
         warnings = await pin(task, current.spec.task if current else None, has_digest=has_digest)
         warnings += await pin_steps(task, before.spec.task, partial(pin, has_digest=True))
+        if is_member(current_peer()):
+            check_pinned(snapshot, current_peer().deploys, request.spec)
         warnings += await self._admit_images(added_to(current, task), request.login, silent)
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)

@@ -13,7 +13,7 @@ from swarm.specs import quantities
 from swarm.specs.domains import WILDCARD, parse_domain
 from swarm.specs.ports import port_range
 from swarm.specs.quotas import MEASURES
-from swarm.specs.teams import Allowance, prefixes_of, show_ports
+from swarm.specs.teams import prefixes_of, show_ports
 from swarm.v1.teams_pb2 import PortRange, Team, TeamSpec
 
 from orchestrator.cli.generic import ChangeFlags, NewFlags, ObjectCommands
@@ -42,7 +42,7 @@ class CreateFlags(QuotaFlags, NewFlags):
     port: Annotated[_Many, _flag("--port", "PORT[-PORT]", "Own published ports")] = None
     repository: Annotated[_Many, _flag("--repository", "REGISTRY/PATH", "Own the images below this path")] = None
     network: Annotated[_Many, _flag("--network", "NAME", "Let services join a network of others")] = None
-    allow: Annotated[_Many, _flag("--allow", _SETTING, f"Allow a setting: {', '.join(Allowance)}")] = None
+    allow: Annotated[_Many, _flag("--allow", _SETTING, "Allow a setting, as its refusal names it")] = None
 
 
 @dataclass
@@ -59,7 +59,7 @@ class UpdateFlags(QuotaFlags, ChangeFlags):
     repository_rm: Annotated[_Many, _flag("--repository-rm", "REGISTRY/PATH", "Remove a repository")] = None
     network_add: Annotated[_Many, _flag("--network-add", "NAME", "Let services join a network of others")] = None
     network_rm: Annotated[_Many, _flag("--network-rm", "NAME", "Remove a network")] = None
-    allow_add: Annotated[_Many, _flag("--allow-add", _SETTING, f"Allow a setting: {', '.join(Allowance)}")] = None
+    allow_add: Annotated[_Many, _flag("--allow-add", _SETTING, "Allow a setting, as its refusal names it")] = None
     allow_rm: Annotated[_Many, _flag("--allow-rm", _SETTING, "Forbid a setting again; running services keep it")] = None
 
 

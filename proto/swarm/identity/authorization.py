@@ -228,6 +228,10 @@ _MEMBERS_DEPLOY = frozenset((
     "/swarm.v1.Inside/Connect",
     Action.CHANGE,
 ))  # fmt: skip
+_INSTEAD = {
+    "/swarm.v1.BuildHost/List": "; `swarmctl image ls --swarm` lists your images",
+    "/swarm.v1.Containers/List": "; `swarmctl service ls` lists your services",
+}
 _KINDS_OF_TEAMS = ("secret", "config", "volume")
 
 
@@ -287,7 +291,7 @@ def _refusal_of_member(caller: Peer, action: str, target: ActionTarget | None) -
     if action in _MEMBERS_DEPLOY and not caller.deploys:
         return f"{caller.name!r} may view and not deploy; {remedy}"
     what = action.removeprefix("/swarm.v1.") + (f" for a {target.kind}" if target else "")
-    return f"{caller.name!r} is a member of a team, and this needs an administrator ({what})"
+    return f"{caller.name!r} is a member of a team, and this needs an administrator ({what}){_INSTEAD.get(action, '')}"
 
 
 def _roles(action: str, target: ActionTarget | None, *, relayed: bool) -> frozenset[Role]:

@@ -63,6 +63,8 @@ def status_lines(response: overview.GetStatusResponse, columns: int, rows: int =
     if encrypted := coverage(response.encryption):
         size += f", {encrypted}"
     heading = f"{plural(problems, 'problem')} in the swarm" if problems else "The swarm is healthy"
+    if response.only_teams:
+        heading = f"{plural(problems, 'problem')} in your teams" if problems else "Your services are healthy"
     first = textwrap.wrap(f"{heading}: {size}", columns)
     yield from first
     blocks = [list(finding_lines(finding, columns)) for finding in response.findings]

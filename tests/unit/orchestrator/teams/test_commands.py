@@ -150,6 +150,12 @@ def test_a_stack_uses_a_shared_network_and_a_volume_that_was_declared_for_it(swa
     assert "belongs to no team" in swarm.refused("ann", "network rm mail")
 
 
+def test_a_registry_cannot_pin_the_image_of_another_team(swarm: Swarm) -> None:
+    swarm.run("bob", "service create -d --name blog-web blog/web")  # all images have the same digest here
+    assert "belongs to others" in swarm.refused("ann", "service create -d --name shop-web registry.test/web")
+    swarm.run("ann", "service create -d --name shop-web nginx")
+
+
 def test_quotas_refuse_only_growth(swarm: Swarm) -> None:
     limited = "deploy: {replicas: %d, resources: {limits: {memory: 64m}}}"
     swarm.run("admin", "team update shop --quota-replicas 4 --quota-memory 192m")
