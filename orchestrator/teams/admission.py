@@ -149,9 +149,9 @@ class _References:
                 if mount.source:  # other placeholders can only follow the separator
                     self._check_name("volume", in_slot(mount.source, spec.name, 1))
                 self.check_volume(mount.volume.spec)
-        for container in image_users(task):
-            digests = {container.image_digest, container.image.partition("@")[2]} - {""}
-            check_image(image_rights(self.snapshot, [self.team], digests), container.image, container.image_digest)
+            image = container.image or task.container.image
+            digests = {container.image_digest, image.partition("@")[2]} - {""}
+            check_image(image_rights(self.snapshot, [self.team], digests), image, container.image_digest)
 
     def check_volume(self, spec: types.VolumeSpec) -> None:
         if spec.backups.secret:

@@ -72,6 +72,7 @@ def test_a_field_of_a_newer_client_is_forbidden() -> None:
     [
         {"capabilities_add": ["SYS_ADMIN"]},
         {"image": "blog_web"},
+        {"image_digest": OF_BLOG},
         {"image": "nginx", "image_digest": OF_BLOG},
         {"secrets": [{"name": "blog-key"}]},
         {"secret_variables": [{"name": "blog-key"}]},
