@@ -23,9 +23,9 @@ from orchestrator.stacks.compose.syntaxes import from_base64
 T = TypeVar("T")
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
-_QUANTITY = re.compile(r"((?:[0-9]{1,20}\.?[0-9]{0,20}|\.[0-9]{1,20})(?:[eE][-+]?[0-9]{1,2})?)([KMGTPE]i|[mkMGTPE])?")
-_UNITS = {
-    None: Decimal(1),
+_QUANTITY = re.compile(r"((?:[0-9]{1,20}\.?[0-9]{0,20}|\.[0-9]{1,20})(?:[eE][-+]?[0-9]{1,2})?)([KMGTPE]i|[mkMGTPE]?)")
+_UNITS: dict[str, Decimal] = {
+    "": Decimal(1),
     "m": Decimal("0.001"),
     **{unit: Decimal(1000**power) for power, unit in enumerate("kMGTPE", 1)},
     **{f"{unit}i": Decimal(1024**power) for power, unit in enumerate("KMGTPE", 1)},
