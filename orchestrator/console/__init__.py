@@ -2,7 +2,7 @@
 
 The pages call the managers like every other client, with their user's certificate.
 
-* `guard`: who may send requests
+* `guard`: who may send requests to the dashboard; `access/`: the process and the logins of the console
 * `site`: answers the requests of one user
 * `contents`: which page is at which path; `paths`: the links to them
 * `rights`: what the pages offer to a user

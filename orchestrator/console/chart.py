@@ -95,11 +95,13 @@ def _y(value: float, top: float) -> str:
 
 def _paths(values: Values, top: float) -> Iterator[Markup]:
     """A line and the area below it, with gaps where values are unknown."""
-    line = area = ""
+    line = area = ends = ""
     for _, run in groupby(enumerate(values), key=lambda pair: pair[1] is None):
         if known := [(x, _y(value, top)) for x, value in run if value is not None]:
             path = "M" + "L".join(f"{x} {y}" for x, y in known)
-            line += f"{path}h0"  # a single value becomes a dot
+            line += path
+            ends += "M{} {}h0".format(*known[-1])  # a dot, which also shows a single value
             area += f"{path}V{HEIGHT}H{known[0][0]}z"
     yield tag("path", d=area, class_="area")
     yield tag("path", d=line, class_="line")
+    yield tag("path", d=ends, class_="line ends")

@@ -35,10 +35,7 @@ from orchestrator.console.markup import Page
 from orchestrator.console.pages.change import error_page, question_page
 from orchestrator.console.pages.lines import event_lines, log_lines
 from orchestrator.console.paths import FRONT, number_in
-from orchestrator.console.reading import (
-    Managers,
-    state_index,
-)
+from orchestrator.console.reading import Managers, state_index
 from orchestrator.console.rights import Rights
 from orchestrator.console.shell import run_shell
 

@@ -7,7 +7,7 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED, Release
 from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.console.health import BAD, DONE, GOOD, WAIT
-from orchestrator.console.markup import Page, Region, breakable, tag
+from orchestrator.console.markup import Page, Region, breakable, prose, tag
 from orchestrator.console.pages.overview import service_row
 from orchestrator.console.pages.parts import READ_ONLY, Row, age, block, form, heading, pill, table
 from orchestrator.console.reading import StackDetails
@@ -21,7 +21,9 @@ _NO_RELEASES = "No releases yet. `swarmctl stack deploy` records them, once all 
 def stack_page(details: StackDetails, traffic: Traffic | None) -> Page:
     services = {f"s-{each.service.id}": service_row(each, details.curves, None, traffic) for each in details.services}
     releases = {str(release.number): _row(release, details) for release in details.history.releases}
-    drift = some_of(list(details.history.drift))
+    warnings = [f"Warning: {text}" for release in details.history.releases[:1] for text in release.warnings]
+    if drift := list(details.history.drift):
+        warnings.append(f"Changed since the last release: {some_of(drift)}")
     title = (tag("a", "Stacks", href="stacks", class_="above"), tag("h1", details.name))
     return Page(
         details.name,
@@ -29,7 +31,7 @@ def stack_page(details: StackDetails, traffic: Traffic | None) -> Page:
             heading(title, None if details.rights.may_change(details.name) else READ_ONLY),
             Region("services", services, "ul", {"class": "services"}),
             tag("h2", "Releases"),
-            block("drift", drift and tag("p", f"Changed since the last release: {drift}", class_="warning")),
+            block("warnings", (tag("p", prose(text), class_="warning") for text in warnings)),
             table("releases", COLUMNS, releases, _NO_RELEASES),
         ),
     )

@@ -49,9 +49,11 @@ function element(html) {
 
 // An element that has the focus keeps it, also if it is replaced or moved.
 function keepingFocus(container, act) {
-  const focused = container.contains(document.activeElement) ? document.activeElement.id : "";
+  const focused = container.contains(document.activeElement) ? document.activeElement : null;
   act();
-  if (focused && document.activeElement.id !== focused) document.getElementById(focused)?.focus({ preventScroll: true });
+  if (!focused || document.activeElement === focused) return;
+  const similar = [...document.getElementById(container.id).querySelectorAll(focused.tagName)];
+  (document.getElementById(focused.id) ?? similar.find((each) => each.isEqualNode(focused)))?.focus({ preventScroll: true });
 }
 
 // Replaces the children of a region that changed.
@@ -99,7 +101,11 @@ async function apply(message) {
   const text = message.notice ?? "";
   if (notice.textContent !== text) notice.textContent = text; // otherwise screen readers would read it again
   notice.hidden = !text;
-  for (const [id, change] of Object.entries(message.regions ?? {})) await applyRegion(document.getElementById(id), change);
+  for (const [id, change] of Object.entries(message.regions ?? {})) {
+    const region = document.getElementById(id);
+    if (!region) return location.reload(); // the server was upgraded, or the user got more rights
+    await applyRegion(region, change);
+  }
   if (message.lines) addLines(message.lines);
   if (message.ended) {
     ended = true;

@@ -38,7 +38,7 @@ def test_charts_have_axes_units_and_gaps() -> None:
         "CPU (100 % is one core) 150 % 150 % 100 % 50 % 0 %",
         "Memory 1.2 GB 1.5 GB 1 GB 0.5 GB 0 GB",
     ]
-    assert re.findall(r'd="([^"]*)" class="line"', charts["memory"]) == ["M11 20.0h0M14 20.0L15 20.0h0"]
+    assert re.findall(r'd="([^"]*)" class="line"', charts["memory"]) == ["M11 20.0M14 20.0L15 20.0"]
 
 
 def test_empty_charts_say_why() -> None:
