@@ -51,6 +51,9 @@ class ConsoleProcess:
         """Raises SwarmError if the process exits or hangs."""
         while True:
             await self._changed.wait_until(lambda: self._domain)
+            if not self._socket.parent.is_dir():  # the proxy cannot write its files, or the host shuts down
+                await asyncio.sleep(INTERVAL)
+                continue
             with listening_at(self._socket) as listener:
                 process = await _start(listener)
             self.pid = process.pid

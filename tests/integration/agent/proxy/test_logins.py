@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from swarm.clock import timestamp
-from swarm.errors import InternalError
+from swarm.errors import DeadlineExceeded, InternalError
 from swarm.older_agents import with_logins_closed, with_logins_opened
 from swarm.rpc.cancellation import cancelled
 from swarm.specs.console import CONSOLE_ID, SITE_COOKIE, SITE_LOGIN_PATH, ConsoleSettings, cookie_digest
@@ -110,5 +110,17 @@ async def test_the_console_runs_without_root_and_has_its_whole_domain(node: Node
         pid = await until(lambda: console.pid)
         console.follow(None)
         await until(lambda: not Path(f"/proc/{pid}").exists())
+
+        node.apply(None)  # as when the host shuts down
+        console.follow(wanted)
+        assert not (await asyncio.wait([running], timeout=0.2))[0]
     finally:
         await cancelled(running)
+
+
+async def test_a_console_that_does_not_answer_in_time_is_a_failure(node: Node, one: int) -> None:
+    node.apply(guarded(one))
+    console = ConsoleProcess(node.directory, lambda domain: ConsoleSettings(domain, [], 0, ""), timeout=0)
+    console.follow(guarded(one))
+    with pytest.raises(DeadlineExceeded):
+        await console.run()
