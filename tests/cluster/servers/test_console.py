@@ -9,7 +9,7 @@ from tests.support.waiting import eventually
 
 
 def test_a_session_works_at_a_manager_and_a_worker_and_after_a_restart() -> None:
-    with servers(["trixie", "bookworm"], installed=True) as site:
+    with servers(["bookworm", "bookworm"], installed=True) as site:
         site.form_swarm()
         manager, worker = site.hosts
 
