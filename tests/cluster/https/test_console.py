@@ -58,6 +58,10 @@ def test_members_see_their_own_things_until_their_session_ends(shop: TestLab) ->
     assert (seen["x-forwarded-user"], seen.get("cookie"), ann.visited[-1]) == ("ann", None, f"{SHOP}?a=%26")
     assert stranger.open(next(url for url in ann.visited if f"{SITE_LOGIN_PATH}?code=" in url)).status == 401
 
+    domains = ann.open(f"{CONSOLE}domains").body.decode()
+    assert SHOP_DOMAIN in domains and DOMAIN not in domains
+    eventually(lambda: f"site {SHOP_DOMAIN}" in shop.swarmctl("audit", "--format=json"))
+
     earlier = deepcopy(ann)
     assert b"Log in" in ann.open(f"{CONSOLE}logout", b"").body
     assert earlier.request(CONSOLE).headers["location"] == "/login"
@@ -76,13 +80,17 @@ def test_chromium_logs_in_by_provider_and_by_link(shop: TestLab, tmp_path: Path)
     gateway = shop.layout.gateway
     names = f"--host-resolver-rules=MAP *.test {shop.host('m1').address}, MAP * ~NOTFOUND, EXCLUDE {gateway}"
     shell = f"wss://{DOMAIN}/shell?of={shop.running('shop-web')[0].id}"
+    # Chromium aborts its requests when an address of its machine changes, as it does with each lab of another test.
+    chromium = tmp_path / "chromium"
+    chromium.write_text(f'#!/bin/sh\nexec nsenter --net={shop.host("m1").namespace_path} /usr/bin/chromium "$@"\n')
+    chromium.chmod(0o755)
     with (
         oidc_provider(tmp_path / "oidc", [f"{CONSOLE}callback"], {"ann": ["devs"]}, gateway) as provider,
         sync_playwright() as playwright,
     ):
         shop.swarmctl("provider", "create", "corp", *provider.flags, "--group=devs=shop")
         flags = ["--no-sandbox", "--no-proxy-server", names]
-        browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=flags)
+        browser = playwright.chromium.launch(executable_path=chromium, args=flags)
         context = browser.new_context(ignore_https_errors=True)
         context.set_default_timeout(120_000)
         tab, console = context.new_page(), context.new_page()
