@@ -79,6 +79,7 @@ from agent.services.usage import NodeUsageService
 from agent.services.volumes import NodeVolumesService
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
+from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import SCRATCH, VolumeStore
 
@@ -114,7 +115,11 @@ class Daemon:
         self._repair_builds = images.builder.repair_networks
         self._image_peers = ImagePeersService(peers) if peers else None
         directories = Directories(options.state, options.run)
-        volumes = VolumeStore(directories)
+        volumes = VolumeStore(
+            directories,
+            drivers=Drivers(options.plugin_directories),
+            kill=lambda id_: runtime.signal(id_, signal.SIGKILL),
+        )
         freezer = Freezer(runtime, options.run / "frozen")
         firewall = Firewall(options.state)
         self._proxy = Proxy(options.run / PROXY_DIRECTORY, data_plane.published_tcp_ports)
@@ -240,6 +245,8 @@ class Daemon:
             "traffic meter": self._meter.run,
             "usage history": self._usage.run,
             "access log": self._access_log.run,
+            "volume drivers": self._engine.backends.volumes.plugins.drivers.run,
+            "volumes of plugins": self._engine.backends.volumes.plugins.run,
             "log archive": self._engine.backends.log_archive.run,
         }
 

@@ -16,6 +16,7 @@ import shutil
 import signal
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -163,9 +164,12 @@ class Container:
         return lambda: self.runs > run or self.view.state not in (*UP, events.RESTARTING)
 
     async def inspect(self, *, sizes: bool = False) -> LocalContainer:
-        """The view, with what only the image store knows."""
+        """The view, with what only the stores of images and volumes know."""
         found, images = LocalContainer(), self._backends.images
         found.CopyFrom(self.view)
+        for mount in found.mounts:
+            if mount.name:
+                mount.driver = self._backends.volumes.plugin_of(mount.name) or mount.driver
         with suppress(NotFound):  # the root filesystem of a task is removed when it exits
             if not found.image_id:
                 details = await images.image_of(self.id)
@@ -219,7 +223,8 @@ class Container:
 
         found = await self.retry("waiting for its exit failed", exited)
         self._on(Event.EXITED)
-        return found
+        loss = self._backends.volumes.plugins.loss_of(self.id)
+        return replace(found, reason=loss) if loss and not found.before_boot else found
 
     def health_monitor(self, check: settings.HealthCheck, *, known_healthy: bool) -> HealthMonitor:
         backends = self._backends
@@ -266,11 +271,12 @@ class Container:
     # ---------------------------------------------------------------------------------------------------- clean-up
 
     async def clean_up(self) -> None:
-        """Kills the container if it still runs, and releases its process, cgroup and network. Its files stay.
+        """Kills the container if it still runs, and releases its process, cgroup, network and plugins' mounts. Its files stay.
 
         Like `release`, it works in any state, also after a crash, and can be repeated after an error."""
         await _all_of(self._runtime.delete(self.id), self._backends.networks[self.owner].detach(self.id))
         self._backends.volumes.stop_writing(self.id)
+        await self._backends.volumes.plugins.let_go(self.id)
         self._on(Event.CLEANED_UP)
         self.output_complete.set()
 

@@ -18,7 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar
 
-from swarm.errors import first_error
+from swarm.errors import FailedPrecondition, first_error
 from swarm.v1 import types_pb2 as types
 
 from agent.containers import host_files, settings
@@ -164,6 +164,8 @@ async def create_process(launch: Launch) -> None:
     async with launch.slot:
         with pinned_subpaths(wanted.mounts, launch.paths.volumes, backends.volumes.subpaths(launch.id)) as mounts:
             launch.notices = await backends.runtime.create(replace(wanted, mounts=mounts))
+    if loss := backends.volumes.plugins.loss_of(launch.id):  # it may have got the empty mount point
+        raise FailedPrecondition(loss)
 
 
 async def finish_network(launch: Launch) -> None:

@@ -10,23 +10,26 @@ from pathlib import Path
 
 from swarm import ids
 
+PLUGIN_PREFIX = "plugin-"  # of the ids of their containers
+
 
 class Owner(enum.Enum):
     """What decides when a container starts and stops. The value is the word that messages use for the container."""
 
     TASK = "task"  # the managers
     STANDALONE = "container"  # users of this node, and its restart policy
+    PLUGIN = "plugin"  # the managers, for all nodes at once
 
     def cgroup_parent(self, of_node: str) -> str:
         """The cgroup of this owner's containers. `of_node` is the option `--cgroup-parent`."""
-        return of_node if self is Owner.TASK else f"{of_node}/engine"
+        return f"{of_node}/engine" if self is Owner.STANDALONE else of_node
 
 
 @dataclass(frozen=True)
 class Directories:
     """The directories of containers on this host.
 
-    Tasks and standalone containers use separate directories, so that the clean-up of one kind cannot touch the other.
+    Each owner has separate directories, so that its clean-up cannot touch the containers of another.
     """
 
     state: Path
@@ -35,6 +38,11 @@ class Directories:
     @cached_property
     def volumes(self) -> Path:
         return self.state / "volumes"
+
+    @cached_property
+    def propagated_mounts(self) -> Path:
+        """Where managed plugins mount their volumes. Some store them there."""
+        return self.volumes / ".plugins"
 
     @cached_property
     def files(self) -> Path:
@@ -50,11 +58,13 @@ class Directories:
         return self.state_of(Owner.STANDALONE) / "networks"
 
     def state_of(self, owner: Owner) -> Path:
+        if owner is Owner.PLUGIN:  # its bundle holds its settings, which must stay off the disk
+            return self.run_of(owner) / "state"
         return self.state if owner is Owner.TASK else self.state / "engine"
 
     def run_of(self, owner: Owner) -> Path:
         """For sockets and pid files. The name is short, because the length of a socket's path is limited."""
-        return self.run if owner is Owner.TASK else self.run / "e"
+        return self.run if owner is Owner.TASK else self.run / ("e" if owner is Owner.STANDALONE else "p")
 
     def containers(self, owner: Owner) -> Path:
         return self._containers[owner]
@@ -69,6 +79,8 @@ class Directories:
     def owner_of(self, container_id: str) -> Owner:
         """For code that has only an id. The directory of a standalone container is created before its other parts, and
         removed after them. Raises OSError."""
+        if container_id.startswith(PLUGIN_PREFIX):
+            return Owner.PLUGIN
         try:
             os.stat(f"{self.containers(Owner.STANDALONE)}/{container_id}")  # noqa: PTH116 – a Path is slow to build
         except (FileNotFoundError, NotADirectoryError):
@@ -86,4 +98,4 @@ class Directories:
 
     def rootfs(self, container_id: str, owner: Owner) -> Path:
         """The image store's directory for a container's root filesystem."""
-        return self.state_of(owner) / "rootfs" / container_id
+        return self.state_of(owner if owner is Owner.TASK else Owner.STANDALONE) / "rootfs" / container_id

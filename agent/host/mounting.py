@@ -19,9 +19,9 @@ from pathlib import Path
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 
 from agent.host.disk import disk_error
-from agent.host.mount_calls import CLONE_FS, MS_BIND, libc, mount, mount_overlay, unshare
+from agent.host.mount_calls import CLONE_FS, MS_BIND, MS_PRIVATE, libc, mount, mount_overlay, unshare
 
-MNT_DETACH = 2  # from sys/mount.h
+MNT_DETACH, MS_SHARED = 2, 1 << 20  # from sys/mount.h
 MS_PROTECTED = 2 | 4 | 8  # nosuid, nodev, noexec
 
 
@@ -68,6 +68,12 @@ def mount_shared_memory(target: Path, size_bytes: int) -> None:
 def bind(source: Path, target: Path) -> None:
     """Mounts a directory at another place. Raises OSError."""
     mount(source, target, "", MS_BIND)
+
+
+def share(target: Path) -> None:
+    """Lets mounts below a mount point pass to and from its later copies, but not its parent. Raises OSError."""
+    mount(None, target, "", MS_PRIVATE)
+    mount(None, target, "", MS_SHARED)
 
 
 def unmount(target: Path) -> None:

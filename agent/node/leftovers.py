@@ -14,6 +14,7 @@ from swarm.v1.trust_pb2 import TrustRules
 from agent.exec import sessions
 from agent.host.layout import Directories, Owner
 from agent.node.parts import NodeParts
+from agent.plugins.keeper import PluginKeeper
 from agent.volumes import guard
 
 log = logging.getLogger(__name__)
@@ -33,7 +34,7 @@ async def kill_containers(parts: NodeParts) -> None:
 
 
 async def wipe(parts: NodeParts) -> None:
-    """Removes the proxy, networks, root filesystems and files."""
+    """Removes plugins, the proxy, networks, root filesystems and files."""
 
     async def proxy() -> None:
         await parts.proxy.apply(None)
@@ -50,8 +51,8 @@ async def wipe(parts: NodeParts) -> None:
         await parts.follow_routes("")
 
     networking = (proxy, parts.data_plane.clear, parts.firewall.clear, local_route)
-    runtime = parts.engine.backends.runtime
-    for remove in (*networking, image_holds, root_filesystems, runtime.clear):
+    runtime, plugins = parts.engine.backends.runtime, PluginKeeper(parts.engine.backends)
+    for remove in (plugins.remove_all, *networking, image_holds, root_filesystems, runtime.clear):
         try:
             await remove()
         except SwarmError as error:

@@ -54,6 +54,7 @@ from agent.node.role import NodeRole
 from agent.node.routing import Routing
 from agent.proxy.console import ConsoleProcess
 from agent.proxy.proxy import PROXY_DIRECTORY
+from agent.plugins.keeper import PluginKeeper
 from agent.proxy.snapshot import ProxySnapshot
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
@@ -118,6 +119,7 @@ class Member:
             acknowledge=self.session.networks_applied,
         )
         self.volumes = parts.volumes
+        self.plugins = PluginKeeper(parts.engine.backends)
         cores = len(os.sched_getaffinity(0))
         self.tasks = TaskSupervisor(
             TaskHost(
@@ -224,6 +226,8 @@ class Member:
             "volume copies": self.primaries.run,
             "kept images": partial(self.kept_images.run, self.assigned.ready.wait),
             "volume leases": self._leases.run,
+            "plugins": self.plugins.run,
+            "driver reports": self._report_drivers,
             "port conflicts": self._watch_ports,
             "closed ports": self._closed_ports.run,
             "host checks": self._watch_host,
@@ -237,6 +241,11 @@ class Member:
         """Apart from the host checks, which may be the loop that fails."""
         while True:
             await self._parts.supervisor.changed.wait()
+            self.session.describe()
+
+    async def _report_drivers(self) -> None:
+        while True:
+            await self.volumes.plugins.drivers.changed.wait()
             self.session.describe()
 
     async def _retry_step(self, step: Callable[[], Awaitable[None]], *errors: type[Exception]) -> None:
@@ -313,6 +322,7 @@ class Member:
         description.volumes.extend(self.primaries.held())
         description.used_volumes.extend(self.primaries.used)
         description.missing_volumes.extend(self.primaries.missing)
+        description.volume_drivers.extend(self.volumes.plugins.drivers.states())
         description.images.extend(self.kept_images.reports)
         description.mesh.SetInParent()  # even an empty one tells the managers that this agent knows encryption
         description.mesh.MergeFrom(self.data_plane.mesh_status())
@@ -423,6 +433,7 @@ class Member:
             self._parts.use_registry(self.record.default_registry)
         self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
+        self.plugins.use(settings.plugins)
         self.role.settings(settings)
         self.firewall.use(settings.firewall)
         self.is_shutdown_confirmed = settings.node.description.shutting_down

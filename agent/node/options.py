@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import socket
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -11,6 +12,7 @@ from pathlib import Path
 from swarm.addresses import split_address
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
+from swarm.host.labs import IN_LAB
 from swarm.http.listener import check_reach
 from swarm.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, NODE_SOCKET, RUN_DIRECTORY, STATE_DIRECTORY
 from swarm.specs.devices import offered
@@ -22,6 +24,7 @@ from agent.logs.retention import Retention
 from agent.node import ipv6_ports
 
 DOCKER_SOCKET = "/var/run/docker.sock"
+PLUGIN_DIRECTORIES = tuple(Path(top, "docker/plugins") for top in ("/run", "/etc", "/usr/lib"))
 LOG_LEVELS = ("debug", "info", "warning", "error")
 
 
@@ -50,6 +53,7 @@ class Options:
     ipv6_ports: bool = False  # whether ports without an address are published on IPv6 too
     shut_down: bool = False  # only do what the host's shutdown needs, and exit
     log_retention: Retention = field(default_factory=Retention)
+    plugin_directories: tuple[Path, ...] = ()  # with the sockets of the host's own plugins
 
     @property
     def node_socket(self) -> Path:
@@ -180,6 +184,8 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
         on_ipv6,
         chosen.shut_down,
         Retention(chosen.log_archive_age, chosen.log_archive_size),
+        # The hosts of a lab share the machine's directories.
+        plugin_directories=(chosen.run_dir.absolute() / "plugins",) if IN_LAB in os.environ else PLUGIN_DIRECTORIES,
     )
 
 

@@ -130,7 +130,7 @@ async def stop_helpers(options: Options, member: Member | None, data_plane: Linu
     """Step 3, after the membership has closed. The lease guard exits by itself when its containers are gone."""
     steps: list[Awaitable[None]] = [data_plane.stop_resolver(), DockerSocket(options).stop()]
     if member is not None:
-        steps += [member.role.stop_manager(), member.proxy.apply(None)]
+        steps += [member.role.stop_manager(), member.proxy.apply(None), member.plugins.stop_all()]
     for result in await asyncio.gather(
         *(asyncio.wait_for(step, HELPER_TIMEOUT) for step in steps), return_exceptions=True
     ):

@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.containers import settings
 from agent.host import processes
-from agent.host.layout import Directories, Owner
+from agent.host.layout import PLUGIN_PREFIX, Directories, Owner
 from agent.node.docker_socket import DockerSocket
 from agent.node.options import Options
 from agent.proxy.proxy import PROXY_DIRECTORY, Proxy
@@ -89,7 +89,7 @@ def _own_groups(parent: str) -> set[str]:
     places = cgroups.group_paths(cgroups.hierarchies(), parent, "")
     names = {path.name for place in places for path in place.glob("*") if path.is_dir()}
     fixed = (cgroups.MONITORS, helpers.GROUP, Owner.STANDALONE.cgroup_parent("").strip("/"))
-    return {name for name in names if name in fixed or ids.is_id(name) or name.startswith("build-")}
+    return {name for name in names if name in fixed or ids.is_id(name) or name.startswith(("build-", PLUGIN_PREFIX))}
 
 
 def _helpers(run: Path) -> Iterator[int]:

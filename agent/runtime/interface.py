@@ -61,6 +61,7 @@ class ContainerSettings:
     log_limit: int = DEFAULT_SIZE  # bytes of all files of the log; 0: the output is discarded
     log_files: int = DEFAULT_FILES  # at least 2
     log_compress: bool = False  # whether rotated files are compressed
+    without_network: bool = False  # an empty network namespace, instead of the host's
     groups: tuple[str, ...] = ()
     mounts: tuple[BindMount | TmpfsMount, ...] = ()
     nano_cpus: int = 0  # limit; 0: none

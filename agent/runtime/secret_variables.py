@@ -8,7 +8,7 @@ a link to a complete copy on the tmpfs.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -63,10 +63,15 @@ class SecretVariables:
 
     def masked(self, output: str) -> str:
         """Hides the values in output that becomes part of a status, which managers store and viewers read."""
-        lines = {line.strip() for value in self._load().values() for line in value.splitlines()}
-        for line in sorted(filter(None, lines), key=len, reverse=True):
-            output = output.replace(line, MASK)
-        return output
+        return masked(output, self._load().values())
+
+
+def masked(text: str, values: Iterable[str]) -> str:
+    """Hides each line of the values."""
+    lines = {line.strip() for value in values for line in value.splitlines()}
+    for line in sorted(filter(None, lines), key=len, reverse=True):
+        text = text.replace(line, MASK)
+    return text
 
 
 def _write_private(path: Path, content: object) -> None:

@@ -64,7 +64,7 @@ class NodeVolumesService(NodeVolumesServicer):
             named[name].newest = True
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
-        size = await self.volumes.remove(_checked(request.name), keep_copy=request.keep_copy)
+        size = await self.volumes.remove(_checked(request.name), keep_copy=request.keep_copy, force=request.force)
         return node.RemoveNodeVolumeResponse(reclaimed_bytes=size)
 
     async def RemoveCopy(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:

@@ -21,7 +21,7 @@ from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmErr
 from swarm.names import is_volume_name
 from swarm.specs.platforms import check_image_platform
 from swarm.specs.restart_rules import check_restart_rule
-from swarm.specs.volumes import check_volume_spec
+from swarm.specs.volumes import check_volume_spec, plugin_of
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
@@ -214,8 +214,10 @@ class StandaloneContainers:
                 f"{wanted.name[:80]!r} is not a volume name: write two or more letters, digits, '_', '.' or '-', "
                 "and begin with a letter or digit"
             )
-        if wanted.driver not in ("", "local"):
-            raise NotFound(f"the volume driver {wanted.driver[:80]!r} was not found; there is local")
+        if (plugin := plugin_of(wanted)) and not self._backends.volumes.plugins.drivers.knows(plugin):
+            raise NotFound(
+                f"the volume driver {wanted.driver[:80]!r} was not found; `docker info` lists those of this node"
+            )
         check_volume_spec(wanted)
         made = await self._backends.volumes.create(wanted)
         self._backends.events.emit("volume", "create", wanted.name, {"driver": wanted.driver or "local"})
@@ -285,7 +287,7 @@ class StandaloneContainers:
                     covered.add(mount.target.rstrip("/"))
         for target in image.volumes:
             if target.rstrip("/") not in covered:
-                mounts.add(type=types.MOUNT_TYPE_VOLUME, target=target)
+                mounts.add(type=types.MOUNT_TYPE_VOLUME, target=target).volume.spec.driver = spec.volume_driver
         for mount in mounts:
             if mount.type == types.MOUNT_TYPE_VOLUME and not mount.source:
                 mount.source = self._new_id()

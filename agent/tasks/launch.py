@@ -16,22 +16,25 @@ from swarm.specs import devices
 from swarm.specs.networks import partner_of
 from swarm.specs.ports import port_key
 from swarm.specs.templates import Values, expand_container, has_placeholders, values_of
-from swarm.specs.volumes import binds
+from swarm.specs.volumes import binds, plugin_of
 from swarm.v1 import types_pb2 as types
 
 from agent.containers import settings
 from agent.containers.launch import Launch
 from agent.host.layout import Owner
-from agent.images.interface import Image
+from agent.images.interface import Image, ImageConfig
 from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings
 from agent.tasks import files, sidecars
 from agent.tasks.host import TaskHost
+from agent.volumes.plugins.protocol import PluginDown
 from agent.volumes.replication.generations import activate
 
 NETWORK_TIMEOUT = 20.0  # seconds to wait for the node's networks
 OBJECT_TIMEOUT = 20.0  # seconds to wait for an object from the managers
+PLUGIN_TIMEOUT = 60.0  # seconds to wait for a volume plugin; then the scheduler may find a better node
+PLUGIN_POLL = 1.0
 
 
 class TaskLaunch(Launch):
@@ -141,8 +144,9 @@ class TaskLaunch(Launch):
         """Also applies what the managers know: the declaration, and the current generation."""
         objects, volumes = self._host.objects, self.backends.volumes
         if volume.declared:
-            spec.CopyFrom((await objects.get(types.Volume, volume.declared, OBJECT_TIMEOUT)).spec)
-            spec.name = volume.name
+            spec = await self._spec_of(volume)
+        if plugin := plugin_of(spec):
+            await self._wait_for_plugin(plugin, volume.name)
         if (known := objects.volume_named(volume.name)) is not None:  # it may have been declared after the service
             await activate(volumes, known, self._task.node_id, self.backends.clock)
         if not binds(volume.options.spec):  # the mount may say that a declared volume is a cache
@@ -151,6 +155,37 @@ class TaskLaunch(Launch):
         if terms := [each.version.term for each in self._task.supersedes if each.name == volume.name]:
             await asyncio.to_thread(volumes.history.supersede, volume.name, terms)
             volumes.swarm.changed()
+
+    async def create_plugin_volumes(self) -> bool:
+        """Does not mount them. Returns whether the task has any."""
+        specs = [await self._spec_of(each) for each in settings.volumes_of(self.id, self.spec.container, ImageConfig())]
+        for spec in filter(plugin_of, specs):
+            await self._wait_for_plugin(plugin_of(spec), spec.name)
+            await self.backends.volumes.create(spec)
+        return any(map(plugin_of, specs))
+
+    async def _spec_of(self, volume: settings.VolumeMount) -> types.VolumeSpec:
+        spec = deepcopy(volume.options.spec)
+        if volume.declared:
+            spec.CopyFrom((await self._host.objects.get(types.Volume, volume.declared, OBJECT_TIMEOUT)).spec)
+        spec.name = volume.name
+        return spec
+
+    async def _wait_for_plugin(self, plugin: str, volume: str) -> None:
+        """Raises PluginDown."""
+        message, reported = f"waiting for the plugin {plugin} to provide the volume {volume}", ""
+        deadline = self.backends.clock.monotonic() + PLUGIN_TIMEOUT
+        while True:
+            try:
+                await self.backends.volumes.plugins.drivers.require(plugin)
+                break
+            except PluginDown as error:
+                if self.backends.clock.monotonic() > deadline:
+                    raise
+                if reported != str(error):
+                    self._progress(message, reported := str(error))
+            await self.backends.sleep(PLUGIN_POLL)
+        self._progress(message, "")
 
     async def write_secrets(self) -> None:
         await files.provide(self.paths.files, self.spec.container, self._values(), self._host.objects)

@@ -245,7 +245,9 @@ class TaskWorker:
 
         task, find_partner = self.task, partial(self._others.partner, self.task)
         launch = TaskLaunch(task, self.spec, self._host, progress, find_partner)
-        if specs := [step_spec(task.id, self.spec, step) for step in self.spec.task.pre_start]:
+        specs = [step_spec(task.id, self.spec, step) for step in self.spec.task.pre_start]
+        # Like a step, a plugin's mount must wait for the old task: it could take a disk from that task's node.
+        if await launch.create_plugin_volumes() or specs:
             steps = Steps(self.container, self._post, partial(self._others.wait_for_old_writers, task), self._last_line)
             launches = [StepLaunch(task, spec, self._host, progress, find_partner) for spec in specs]
             await steps.run(launches, launch, self._may_start)

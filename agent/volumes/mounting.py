@@ -7,15 +7,21 @@ them in a file in memory.
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition
 from swarm.host.process import run
 
+from agent.host.mounting import mount_points
+
 MOUNT_TIMEOUT = 60.0  # a file server may be slow, or gone
+CHECK_TIMEOUT = 10.0
+COPY_TIMEOUT = 600.0
 _WINDOWS_SHARES = ("cifs", "smb3")
 
 
@@ -76,3 +82,27 @@ async def _address_of(host: str) -> str:
     except OSError as error:
         raise FailedPrecondition(f"the file server {host!r} was not found: {error.strerror}") from error
     return str(found[0][4][0])
+
+
+def is_mounted(path: Path) -> bool:
+    """Does not look into the mount, which may hang."""
+    directory = path.parent.resolve()
+    return directory / path.name in mount_points(Path("/proc/self/mountinfo").read_text(), directory)
+
+
+async def is_dead(path: Path) -> bool:
+    """Whether the process behind a FUSE mount has exited. A mount that only hangs may recover."""
+    with suppress(DeadlineExceeded):
+        done = await run(["stat", "--file-system", path], timeout=CHECK_TIMEOUT, check=False, env={"LC_ALL": "C"})
+        return os.strerror(errno.ENOTCONN) in done.complaint
+    return False
+
+
+async def fill_if_empty(image: Path, target: Path) -> None:
+    if (await run(["find", target, "-maxdepth", "0", "-empty"], timeout=MOUNT_TIMEOUT)).text:
+        await fill(image, target)
+
+
+async def fill(image: Path, target: Path) -> None:
+    """Copies the content of a directory, and its own owner and mode."""
+    await run(["cp", "-a", f"{image}/.", target], timeout=COPY_TIMEOUT)

@@ -1,8 +1,8 @@
 """Stores the volumes of this node.
 
 If a container uses a volume that does not exist yet, `VolumeStore` creates it, fills it from the image and mounts it if it
-has options. A volume is the directory STATE/volumes/NAME, and `.NAME.spec` beside it holds its options. Each container's
-directory lists the volumes that the container uses. So a restarted agent still knows which volumes are in use.
+has options or a plugin. A volume is the directory STATE/volumes/NAME, and `.NAME.spec` beside it holds its options. Each
+container's directory lists the volumes that it uses. So a restarted agent still knows which volumes are in use.
 
 Each volume has a lock. Creating, removing, copying or replacing a volume takes it, and containers that need it wait.
 
@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -31,7 +30,7 @@ from swarm.host.process import run
 from swarm.names import SINGLE_WRITER_LABEL
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import carried_through
-from swarm.specs.volumes import binds, is_single_writer, owner_of
+from swarm.specs.volumes import DRIVER, binds, is_directory, is_single_writer, owner_of, plugin_of
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -39,14 +38,15 @@ from swarm.volume_versions import is_left_behind, summary
 
 from agent.host.disk import exchange, remove_tree, scratch, tree_sizes
 from agent.host.layout import Directories, Owner
-from agent.host.mounting import mount_points, unmount
+from agent.host.mounting import unmount
 from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
 from agent.volumes.history import History
-from agent.volumes.mounting import mount
+from agent.volumes.mounting import COPY_TIMEOUT, fill, fill_if_empty, is_mounted, mount
+from agent.volumes.plugins.drivers import Drivers
+from agent.volumes.plugins.mounts import Kill, PluginVolumes
 from agent.volumes.subpaths import release_subpaths
 
-COPY_TIMEOUT = 600.0
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
 MAX_REPORTED = 200  # volumes; a node's description has a limited size
@@ -70,9 +70,16 @@ class SwarmHooks:
 
 
 class VolumeStore:
-    """The volumes of tasks and of standalone containers."""
+    """The volumes of tasks and of standalone containers. `kill` is for containers that have lost a plugin's volume."""
 
-    def __init__(self, directories: Directories, release_timeout: float = RELEASE_TIMEOUT) -> None:
+    def __init__(
+        self,
+        directories: Directories,
+        release_timeout: float = RELEASE_TIMEOUT,
+        *,
+        drivers: Drivers | None = None,
+        kill: Kill = lambda _: asyncio.sleep(0),
+    ) -> None:
         self._release_timeout = release_timeout
         self._directory = directories.volumes
         self._directories = directories
@@ -82,6 +89,7 @@ class VolumeStore:
         self.copies = CopyStore(self._directory)
         self.history = History(self._directory)
         self.expected = ExpectedVolumes(directories.state / "volumes-expected")
+        self.plugins = PluginVolumes(self._directory, drivers or Drivers(), self.users, kill)
         self.swarm = SwarmHooks()
 
     @asynccontextmanager
@@ -110,12 +118,13 @@ class VolumeStore:
                 # `Path.exists` would hang if the volume is mounted and its file server is gone.
                 if spec.name not in await asyncio.to_thread(self._names):
                     await self._create(
-                        spec, None if spec.options else image, standalone=self.is_standalone(container_id), mode=mode
+                        spec, image if is_directory(spec) else None, standalone=self.is_standalone(container_id), mode=mode
                     )
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
                     self._write_spec(stored)
-                await self._mount(spec.name, image)
+                self._check_driver(spec)
+                await self._mount(container_id, spec.name, image)
                 if writes and self._has_version(spec.name):
                     await asyncio.to_thread(self.history.before_writes, spec.name)
                 self._provided.add(container_id)
@@ -129,6 +138,10 @@ class VolumeStore:
 
     def path(self, name: str) -> Path:
         return self._directory / name
+
+    def plugin_of(self, name: str) -> str:
+        """Empty if the volume is local, or does not exist."""
+        return plugin_of(self._spec(name))
 
     def own(self) -> Sequence[About]:
         """The metadata of the volumes whose primary node is or was this one."""
@@ -192,6 +205,7 @@ class VolumeStore:
     async def release(self, container_id: str) -> None:
         """Call this when the container is gone. Removes its anonymous volumes and unmounts the unused ones."""
         release_subpaths(self.subpaths(container_id))  # an earlier agent process may have been killed meanwhile
+        await self.plugins.let_go(container_id)
         used = await asyncio.to_thread(self._used_by, container_id)
         self._list(container_id).unlink(missing_ok=True)
         self.stop_writing(container_id)
@@ -199,7 +213,7 @@ class VolumeStore:
             async with self._lock(name):
                 if not self.is_standalone(container_id):
                     # The task of an earlier process may have exited long ago, as in a power cut.
-                    is_recent = container_id in self._provided or self._spec(name).options
+                    is_recent = container_id in self._provided or not is_directory(self._spec(name))
                     self._touch(name, None if is_recent else await asyncio.to_thread(self._written_at, name))
                 if not self.users(name):
                     await self._unmount(name)
@@ -208,6 +222,7 @@ class VolumeStore:
             is_own = volume.name.startswith(f"anonymous.{container_id}.")
             if not is_own and (volume.name not in used or self.users(volume.name)):  # a sidecar uses its partner's
                 continue
+            await self._remove_from_plugin(volume.name)
             await self._unmount(volume.name)  # before anything below it is removed
             self._spec_file(volume.name).unlink(missing_ok=True)
             await remove_tree(volume)
@@ -242,15 +257,17 @@ class VolumeStore:
                     await self._create(spec, None, standalone=True)
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
+            self._check_driver(spec)
             made = containers.LocalVolume(spec=self._spec(spec.name), mountpoint=str(self.path(spec.name)))
             made.created_at.CopyFrom(timestamp(self._spec_file(spec.name).stat().st_mtime))
             made.users.extend(self.users(spec.name))
             return made
 
-    async def remove(self, name: str, *, keep_copy: bool = False) -> int:
+    async def remove(self, name: str, *, keep_copy: bool = False, force: bool = False) -> int:
         """Removes a volume that no task uses, and by default this node's copy of it. Returns how many bytes they had.
-        Raises NotFound, InUse."""
+        `force`: see `PluginVolumes.remove`. Raises NotFound, InUse, FailedPrecondition."""
         async with self.unused(name) as path:
+            await self._remove_from_plugin(name, force=force)
             had_copy = not keep_copy and name in self.copies.names()
             was_expected = self.expected.discard(name)
             if not path.exists():
@@ -304,6 +321,8 @@ class VolumeStore:
             yield path
 
     def _check_here(self, name: str) -> None:
+        if plugin := self.plugin_of(name):
+            raise FailedPrecondition(f"the plugin {plugin} stores the volume {name}; use the tools of that storage")
         device = self._spec(name).options.get("device")
         if device:
             raise FailedPrecondition(
@@ -383,7 +402,9 @@ class VolumeStore:
         return next(noted, self.path(name)).stat().st_mtime
 
     async def size(self, name: str) -> int | None:
-        """How many bytes a volume has. None if it has so many files that counting takes too long."""
+        """How many bytes a volume has. None if a plugin stores it, or if counting its files takes too long."""
+        if self.plugin_of(name):
+            return None
         with suppress(DeadlineExceeded):
             (size,) = await tree_sizes([self.path(name)])
             return size
@@ -416,6 +437,18 @@ class VolumeStore:
                     f"{user[:12]} uses it; stop that first, or mount the volume read-only"
                 )
 
+    def _check_driver(self, spec: types.VolumeSpec) -> None:
+        """Another volume of this name must not stand in for that of a plugin. Raises FailedPrecondition."""
+        if (wanted := plugin_of(spec)) and (found := self.plugin_of(spec.name)) != wanted:
+            raise FailedPrecondition(
+                f"the volume {spec.name} exists on this node with the driver {found or DRIVER}, not {wanted}; "
+                "remove it, or choose another name"
+            )
+
+    async def _remove_from_plugin(self, name: str, *, force: bool = False) -> None:
+        if self.plugin_of(name):
+            await self.plugins.remove(self._spec(name), force=force)
+
     def _spec(self, name: str) -> types.VolumeSpec:
         """An earlier release may have written no file, or one that a power cut left empty."""
         spec = types.VolumeSpec()
@@ -431,11 +464,13 @@ class VolumeStore:
     async def _create(self, spec: types.VolumeSpec, image: Path | None, *, standalone: bool, mode: int = 0) -> None:
         if binds(spec):
             self.expected.check_new(spec.name, self.swarm.node_id)
+        if plugin_of(spec):
+            await self.plugins.create(spec)
         async with self.scratch() as directory:
             content = directory / "new"
             content.mkdir(mode=0o755)
             if image is not None:
-                await _copy(image, content)
+                await fill(image, content)
             if owner := owner_of(spec):  # -P follows none of the image's links; + means a number, not a name
                 await run(["chown", "-hRP", f"+{owner[0]}:+{owner[1]}", content], timeout=COPY_TIMEOUT)
             if mode:
@@ -450,10 +485,13 @@ class VolumeStore:
             content.rename(self.path(spec.name))
             await asyncio.to_thread(durable.sync, self._directory)
 
-    async def _mount(self, name: str, image: Path | None) -> None:
-        """Mounts a volume that has options, unless it is mounted already. Then fills it from the image if it is empty."""
+    async def _mount(self, container_id: str, name: str, image: Path | None) -> None:
+        """Mounts a volume that has options or a plugin, unless it is mounted already. An empty one is filled from the image."""
+        if self.plugin_of(name):
+            await self.plugins.hold(container_id, self._spec(name), image)
+            return
         path, options = self.path(name), dict(self._spec(name).options)
-        if not options or self._is_mounted(name):
+        if not options or is_mounted(path):
             return
         try:
             await mount(options, path)
@@ -461,15 +499,11 @@ class VolumeStore:
             raise FailedPrecondition(
                 f"the volume {name} ({options['type']} {options['device']}) cannot be mounted on this node: {error}"
             ) from error
-        if image is not None and not await asyncio.to_thread(os.listdir, path):
-            await _copy(image, path)
-
-    def _is_mounted(self, name: str) -> bool:
-        directory = self._directory.resolve()
-        return directory / name in mount_points(Path("/proc/self/mountinfo").read_text(), directory)
+        if image is not None:
+            await fill_if_empty(image, path)
 
     async def _unmount(self, name: str) -> None:
-        if self._is_mounted(name):
+        if is_mounted(self.path(name)) and not self.plugin_of(name):
             await asyncio.to_thread(unmount, self.path(name))  # it first writes to the file server, which may be gone
 
     def _list(self, container_id: str, file: str = _USED) -> Path:
@@ -515,9 +549,3 @@ def is_empty(directory: Path) -> bool:
     """Reads at most one entry. Raises OSError."""
     with os.scandir(directory) as entries:
         return next(entries, None) is None
-
-
-async def _copy(source: Path, target: Path) -> None:
-    """The content of a directory, and its own owner and mode."""
-    await run(["cp", "-a", f"{source}/.", target], timeout=COPY_TIMEOUT)
-    shutil.copystat(source, target)

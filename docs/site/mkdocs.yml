@@ -34,6 +34,7 @@ nav:
           - guides/https.md
           - guides/networks.md
           - guides/volumes.md
+          - guides/plugins.md
           - guides/images.md
           - guides/signed-images.md
           - guides/containers.md
@@ -63,6 +64,7 @@ nav:
       - reference/networking.md
       - reference/encryption.md
       - reference/volumes.md
+      - reference/plugins.md
       - reference/backups.md
       - reference/images.md
       - reference/signed-images.md

@@ -25,6 +25,7 @@ from orchestrator.api.images.calls import ImageCalls
 from orchestrator.api.lookup import find, find_network, find_node, find_task
 from orchestrator.api.members import with_member_checks
 from orchestrator.api.nodes import changes as nodes
+from orchestrator.api.plugins.calls import PluginCalls
 from orchestrator.api.site_calls import SiteCalls
 from orchestrator.api.stacks.calls import StackCalls
 from orchestrator.api.volumes import backups, moves
@@ -42,7 +43,7 @@ _ROUTES = {
 }
 
 
-class ControlService(ClusterCalls, ImageCalls, StackCalls, SiteCalls):
+class ControlService(ClusterCalls, ImageCalls, PluginCalls, StackCalls, SiteCalls):
     """The servicer."""
 
     def register(self, server: RpcServer) -> None:

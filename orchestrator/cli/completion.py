@@ -26,6 +26,16 @@ def names_of(kind: str) -> Callable[[typer.Context, str], list[str]]:
     return complete
 
 
+def plugins(ctx: typer.Context, incomplete: str) -> list[str]:
+    from swarm.v1.plugins_pb2 import ListPluginsRequest
+
+    def names(client: Session) -> list[str]:
+        found = client.control().call(lambda stub: stub.ListPlugins, ListPluginsRequest(), timeout=COMPLETION_TIMEOUT)
+        return [summary.plugin.spec.name for summary in found.plugins]
+
+    return _found(ctx, incomplete, names)
+
+
 def contexts(incomplete: str) -> list[str]:
     """The names of the user's contexts."""
     from orchestrator.client.contexts import names

@@ -166,6 +166,19 @@ GROUPS: dict[str, Group] = {
     "team": object_group("Manage teams: what they own, and their quotas", ".teams", "team"),
     "secret": _files("secret"),
     "config": _files("config"),
+    "plugin": Group(
+        "Manage the volume plugins of all nodes",
+        {
+            "install": Entry(".plugins:install", "Install a volume plugin on all nodes"),
+            "ls": Entry(".plugins:ls", "List plugins, and how many nodes run them"),
+            "inspect": Entry(".plugins:inspect", "Show details of plugins"),
+            "set": Entry(".plugins:set_", "Change the settings of a plugin"),
+            "enable": Entry(".plugins:enable", "Start a plugin on all nodes"),
+            "disable": Entry(".plugins:disable", "Stop a plugin on all nodes"),
+            "upgrade": Entry(".plugins:upgrade", "Change a plugin's image, and keep its settings"),
+            "rm": Entry(".plugins:rm", "Remove plugins"),
+        },
+    ),
     "volume": Group(
         "Manage volumes",
         {

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from swarm.names import is_superseded_volume
+from swarm.specs.volumes import plugin_of
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
@@ -21,9 +22,9 @@ REMOVE_TIMEOUT = 600.0
 ANONYMOUS = "anonymous."
 
 
-def remove_everywhere(managers: Managers, name: str, node: str = "") -> int:
+def remove_everywhere(managers: Managers, name: str, node: str = "", *, force: bool = False) -> int:
     """Removes a volume from all nodes, or from one. Returns how many bytes it had."""
-    request = control.RemoveVolumeRequest(name=name, node=node)
+    request = control.RemoveVolumeRequest(name=name, node=node, force=force)
     response = managers.call(lambda stub: stub.RemoveVolume, request, timeout=REMOVE_TIMEOUT)
     for each in response.missing:
         output.note(f"{each}. If it has the volume {name}, it keeps it.")
@@ -31,11 +32,11 @@ def remove_everywhere(managers: Managers, name: str, node: str = "") -> int:
 
 
 def unused(managers: Managers, wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
-    """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all.
+    """The names of the local volumes that no task and no service uses: the anonymous ones, or with `every` all.
 
     Superseded contents may exist nowhere else. They are left out, with a note."""
     dangling = [*wanted, control.Filter(key="dangling", value="true")]
-    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False)]
+    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False) if not plugin_of(volume.spec)]
     names = [name for name in names if every or name.startswith(ANONYMOUS)]
     for name in filter(is_superseded_volume, names):
         output.note(f"{name} has superseded contents, and is kept; `swarmctl volume rm {name}` removes it.")

@@ -326,7 +326,7 @@ def _remember(wakes: dict[str, float], key: str, at: float | None) -> None:
 
 
 def _matters(change: ObjectChange) -> bool:
-    """Whether a change of a node can affect decisions: its state, availability, role, labels or platform differ."""
+    """Whether a change of a node can affect decisions: its state, availability, role, labels, platform or drivers differ."""
     return _traits(change.old) != _traits(change.new)
 
 
@@ -374,4 +374,5 @@ def _traits(obj: object) -> Sequence[object] | None:
         description.os,
         description.architecture,
         description.hostname,
+        list(description.volume_drivers),
     )

@@ -36,10 +36,9 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.pace import parallelism
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, Slot
-from orchestrator.scheduler.filters import Demand, Refusals, demand_of
+from orchestrator.scheduler.filters import Demand, Refusals, whole_demand
 from orchestrator.scheduler.nodes import NodeTally, tally
 from orchestrator.store import Snapshot
-from orchestrator.store.mesh_keys import key_for_tasks
 from orchestrator.store.states import is_healthy, is_live
 
 FAILURE_WINDOW = 300.0  # seconds; no task moves to a node on which the service failed within this time
@@ -117,7 +116,7 @@ class _Movable:
         slots = [slot for slot in state.slots() if slot.current]
         if any(state.is_dirty(slot.newest) for slot in slots):
             return None
-        demand = demand_of(spec, key_for_tasks(snapshot, service.id, spec))
+        demand = whole_demand(snapshot, service.id, spec)
         failed = _failures(snapshot, service, now)
         by_node: dict[str, list[Task]] = {}
         for slot in slots:

@@ -79,8 +79,13 @@ def read_container(document: Loose) -> containers.LocalContainerSpec:
         mounted = {mount.target.rstrip("/") for mount in spec.task.container.mounts}
         spec.task.container.mounts.extend(one for one in volumes if one.source or one.target.rstrip("/") not in mounted)
         driver = host.pop("VolumeDriver") or ""
+        spec.volume_driver = "" if driver == "local" else driver
         for mount in spec.task.container.mounts:
-            if driver and mount.type == types.MOUNT_TYPE_VOLUME:
+            if (
+                driver
+                and mount.type == types.MOUNT_TYPE_VOLUME
+                and not (mount.volume.spec.driver or mount.volume.spec.options)
+            ):
                 mount.volume.spec.driver = driver
     with parsing("HostConfig.MemorySwap"):
         _read_swap(spec, host.pop("MemorySwap") or 0, host.pop("MemorySwappiness"))

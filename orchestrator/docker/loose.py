@@ -56,15 +56,27 @@ def parse(text: bytes) -> Any:
 
 def read_body(content: bytes) -> Loose:
     """The body of a request. Raises InvalidArgument."""
-    if _count_values(content) > MAX_VALUES and _count_values(_STRING.sub(b"", content)) > MAX_VALUES:
-        raise InvalidArgument(f"the body has more than {MAX_VALUES} values; send fewer")
-    try:
-        found = parse(content or b"{}")
-    except (ValueError, RecursionError) as error:
-        raise InvalidArgument(f"the body is not JSON: {error}") from error
+    found = _read(content or b"{}")
     if not isinstance(found, Loose):
         raise InvalidArgument("the body must be a JSON object")
     return found
+
+
+def read_array(content: bytes) -> list[Any]:
+    """The same for the few requests whose body is an array. Go sends an empty one as null."""
+    found = _read(content or b"[]") or []
+    if not isinstance(found, list):
+        raise InvalidArgument("the body must be a JSON array")
+    return found
+
+
+def _read(content: bytes) -> Any:
+    if _count_values(content) > MAX_VALUES and _count_values(_STRING.sub(b"", content)) > MAX_VALUES:
+        raise InvalidArgument(f"the body has more than {MAX_VALUES} values; send fewer")
+    try:
+        return parse(content)
+    except (ValueError, RecursionError) as error:
+        raise InvalidArgument(f"the body is not JSON: {error}") from error
 
 
 def _count_values(text: bytes) -> int:

@@ -58,7 +58,9 @@ def node(each: types.Node, members: Iterable[control.RaftMemberInfo] = ()) -> Js
             "Engine": {
                 "EngineVersion": described.engine_version,
                 "Labels": dict(described.engine_labels),
-                "Plugins": [],
+                "Plugins": [
+                    {"Type": "Volume", "Name": one.name} for one in each.description.volume_drivers if one.ready
+                ],
             },
         },
         "Status": {
@@ -278,7 +280,7 @@ def described(info: control.GetInfoResponse, cluster: types.Cluster, nodes: Iter
         "LoggingDriver": "json-file",
         "Labels": [f"{key}={value}" for key, value in here.engine_labels.items()],
         "Plugins": {
-            "Volume": ["local"],
+            "Volume": ["local", *(driver.name for driver in here.volume_drivers if driver.ready)],
             "Network": ["overlay", *PREDEFINED_NETWORKS],
             "Authorization": None,
             "Log": [],

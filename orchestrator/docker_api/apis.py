@@ -10,14 +10,17 @@ from orchestrator.docker_api.node import archives, attach, build, containers, im
 from orchestrator.docker_api.node import events as node_events
 from orchestrator.docker_api.remote import Managers, Node
 from orchestrator.docker_api.router import DockerApi
-from orchestrator.docker_api.swarm import cluster, events, files, nodes, services
+from orchestrator.docker_api.swarm import cluster, events, files, nodes, plugins, services
 from orchestrator.docker_api.swarm import logs as service_logs
 from orchestrator.docker_api.swarm import networks as overlays
 
 # Clients keep connections, and may repeat the body of a request in its query. An image can take long to arrive.
 LIMITS = Limits(connections=1000, head_bytes=1 << 20, client_timeout=60.0, response=None, idle=600.0)
 
-_COMMON_ROUTES = (system.routes, services.routes, service_logs.routes, nodes.routes, cluster.routes, files.routes)
+_COMMON_ROUTES = (
+    system.routes, services.routes, service_logs.routes, nodes.routes, cluster.routes, files.routes,
+    plugins.routes,
+)  # fmt: skip
 _NODE_ROUTES = (
     cluster.membership, containers.routes, containers.commands, attach.routes, logs.routes, usage.routes, archives.routes,
     images.routes, build.routes, buildkit.routes, networks.routes, volumes.routes, node_events.routes,

@@ -1,4 +1,4 @@
-"""The system endpoints: ping, version, info, registry login and plugins."""
+"""The system endpoints: ping, version, info and registry login."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
 from orchestrator.docker_api.node import dropped_warnings, host_info
 from orchestrator.docker_api.node.lookup import all_containers
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import ENGINE_VERSION, Routes, error_response
+from orchestrator.docker_api.router import ENGINE_VERSION, Routes
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT
 
@@ -90,7 +90,9 @@ async def info(call: Call) -> Json:
             membership["Error"] = str(error)
     name = call.node.hostname
     host = {"ID": state.node_id or name, "Name": name, "Swarm": membership}
-    return {**host_info.described(time.time()), **counts, **host}
+    found = {**host_info.described(time.time()), **counts, **host}
+    found["Plugins"]["Volume"] += state.volume_drivers
+    return found
 
 
 async def _counts(call: Call) -> Json:
@@ -120,17 +122,3 @@ async def check_login(call: Call) -> Json:
     asked = call.managers.control if call.host is None else call.host.images
     await asked.CheckLogin(login, timeout=RESOLVE_TIMEOUT)
     return {"Status": "Login Succeeded", "IdentityToken": ""}
-
-
-@routes.add("GET", "/plugins")
-async def plugins(call: Call) -> list[Json]:
-    return []
-
-
-@routes.add("GET", "/plugins/privileges")
-@routes.add("POST", "/plugins/{image}")
-@routes.add("DELETE", "/plugins/{image}")
-async def change_plugins(call: Call) -> Document:
-    return error_response(
-        501, "this host has no plugins; NFS volumes and the log drivers syslog, journald and fluentd are built in"
-    )

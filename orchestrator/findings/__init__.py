@@ -18,6 +18,7 @@ from orchestrator.findings.listeners import listener_findings
 from orchestrator.findings.managers import manager_findings
 from orchestrator.findings.nodes import node_findings
 from orchestrator.findings.paths import path_findings, reported_paths
+from orchestrator.findings.plugins import plugin_findings
 from orchestrator.findings.proxies import proxy_findings
 from orchestrator.findings.services import service_findings
 from orchestrator.findings.sites import site_findings
@@ -38,6 +39,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *manager_findings(snapshot, observed, now),
         *leaderless_findings(snapshot, observed.answers),
         *node_findings(snapshot, observed, now),
+        *plugin_findings(snapshot),
         *path_findings(snapshot, reported_paths(snapshot, now)),
         *encryption_findings(snapshot, now),
         *service_findings(snapshot, now),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from swarm.feature_levels import Need, level_of_node, needed_level
 from swarm.names import DISK_FULL
@@ -28,7 +28,9 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.scheduler.nodes import NodeTally
-from orchestrator.store.mesh_keys import KeyNeed, is_too_old
+from orchestrator.store import Snapshot
+from orchestrator.store.mesh_keys import KeyNeed, is_too_old, key_for_tasks
+from orchestrator.store.plugins import driver_on, plugins_of
 from orchestrator.store.tables import node_name
 
 
@@ -46,6 +48,7 @@ class Reason(enum.Enum):
     NO_ENCRYPTION = ("runs a version without encryption", "run a version without encryption")
     ENCRYPTION_ERROR = ("cannot encrypt", "cannot encrypt")
     NO_KEY = ("has no encryption key yet", "have no encryption key yet")
+    PLUGIN = ("lacks a volume plugin", "lack a volume plugin")
     CPU = ("has too little CPU", "have too little CPU")
     MEMORY = ("has too little memory", "have too little memory")
     GENERIC = ("lacks free resources", "lack free resources")
@@ -66,6 +69,8 @@ class Refusals:
     constraints: dict[str, None] = field(default_factory=dict)
     platforms: set[str] = field(default_factory=set)  # of the nodes that the image does not fit
     encryption_error: str = ""  # of the first node that has one, with its name
+    missing_plugin: str = ""
+    plugin_error: str = ""  # of the first node that has a broken plugin
 
     def add(self, reason: Reason) -> None:
         self.counts[reason] = self.counts.get(reason, 0) + 1
@@ -81,6 +86,7 @@ class Demand:
     version: Need  # an older agent would run the tasks without that field
     platforms: Sequence[Platform] = ()  # of the image; empty: unknown
     key: KeyNeed | None = None  # if the tasks join an encrypted network
+    plugins: Sequence[str] = ()  # of their volumes
 
     def static_refusal(self, node: Node, refusals: Refusals, *, has_data: bool = False) -> Reason | None:
         """Checks the properties of a node that do not change while tasks are placed.
@@ -99,9 +105,18 @@ class Demand:
         if not runs_on(self.platforms, node.description):
             refusals.platforms.add(show_platform(node.description))
             return Reason.PLATFORM
-        return (
-            Reason.VERSION if self.version.level > level_of_node(node.description) else self._lacks_key(node, refusals)
-        )
+        is_old = self.version.level > level_of_node(node.description)
+        return Reason.VERSION if is_old else self._lacks_key(node, refusals) or self._lacks_plugin(node, refusals)
+
+    def _lacks_plugin(self, node: Node, refusals: Refusals) -> Reason | None:
+        for name in self.plugins:
+            driver = driver_on(node, name)
+            if not driver.ready:
+                refusals.missing_plugin = name
+                if driver.name and not refusals.plugin_error:
+                    refusals.plugin_error = f"{name} on {node_name(node)} {driver.error or 'is starting'}"
+                return Reason.PLUGIN
+        return None
 
     def _lacks_key(self, node: Node, refusals: Refusals) -> Reason | None:
         if self.key is None or self.key.is_met_by(node):
@@ -137,6 +152,11 @@ def demand_of(spec: TaskSpec, key: KeyNeed | None = None) -> Demand:
         spec.placement.platforms,
         key,
     )
+
+
+def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
+    """Also has what the tasks' networks and volumes require."""
+    return replace(demand_of(spec, key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec))
 
 
 def explain_one(reason: Reason, refusals: Refusals, demand: Demand) -> str:
@@ -177,6 +197,8 @@ def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> s
             detail = str(demand.max_replicas_per_node)
         case Reason.VERSION:
             detail = f"it does not know {demand.version.field}"
+        case Reason.PLUGIN:
+            detail = refusals.plugin_error or f"{refusals.missing_plugin} is not installed or not enabled"
         case Reason.ENCRYPTION_ERROR:
             detail = refusals.encryption_error
         case Reason.NO_ENCRYPTION | Reason.NO_KEY if demand.key is not None:

@@ -38,7 +38,7 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.scheduler.filters import Refusals, demand_of, explain, explain_one
+from orchestrator.scheduler.filters import Refusals, explain, explain_one, whole_demand
 from orchestrator.scheduler.node_cache import NodeCache
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.spread import PlacementRequest, avoided_nodes, failing_node
@@ -59,7 +59,6 @@ from orchestrator.scheduler.volumes.remedies import waits_for_primary, why_not_o
 from orchestrator.scheduler.volumes.writers import OldWriters
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
-from orchestrator.store.mesh_keys import key_for_tasks
 from orchestrator.store.states import is_live
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import slot_key
@@ -111,7 +110,7 @@ class _Group:
         self.tallies = self.cache.tallies
         self.at = timestamp(self.now)
         spec = self.revision.spec.task
-        self.demand = demand_of(spec, key_for_tasks(self.snapshot, self.revision.service_id, spec))
+        self.demand = whole_demand(self.snapshot, self.revision.service_id, spec)
 
     def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
         spec, others, demand = self.revision.spec.task, [], self.demand

@@ -7,12 +7,11 @@ from dataclasses import dataclass
 
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Node, Service, ServiceRevision, Task
 
-from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
+from orchestrator.scheduler.filters import Refusals, explain_one, whole_demand
 from orchestrator.scheduler.nodes import NodeTally, tally
 from orchestrator.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes
 from orchestrator.scheduler.volumes.companions import companions
 from orchestrator.store import Snapshot
-from orchestrator.store.mesh_keys import key_for_tasks
 
 
 @dataclass(frozen=True)
@@ -28,7 +27,7 @@ class Verdict:
 
 def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, now: float) -> Sequence[Verdict]:
     """One verdict for each node, in the order of their ids. `now` is the wall-clock time."""
-    demand = demand_of(revision.spec.task, key_for_tasks(snapshot, service.id, revision.spec.task))
+    demand = whole_demand(snapshot, service.id, revision.spec.task)
     ports = [port for port in service.spec.ports if port.mode == PUBLISH_MODE_HOST and port.published_port]
     another = Task(service_id=service.id, revision_id=revision.id, host_ports=ports)
     refused: dict[str, str] = {}

@@ -12,7 +12,7 @@ from swarm.specs.modes import mode_name
 from swarm.specs.networks import RESERVED
 from swarm.specs.route_conflicts import route_conflicts
 from swarm.specs.route_secrets import check_contents
-from swarm.specs.volumes import asks_to_spread, binds
+from swarm.specs.volumes import asks_to_spread, binds, plugin_of
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.handover import overlap, port_conflicts
@@ -38,18 +38,20 @@ def refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmEr
 
 def _volume_refusals(stack: Stack, present: Present) -> Iterator[SwarmError]:
     options = {
-        mount.source: mount.volume.spec.options
+        mount.source: _storage(mount)
         for service in present.by_name("service").values()
         if stack.owns(service.spec)
         for mount in _volume_mounts(service.spec)
     }
     mounts = (mount for spec in stack.services for mount in _volume_mounts(spec))
-    for name in sorted(
-        {m.source for m in mounts if m.source in options and m.volume.spec.options != options[m.source]}
-    ):
+    for name in sorted({m.source for m in mounts if m.source in options and _storage(m) != options[m.source]}):
         yield FailedPrecondition(
-            f'volume "{name}" keeps the driver_opts that it was created with; give the new one another name'
+            f'volume "{name}" keeps the driver and the driver_opts that it was created with; give the new one another name'
         )
+
+
+def _storage(mount: types.Mount) -> tuple[str, dict[str, str]]:
+    return plugin_of(mount.volume.spec), dict(mount.volume.spec.options)
 
 
 def _service_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:

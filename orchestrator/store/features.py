@@ -33,6 +33,7 @@ USERS = USER_LOGINS  # objects of the kinds `user`, `credential` and `provider`
 TRUST = 6  # objects of the kinds `trust-rule` and `verified_image`
 AUDIT = 6  # `Command.actor` and `Command.audit`
 MONITORING = 6  # `Cluster.monitoring`: an older manager would show the token to viewers
+PLUGINS = 6  # objects of the kind `plugin`
 LOG_ARCHIVES = 6  # of nodes: older agents keep no logs of removed tasks
 SUPPORTED = 6  # the highest level that this program reads and writes
 

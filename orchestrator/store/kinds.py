@@ -14,6 +14,7 @@ from swarm.specs.routes import route_secrets
 from swarm.specs.secret_variables import secrets_of
 from swarm.specs.task_parts import configs_of, containers_of
 from swarm.v1 import types_pb2 as types
+from swarm.v1.plugins_pb2 import Plugin
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Release, ReleaseFile, Stack
 from swarm.v1.teams_pb2 import Team
@@ -150,6 +151,9 @@ TRUST_RULE = declare(Kind("trust-rule", TrustRule, since=features.TRUST))
 VERIFIED_IMAGE = declare(
     Kind("verified_image", VerifiedImage, tables.UnnamedTable, rules.allow_all, since=features.TRUST)
 )
+
+# All nodes get them with the settings of their sessions.
+PLUGIN = declare(Kind("plugin", Plugin, hidden=("spec.settings",), since=features.PLUGINS, on_disk=False))
 
 # Proxy nodes get those that are in use.
 SITE_CERTIFICATE = declare(

@@ -26,6 +26,7 @@ STACK_RELEASES = 6  # managers store the releases of stacks, and carry them out
 USER_LOGINS = 6  # managers store users, and let them log in
 VOLUME_OWNERS = 6  # older agents store the label `swarm.owner`, and ignore it
 MORE_PLACEHOLDERS = 6  # older agents reject a task with one of `names.OWN_PLACEHOLDERS`
+PLUGINS = 6  # older managers would take the volume of a plugin for a local one
 SAFE_UPDATES = 6  # `ClusterSpec.safe_updates`
 TAKES_ROUTES = 6  # managers move a route to another service in one transaction
 
@@ -59,6 +60,8 @@ def needed_level(message: Message) -> Need:
         need = next(
             (Need(MORE_PLACEHOLDERS, f"{{{{{name}}}}}") for name in OWN_PLACEHOLDERS if name in templates), need
         )
+    if isinstance(message, types_pb2.VolumeSpec) and message.driver not in ("", "local"):
+        need = Need(PLUGINS, "driver")
     for field, value in message.ListFields():
         found = Need(_since(message.DESCRIPTOR, field.name), field.name)
         for part in _parts(field, value):

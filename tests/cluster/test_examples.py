@@ -32,6 +32,7 @@ ELSEWHERE = {
     "guestbook",
     "hello",
     "traefik",
+    "volume-plugin",
 }  # parts of the others, and what other tests deploy
 
 

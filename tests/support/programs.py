@@ -30,6 +30,7 @@ PINNED = {
     "cosign": ("conda-forge", "cosign==3.0.4"),
     "helm": ("conda-forge", "kubernetes-helm==4.2.0"),
     "debian12": ("bookworm", "restic=0.14.0"),
+    "fuse": ("bookworm", "fuse3=3.14.0"),
     "debian13": (
         "trixie",
         "containerd=1.7.24 docker-buildx=0.13.1 docker-cli=26.1.5 docker-compose=2.26.1 docker.io=26.1.5 restic=0.18.0",
@@ -112,7 +113,7 @@ async def _from_conda_forge(packages: list[str], root: Path, scratch: Path) -> N
 
 
 def _from_debian(suite: str, packages: list[str], root: Path, scratch: Path) -> None:
-    """Only unpacks the packages. They are Go programs, which run on other releases too."""
+    """Only unpacks the packages. Their programs need at most the C library, so they run on other releases too."""
     for name in ("lists/partial", "cache", "none"):
         (scratch / name).mkdir(parents=True)
     keys = "/usr/share/keyrings/debian-archive-keyring.gpg"

@@ -43,6 +43,7 @@ MAX_BODY = 4 << 20  # bytes; registries have the same limit for manifests
 MAX_REDIRECTS = 5
 MAX_CONCURRENT = 8  # requests; each may hold a body and the host's CAs in memory
 MAX_CACHED = 2 << 20  # bytes of manifests and configurations; about a hundred images
+PLUGIN_CONFIG = "application/vnd.docker.plugin.v1+json"
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
 FindLogin = Callable[[str], Awaitable[LoginSpec | None]]  # takes a registry as in image names
@@ -225,11 +226,14 @@ class _Client:
         return manifest, await self._json(f"blobs/{config}") if config else None
 
     async def config(self, digest: str) -> Any:
-        """Returns the settings for containers in the image, or in its first variant for Linux."""
+        """Returns the settings for containers in the image, or in its first variant for Linux. For a plugin,
+        its whole configuration is under the key `Plugin`."""
         manifest, document = await self.documents(digest)
         own = [own for own, platform in variants_of(digest, manifest, None) if platform.get("os") == "linux"]
         if own and _DIGEST.fullmatch(own[0]):
-            _, document = await self.documents(own[0])
+            manifest, document = await self.documents(own[0])
+        if config_digest(manifest) and manifest["config"].get("mediaType") == PLUGIN_CONFIG:
+            return {"Plugin": document}
         return (document.get("config") if isinstance(document, dict) else None) or {}
 
     async def read(self, path: str) -> bytes:

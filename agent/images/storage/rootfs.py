@@ -63,12 +63,12 @@ class RootFilesystems:
         place = self._place(container_id, owner)
         merged, overlay = place / "merged", self._layers.driver == "overlay"
         options = VOLATILE
-        if owner is Owner.STANDALONE:
+        if owner is not Owner.TASK:
             options = f"{VOLATILE},{PLAIN}" if brief else PLAIN
         if place.exists():
             if merged.is_mount():
                 return merged
-            if owner is Owner.STANDALONE and (place / "image").exists():
+            if owner is not Owner.TASK and (place / "image").exists():
                 if overlay:
                     await self._mount_overlay(place, record, options)
                 return merged
@@ -81,7 +81,7 @@ class RootFilesystems:
             elif record.layer:
                 await copy_tree(self._layers.tree(record.layer), merged)
             (place / "image").write_text(record.id)
-            if owner is Owner.STANDALONE and not brief:
+            if owner is not Owner.TASK and not brief:
                 await durable.sync_trees(place / "image", place / "upper" if overlay else merged)
                 await asyncio.to_thread(durable.sync, place.parent)
         except BaseException as error:

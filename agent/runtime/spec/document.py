@@ -101,6 +101,8 @@ def specification(settings: ContainerSettings, who: Identity, host: HostFacts, c
     namespaces: list[dict[str, str]] = [{"type": kind} for kind in ("pid", "ipc", "uts", "mount")]
     if settings.network_namespace is not None:
         namespaces.append({"type": "network", "path": str(settings.network_namespace)})
+    elif settings.without_network:
+        namespaces.append({"type": "network"})
     if host.cgroup_version_2:
         namespaces.append({"type": "cgroup"})
     document = {

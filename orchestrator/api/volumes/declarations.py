@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument
 from swarm.names import is_volume_name
 from swarm.specs.templates import expanded, values_of
-from swarm.specs.volumes import has_primary, is_single_writer, volume_mounts
+from swarm.specs.volumes import DRIVER, has_primary, is_directory, is_single_writer, plugin_of, volume_mounts
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import VolumeUsers
 
@@ -36,13 +36,23 @@ def mounts_volume(task: types.TaskSpec, name: str) -> bool:
 
 
 def name_declared(snapshot: Snapshot, container: types.ContainerSpec) -> None:
-    """Sets `Mount.declared` for each mount whose volume has a declaration."""
+    """Sets `Mount.declared` for each mount whose volume has a declaration. Raises InvalidArgument."""
     for mount in container.mounts:
         mount.ClearField("declared")
         if mount.type == types.MOUNT_TYPE_VOLUME and mount.source:
             volume = snapshot.table(kinds.VOLUME).by_name(mount.source)
             if volume is not None:
+                _check_driver(mount, volume.spec)
                 mount.declared.id, mount.declared.name = volume.id, volume.spec.name
+
+
+def _check_driver(mount: types.Mount, declared: types.VolumeSpec) -> None:
+    """A declaration overrides a mount's options, but must not replace its plugin."""
+    if mount.source == declared.name and plugin_of(mount.volume.spec) not in ("", plugin_of(declared)):
+        raise InvalidArgument(
+            f'volume "{declared.name}" is declared with the driver {declared.driver or DRIVER}, but mounted with '
+            f"{mount.volume.spec.driver}; choose another name"
+        )
 
 
 def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
@@ -53,9 +63,12 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
         raise InvalidArgument(f"name: {spec.name!r} is too short; no task could mount this volume")
     check_secret(snapshot, spec.backups)
     check_declaration(snapshot, spec)
+    for service in snapshot.services:
+        for mount in volume_mounts(service.spec.task):
+            _check_driver(mount, spec)
     if (spec.copies.count or spec.backups.target) and not spec.options:
         check_one_primary(snapshot, spec.name)
-    elif spec.options or not is_single_writer(spec):
+    elif not is_directory(spec) or not is_single_writer(spec):
         check_unused(
             snapshot, f'volume "{spec.name}" exists already: it', lambda user: mounts_volume(user.task, spec.name)
         )

@@ -23,7 +23,7 @@ from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volumes.copies import siblings
 from orchestrator.controllers.volumes.primaries import drain_target, take_promoted
-from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
+from orchestrator.scheduler.filters import Refusals, explain_one, whole_demand
 from orchestrator.scheduler.volumes.companions import linked_services
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.scheduler.volumes.placement import (
@@ -42,7 +42,6 @@ from orchestrator.scheduler.volumes.placement import (
 from orchestrator.scheduler.volumes.primaries import command_to_move, local_volumes, primaries_of
 from orchestrator.scheduler.volumes.remedies import CHOOSE, remedy_commands, volume_named
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
-from orchestrator.store.mesh_keys import key_for_tasks
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
 
@@ -167,7 +166,7 @@ def move(
     node, spec = find_node(snapshot, request.node), service.spec.task
     if mode_name(service.spec) != "replicated":
         raise InvalidArgument(f'service "{service.spec.name}" is {mode_name(service.spec)}; its tasks cannot move')
-    refusals, demand = Refusals(), demand_of(spec, key_for_tasks(snapshot, service.id, spec))
+    refusals, demand = Refusals(), whole_demand(snapshot, service.id, spec)
     if reason := demand.static_refusal(node, refusals):
         advice = f"; to allow it: {to_allow(service, node)}" if refusals.constraints else ""
         raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}{advice}')

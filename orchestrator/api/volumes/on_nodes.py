@@ -17,7 +17,7 @@ from swarm.identity.peers import Peer
 from swarm.names import and_more, is_volume_name, some_of
 from swarm.rpc.streams import first_of, relayed
 from swarm.specs.fields import label_matches
-from swarm.specs.volumes import DRIVER, copy_holders
+from swarm.specs.volumes import DRIVER, copy_holders, driver_name, plugin_of
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.volume_versions import Relation, compare
@@ -52,7 +52,7 @@ REMOVE_TIMEOUT = 600.0
 _FILTERS: Mapping[str, Predicate[control_pb2.VolumeSummary]] = {
     "name": lambda volume, value: value in volume.spec.name,  # matches any part of the name, as in Docker
     "label": lambda volume, value: label_matches(volume.spec.labels, value),
-    "driver": lambda volume, value: volume.spec.driver == value,
+    "driver": lambda volume, value: driver_name(volume.spec.driver) == driver_name(value),
     "node": lambda volume, value: any(value in (node.node_id, node.node_name) for node in volume.nodes),
     "dangling": lambda volume, value: _truth(value) != _is_used(volume),
 }
@@ -85,6 +85,7 @@ class NodeVolumes:
         name = request.name
         if request.node:
             nodes: Iterable[types_pb2.Node] = [find_node(snapshot, request.node)]
+            await self._check_unshared(snapshot, find_node(snapshot, request.node), name)
         else:
             check_unused(snapshot, f'volume "{name}"', lambda user: mounts_volume(user.task, name))
             nodes = snapshot.nodes if is_volume_name(name) else ()  # older versions declared names of one letter
@@ -94,7 +95,9 @@ class NodeVolumes:
                 check_dispensable(snapshot, node, name)
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
         needed = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} if request.node else ()
-        removal = node_pb2.RemoveNodeVolumeRequest(name=name, keep_copy=any(node.id in needed for node in nodes))
+        removal = node_pb2.RemoveNodeVolumeRequest(
+            name=name, keep_copy=any(node.id in needed for node in nodes), force=request.force
+        )
         result = control_pb2.RemoveVolumeResponse()
         # The primary node comes first: it may refuse, and until it has answered it may send copies.
         await self._remove_from([node for node in nodes if node.id == volume.home.node_id], removal, result)
@@ -111,6 +114,16 @@ class NodeVolumes:
                 f'volume "{name}" was not found{_and_missing(missing)}; `swarmctl volume ls` lists what is there'
             )
         return result
+
+    async def _check_unshared(self, snapshot: Snapshot, node: types_pb2.Node, name: str) -> None:
+        """A plugin may delete the data for all nodes. Raises InUse if a service uses the node's volume anywhere."""
+        if node.description.volume_drivers and (services := services_using(snapshot).get(name)):
+            request = node_pb2.ListNodeVolumesRequest()
+            listed = await call_agent(node, lambda node: self._agent(node).List(request, timeout=LIST_TIMEOUT))
+            if any(each.spec.name == name and plugin_of(each.spec) for each in listed.volumes):
+                raise InUse(
+                    f'the plugin may delete volume "{name}" for all nodes; remove service "{min(services)}" first'
+                )
 
     async def _remove_from(
         self,

@@ -1,8 +1,8 @@
 """Builds the settings that each session receives.
 
-One part is the same for all sessions: the managers, the certificate authority, the registry credentials, the firewall
-settings and the heartbeat period. It is built once for each batch of store events. The other part is the session's own
-node, as it is stored. Pure.
+One part is the same for all sessions: the managers, the certificate authority, the registry credentials, the plugins, the
+firewall settings and the heartbeat period. It is built once for each batch of store events. The other part is the session's
+own node, as it is stored. Pure.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from orchestrator.identity.users.rights import has_users
 from orchestrator.store import Snapshot, kinds
 
 # The settings depend on these.
-SETTINGS_KINDS = (kinds.CLUSTER, kinds.NODE, kinds.LOGIN, kinds.TRUST_RULE, kinds.USER, kinds.PROVIDER)
+SETTINGS_KINDS = (kinds.CLUSTER, kinds.NODE, kinds.LOGIN, kinds.TRUST_RULE, kinds.USER, kinds.PROVIDER, kinds.PLUGIN)
 
 
 class SettingsSource:
@@ -51,6 +51,7 @@ class SettingsSource:
             common.trust.rules.append(rule.spec)
         logins = sorted((login.spec for login in snapshot.table(kinds.LOGIN)), key=lambda spec: spec.name)
         common.logins.extend(logins)
+        common.plugins.extend(sorted(snapshot.table(kinds.PLUGIN), key=lambda plugin: plugin.id))
         return common
 
     def of(self, node_id: str) -> dispatcher.SessionSettings:

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from swarm.errors import FailedPrecondition, InUse, NotFound
 from swarm.names import is_superseded_volume
+from swarm.specs.volumes import is_directory
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
@@ -50,7 +51,7 @@ async def create(call: Call) -> Json:
     if not spec.name:
         spec.name = secrets.token_hex(32)
         spec.labels[ANONYMOUS] = ""
-    made = await call.node.containers.CreateVolume(spec)
+    made = await call.node.containers.CreateVolume(spec, timeout=CHANGE_TIMEOUT)
     return shown_volume(
         control.VolumeOnNode(spec=made.spec, mountpoint=made.mountpoint, created_at=made.created_at, tasks=made.users)
     )
@@ -71,7 +72,8 @@ async def remove(call: Call) -> None:
             )
     try:
         await call.node.volumes.Remove(
-            node.RemoveNodeVolumeRequest(name=call.name, keep_copy=True), timeout=CHANGE_TIMEOUT
+            node.RemoveNodeVolumeRequest(name=call.name, keep_copy=True, force=call.flag("force")),
+            timeout=CHANGE_TIMEOUT,
         )
     except NotFound as error:
         if not call.flag("force"):
@@ -80,7 +82,7 @@ async def remove(call: Call) -> None:
 
 @routes.add("POST", "/volumes/prune")
 async def prune(call: Call) -> Json:
-    """Without the filter `all`, only anonymous volumes. Volumes with options always stay."""
+    """Without the filter `all`, only anonymous volumes. Volumes with options or a plugin always stay."""
     filters = call.filters(("label", "label!", "all"))
     every = call.api < (1, 42) or any(word.lower() in ("1", "true") for word in filters.pop("all", ()))
     removed, space = [], 0
@@ -91,7 +93,7 @@ async def prune(call: Call) -> Json:
         if (
             not (every or ANONYMOUS in each.spec.labels)
             or is_superseded_volume(each.spec.name)
-            or each.spec.options
+            or not is_directory(each.spec)
             or each.newest
         ):
             continue

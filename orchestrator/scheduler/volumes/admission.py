@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from swarm import volume_versions as versions
 from swarm.specs.templates import in_slot
-from swarm.specs.volumes import has_primary
+from swarm.specs.volumes import has_primary, plugin_of
 from swarm.v1.types_pb2 import Contents, ContentsVersion, Node, Task, TaskSpec
 
 from orchestrator.scheduler.filters import demand_of
@@ -58,11 +58,11 @@ def admit(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Admissi
 
 
 def _written_on_server(snapshot: Snapshot, spec: TaskSpec) -> str:
-    """The target of a writable mount whose device is remote, such as `HOST:/PATH` or `//HOST/SHARE`. Empty if there is none."""
+    """The target of a writable mount with a plugin, or a remote device such as `HOST:/PATH`. Empty if there is none."""
     for mount in spec.container.mounts:
         for volume in (mount.volume.spec, volume_named(snapshot, mount.source).spec):
             device = volume.options.get("device", "")
-            if not mount.read_only and (":/" in device or device.startswith("//")):
+            if not mount.read_only and (plugin_of(volume) or ":/" in device or device.startswith("//")):
                 return mount.target
     return ""
 

@@ -66,7 +66,11 @@ class Mounts:
         driver_options = declared.get("driver_opts") or {}
         device = driver_options.get("device", "")
         is_local = not device.startswith("/") or (self._is_of_project(device) and not self._names_node())
-        if "bind" in driver_options.get("o", "").split(",") and is_local:
+        if (
+            "bind" in driver_options.get("o", "").split(",")
+            and is_local
+            and declared.get("driver") in (None, "", "local")
+        ):
             raise InvalidArgument(
                 f"{source} is the directory {device} of this machine, and tasks run on any node; mount it as a path, so that "
                 "the nodes get its files, or name a directory that the nodes have"

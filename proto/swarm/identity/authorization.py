@@ -126,6 +126,8 @@ ALLOWED: dict[str, frozenset[Role]] = {
         )
     },
     **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "GetTraffic", "ExplainService", "ListEvents")},
+    **{_CONTROL + method: _READ for method in ("GetPlugin", "ListPlugins")},
+    **{_CONTROL + method: _WRITE for method in ("CheckPlugin", "InstallPlugin", "UpdatePlugin", "RemovePlugin")},
     "/swarm.v1.Overview/RecordEvent": _MANAGER,
     "/swarm.v1.Overview/ListAudit": _WRITE,
     "/swarm.v1.Overview/ReportAudit": _NODE | _LOCAL,

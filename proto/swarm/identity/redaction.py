@@ -70,10 +70,26 @@ def _hide_in_options(options: Any) -> Any:
     return options
 
 
+def _hide_in_volume(spec: Any) -> None:
+    """Any option of a plugin may be a password."""
+    _hide_in_options(spec.options)
+    if spec.driver not in ("", "local"):
+        spec.options.update(dict.fromkeys(spec.options, HIDDEN_PASSWORD))
+
+
+def _hide_in_object(fields: dict[str, Any]) -> Any:
+    """The same for Docker's `DriverConfig`, whose keys may have any case."""
+    if any(key.lower() == "name" and value not in (None, "", "local") for key, value in fields.items()):
+        for key, value in fields.items():
+            if key.lower() == "options" and isinstance(value, dict):
+                fields[key] = dict.fromkeys(value, HIDDEN_PASSWORD)
+    return _hide_in_options(fields)
+
+
 def _hide_in_document(spec: Any) -> None:
     """The JSON that a Docker client sent repeats the options of the container's volumes."""
     try:
-        spec.document = json.dumps(json.loads(spec.document, object_hook=_hide_in_options))
+        spec.document = json.dumps(json.loads(spec.document, object_hook=_hide_in_object))
     except (ValueError, RecursionError):  # usually there is none
         spec.document = ""
 
@@ -98,7 +114,7 @@ def _hide_in_packed(carrier: Any) -> None:
 
 
 _RULES: dict[str, Callable[[Any], object]] = {
-    "swarm.v1.VolumeSpec": lambda spec: _hide_in_options(spec.options),
+    "swarm.v1.VolumeSpec": _hide_in_volume,
     "swarm.v1.LocalContainerSpec": _hide_in_document,
     "swarm.v1.Event": _hide_in_event,
     "swarm.v1.LocalEvent": _hide_in_event,

@@ -1,7 +1,8 @@
 """The options of volumes, which are those of Docker's `local` driver, and checks for volume mounts.
 
 Without options, a volume is a directory on its node. With `type` and `device`, it is what `mount -t TYPE -o O DEVICE`
-mounts: an NFS export, a tmpfs, or another directory of the node (`type=none,o=bind`).
+mounts: an NFS export, a tmpfs, or another directory of the node (`type=none,o=bind`). Any other driver is a plugin, which
+checks its options itself.
 """
 
 from __future__ import annotations
@@ -30,11 +31,26 @@ def volume_mounts(task: types.TaskSpec) -> list[types.Mount]:
     return [mount for mount in task.container.mounts if mount.type == types.MOUNT_TYPE_VOLUME and mount.source]
 
 
+def is_driver_name(text: str) -> bool:
+    return re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.:/-]{0,254}", text) is not None
+
+
+def driver_name(plugin: str) -> str:
+    """The name by which nodes report a plugin."""
+    return plugin.removeprefix("docker.io/").removesuffix(":latest")
+
+
+def plugin_of(spec: types.VolumeSpec) -> str:
+    """The `driver_name` of the volume's plugin. Empty for a local volume."""
+    return "" if spec.driver == DRIVER else driver_name(spec.driver)
+
+
 def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
     """Checks driver, options and labels, but not the name. Raises InvalidArgument."""
     check_labels(f"{prefix}labels", spec.labels)
     if spec.driver not in ("", DRIVER):
-        raise refuse(f"{prefix}driver", f"{spec.driver!r} is not known; use {DRIVER}")
+        _check_plugin_volume(spec, prefix)
+        return
     for key, value in spec.options.items():
         if key not in _OPTIONS:
             raise refuse(f"{prefix}options", f"{key!r} is not known; use one of {', '.join(_OPTIONS)}")
@@ -55,6 +71,19 @@ def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
         if spec.backups.images:
             raise refuse("backups.images", "only the backups of the swarm's state can include images")
         check_plan(spec.backups)
+
+
+def _check_plugin_volume(spec: types.VolumeSpec, prefix: str) -> None:
+    if not is_driver_name(plugin_of(spec)):
+        raise refuse(
+            f"{prefix}driver", f"{spec.driver[:80]!r} is not a driver; write {DRIVER}, or the name of a plugin"
+        )
+    check_labels(f"{prefix}options", spec.options)
+    for key in ("copies", "backups"):
+        if spec.HasField(key):
+            raise refuse(f"{prefix}{key}", f"the plugin {spec.driver} stores this volume; make {key} in that storage")
+    if OWNER_LABEL in spec.labels:
+        raise refuse(f"{prefix}labels", f"{OWNER_LABEL} is not for volumes of plugins; use the plugin's options")
 
 
 def owner_of(spec: types.VolumeSpec) -> tuple[int, int] | None:
@@ -171,10 +200,10 @@ def asks_to_spread(spec: types.ServiceSpec) -> bool:
 
 
 def is_directory(*specs: types.VolumeSpec) -> bool:
-    """Whether a volume is a directory of its node. Volumes with options, such as NFS, are the same on all nodes.
+    """Whether a volume is a directory of its node. Those with options or a plugin are the same on all nodes.
 
     `specs`: those of the mount and of the volume's declaration."""
-    return not any(spec.options for spec in specs)
+    return not any(spec.options or plugin_of(spec) for spec in specs)
 
 
 def binds(*specs: types.VolumeSpec) -> bool:

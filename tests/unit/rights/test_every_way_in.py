@@ -77,7 +77,7 @@ def test_every_field_that_sounds_sensitive_was_considered() -> None:
     public = {
         "BackupPlan.secret", "BackupStatus.secret_id", "AcmeSpec.dns_secret",  # which secret, not its data
         "ContainerSpec.command", "ContainerSpec.args", "LocalContainer.command", "HealthConfig.url",  # settings
-        "InspectImageResponse.document", "LocalNetworkSpec.document", "Key.public_key",
+        "InspectImageResponse.document", "LocalNetworkSpec.document", "Key.public_key", "PluginConfig.documentation",
     }  # fmt: skip
     assert found == hidden | public
 
@@ -149,9 +149,9 @@ QUERY = "?stream=0&one-shot=1&all=1&stdout=1&since=1&until=1700000000&path=/&nam
 # GET routes that hand out files, tokens or a terminal, or that ask a registry with the swarm's login.
 NOT_FOR_VIEWERS = {
     "/swarm", "/swarm/unlockkey", "/distribution/{image}/json", "/containers/{name}/archive", "/containers/{name}/export",
-    "/containers/{name}/attach/ws", "/images/get", "/images/{image}/get",
+    "/containers/{name}/attach/ws", "/images/get", "/images/{image}/get", "/plugins/privileges",
 }  # fmt: skip
-NOT_IMPLEMENTED = {"/images/search", "/plugins/privileges"}
+NOT_IMPLEMENTED = {"/images/search"}
 
 
 async def docker_requests(world: World) -> list[tuple[str, str, str]]:

@@ -49,10 +49,15 @@ _VOLUMES = ObjectCommands("volume")
 class VolumeFlags(NewFlags, BackupFlags, CopyFlags):
     """The flags of `volume create`."""
 
-    driver: Annotated[str, typer.Option("--driver", "-d", metavar="local", help="Volume driver")] = "local"
+    driver: Annotated[str, typer.Option("--driver", "-d", metavar="DRIVER", help="local, or a volume plugin")] = "local"
     opt: Annotated[
         list[str] | None,
-        typer.Option("--opt", "-o", metavar="KEY=VALUE", help="type=, device= and o=: what each node mounts"),
+        typer.Option(
+            "--opt",
+            "-o",
+            metavar="KEY=VALUE",
+            help="type=, device= and o=: what each node mounts; or an option of the plugin",
+        ),
     ] = None
 
 
@@ -166,14 +171,16 @@ def rm(
     context: typer.Context,
     volumes: Names,
     node: Node = "",
-    force: Annotated[bool, typer.Option("--force", "-f", help="No error if there is no such volume")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", "-f", help="No error if there is no such volume, or if its plugin fails")
+    ] = False,
 ) -> None:
     """Remove volumes and all data in them. Tasks and services must not use them."""
     managers = session(context).control()
 
     def remove_one(name: str) -> None:
         try:
-            remove_everywhere(managers, name, node)
+            remove_everywhere(managers, name, node, force=force)
         except NotFound:
             if not force:
                 raise

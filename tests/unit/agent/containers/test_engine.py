@@ -91,7 +91,7 @@ async def test_a_prefix_of_several_ids_is_refused(node: Node) -> None:
         node.engine.search(TASK[:-1], tasks=True)
 
 
-@pytest.mark.parametrize("owner", Owner)
+@pytest.mark.parametrize("owner", [Owner.TASK, Owner.STANDALONE])
 async def test_every_container_is_stopped_in_the_same_way(node: Node, owner: Owner) -> None:
     (container,) = node.engine.all(owner)
     node.runtime.obeys, held = False, node.runtime.held[container.id]

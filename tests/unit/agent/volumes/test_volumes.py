@@ -75,7 +75,7 @@ async def test_replicas_that_share_a_new_volume_both_find_it_complete(
         await resume.wait()
         return done
 
-    monkeypatch.setattr(store, "run", copy)
+    monkeypatch.setattr("agent.volumes.mounting.run", copy)
     tasks.apply(mirror_of(with_volume(), make_task("t1")))
     await copied.wait()
     tasks.apply(mirror_of(with_volume(), make_task("t1"), make_task("t2"), index=2))
@@ -101,7 +101,7 @@ async def test_a_task_without_volumes_starts_while_a_large_volume_is_filled(
         copying.set()
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(store, "run", copy)
+    monkeypatch.setattr("agent.volumes.mounting.run", copy)
     other = make_revision()
     other.id = "r2"
     task = make_task("t2")
@@ -122,7 +122,7 @@ async def test_an_interrupted_copy_starts_over(
         raise ResourceExhausted("the disk is full")
 
     with monkeypatch.context() as patched:
-        patched.setattr(store, "run", interrupted)
+        patched.setattr("agent.volumes.mounting.run", interrupted)
         tasks.apply(mirror_of(with_volume(), make_task("t1")))
         await host.sink.until("t1", types.TASK_STATE_REJECTED)
     tasks.apply(mirror_of(with_volume(), make_task("t1"), make_task("t2"), index=2))

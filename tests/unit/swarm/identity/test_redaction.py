@@ -8,6 +8,7 @@ from swarm.identity.peers import Peer, Role
 from swarm.identity.redaction import redacted
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import LocalContainerSpec
 
 OPTIONS = "username=ann,password=geheim,vers=3.0"
 SHOWN = "username=ann,password=********,vers=3.0"
@@ -63,3 +64,10 @@ def test_other_answers_are_passed_on_as_they_are() -> None:
 )
 def test_every_spelling_of_a_password_is_hidden(options: str, shown: str) -> None:
     assert for_viewers(service(options)) == service(shown)
+
+
+def test_viewers_see_no_option_of_a_plugin() -> None:
+    document = '{"Mounts": [{"VolumeOptions": {"driverconfig": {"name": "rclone", "OPTIONS": {"url": "geheim"}}}}]}'
+    spec = LocalContainerSpec(document=document)
+    spec.task.container.mounts.add().volume.spec.CopyFrom(types.VolumeSpec(driver="rclone", options={"url": "geheim"}))
+    assert str(for_viewers(spec)) == str(spec).replace("geheim", "********")

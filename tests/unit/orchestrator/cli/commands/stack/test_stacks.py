@@ -76,7 +76,7 @@ def test_a_stack_without_active_services_is_reported(swarmctl: Run, script: Scri
 def test_a_volume_keeps_the_options_that_it_was_made_with(swarmctl: Run, script: Script, compose: Path) -> None:
     script.answers = swarm(stored("s_web", device="other"))
     done = swarmctl("stack", "deploy", "-c", str(compose), "s")
-    assert 'volume "s_data" keeps the driver_opts' in done.err
+    assert 'volume "s_data" keeps the driver and the driver_opts' in done.err
     assert all(method.startswith(("List", "Get")) for method, _ in script.requests)
 
 

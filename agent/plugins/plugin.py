@@ -1,0 +1,131 @@
+"""One managed plugin on this node: starts its container, restarts it after an exit, and reports its state."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import signal
+from contextlib import suppress
+
+from swarm.errors import NotFound, SwarmError
+from swarm.host import durable
+from swarm.host.process import run
+from swarm.rpc.cancellation import cancelled
+from swarm.rpc.retry import Backoff
+from swarm.specs.plugins import configured
+from swarm.specs.volumes import driver_name
+from swarm.v1.plugins_pb2 import Plugin
+from swarm.v1.types_pb2 import VolumeDriver
+
+from agent.containers.backends import Backends
+from agent.host import mounting
+from agent.host.disk import remove_tree, text_or_empty
+from agent.host.layout import Owner
+from agent.logs.last_line import last_line
+from agent.plugins.launch import PluginLaunch, PluginPaths
+from agent.runtime.interface import ContainerPhase
+from agent.volumes.mounting import is_mounted
+from agent.volumes.plugins.drivers import probe
+from agent.volumes.plugins.protocol import Endpoint, quoted
+
+log = logging.getLogger(__name__)
+
+RESTARTS = Backoff(first=0.5, maximum=60.0)
+STABLE_AFTER = 60.0  # seconds; after a longer run, the backoff begins again
+LISTEN_TIMEOUT = 30.0  # seconds from the start until a plugin must answer
+LISTEN_POLL = 0.2
+GRACE_PERIOD = 10.0
+
+
+class ManagedPlugin:
+    """Its container continues if `keep_running` is cancelled, and the next call adopts it."""
+
+    def __init__(self, container_id: str, backends: Backends) -> None:
+        self.id, self._backends, self._runtime = container_id, backends, backends.runtime
+        self._drivers = backends.volumes.plugins.drivers
+        self._paths = PluginPaths(backends.directories, container_id)
+        self._directory = backends.directories.container(container_id, Owner.PLUGIN)
+
+    async def keep_running(self, plugin: Plugin) -> None:
+        clock, endpoint, delays = self._backends.clock, self._endpoint(plugin), RESTARTS.delays(self._backends.rng)
+        self._drivers.set_managed(_state(plugin))
+        while True:
+            began = clock.monotonic()
+            try:
+                await self._start(plugin)
+                error = await self._until_exit(plugin, endpoint)
+            except (SwarmError, OSError) as failure:
+                error = f"cannot start: {failure}"
+            error = quoted(error, endpoint.secrets)
+            log.warning("plugin %s %s", plugin.spec.name, error)
+            self._drivers.set_managed(_state(plugin, error))
+            if clock.monotonic() - began > STABLE_AFTER:
+                delays = RESTARTS.delays(self._backends.rng)
+            await self._backends.sleep(next(delays))
+
+    async def stop(self) -> None:
+        with suppress(NotFound, TimeoutError):
+            await self._runtime.signal(self.id, signal.SIGTERM)
+            async with asyncio.timeout(GRACE_PERIOD):
+                await self._runtime.wait(self.id)
+        await self._runtime.delete(self.id)
+        await remove_tree(self._paths.sockets)
+        await remove_tree(self._directory)
+
+    async def remove(self) -> None:
+        """Files in its propagated mount stay, because they may be the data of volumes."""
+        await self.stop()
+        await self._backends.images.discard(self.id)
+        await remove_tree(self._paths.log.parent)
+        await asyncio.to_thread(mounting.unmount, self._paths.propagated)  # with all mounts below it
+        await run(["find", self._paths.propagated, "-xdev", "-type", "d", "-empty", "-delete"], check=False)
+
+    async def _start(self, plugin: Plugin) -> None:
+        """Does nothing if this version runs."""
+        spec, propagated = plugin.spec, self._paths.propagated
+        found, version = await self._runtime.state(self.id), f"{plugin.id} {plugin.meta.version}"
+        if found and found.phase is ContainerPhase.RUNNING and text_or_empty(self._directory / "version") == version:
+            return
+        await self._backends.images.ensure(spec.image, spec.image_digest)  # the old version runs meanwhile
+        await self.stop()
+        self._paths.sockets.mkdir(parents=True, mode=0o700)
+        durable.make_directory(propagated)
+        if not is_mounted(propagated):
+            mounting.bind(propagated, propagated)
+        mounting.share(propagated)
+        await PluginLaunch(self.id, spec, configured(spec), self._backends).run()
+        (self._directory / "version").write_text(version)
+        await self._runtime.start(self.id)
+
+    async def _until_exit(self, plugin: Plugin, endpoint: Endpoint) -> str:
+        """Offers the plugin as soon as it listens. Returns how it exited."""
+        waiting = asyncio.create_task(self._runtime.wait(self.id))
+        try:
+            deadline = self._backends.clock.monotonic() + LISTEN_TIMEOUT
+            while not waiting.done() and (error := await probe(endpoint)):
+                if self._backends.clock.monotonic() > deadline:
+                    await self._runtime.signal(self.id, signal.SIGKILL)
+                    await waiting
+                    return f"was killed after {LISTEN_TIMEOUT:g} s, because it {error}"
+                await asyncio.wait([waiting], timeout=LISTEN_POLL)
+            if not waiting.done():
+                self._drivers.set_managed(_state(plugin, ready=True), endpoint)
+            exited = await waiting
+        finally:
+            await cancelled(waiting)
+        return f"exited with code {exited.exit_code}: {await last_line(self._paths.log)}".removesuffix(": ")
+
+    def _endpoint(self, plugin: Plugin) -> Endpoint:
+        config = configured(plugin.spec)
+        directories = {config.propagated_mount: self._paths.propagated} if config.propagated_mount else {}
+        arguments = (word.partition("=")[2] or word for word in config.args.value)
+        return Endpoint(
+            driver_name(plugin.spec.name),
+            f"unix://{self._paths.sockets / config.interface.socket}",
+            directories=directories,
+            secrets=(*plugin.spec.settings.values(), *(word for word in arguments if not word.startswith("-"))),
+        )
+
+
+def _state(plugin: Plugin, error: str = "", *, ready: bool = False) -> VolumeDriver:
+    return VolumeDriver(name=driver_name(plugin.spec.name), ready=ready, error=error, version=plugin.meta.version)

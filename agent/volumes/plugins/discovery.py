@@ -1,0 +1,37 @@
+"""Finds the plugins that the host runs itself. As in Docker, each has a socket, or a file with its address."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from swarm.specs.volumes import DRIVER, is_driver_name
+
+from agent.host.disk import text_or_empty
+from agent.volumes.plugins.protocol import Endpoint, parse_object
+
+MAX_FOUND = 16  # a node's description has a limited size
+
+
+def discover(directories: Iterable[Path]) -> dict[str, Endpoint]:
+    """The plugins by name, of all kinds. Earlier directories win."""
+    found: dict[str, Endpoint] = {}
+    for directory in directories:
+        for path in sorted(directory.glob("*")):
+            files = [path / f"{path.name}.{kind}" for kind in ("sock", "spec", "json")] if path.is_dir() else [path]
+            for endpoint in filter(None, map(_endpoint, files)):
+                if is_driver_name(endpoint.name) and endpoint.name != DRIVER and len(found) < MAX_FOUND:
+                    found.setdefault(endpoint.name, endpoint)
+    return found
+
+
+def _endpoint(path: Path) -> Endpoint | None:
+    if path.suffix == ".sock" and path.is_socket():
+        return Endpoint(path.stem, f"unix://{path}")
+    if path.suffix == ".spec" and path.is_file():
+        return Endpoint(path.stem, text_or_empty(path).strip())
+    if path.suffix == ".json" and path.is_file():
+        fields = parse_object(text_or_empty(path).encode())
+        tls = fields.get("tlsconfig")
+        return Endpoint(path.stem, str(fields.get("addr", "")), tls if isinstance(tls, dict) else {})
+    return None

@@ -1,0 +1,89 @@
+"""Knows the volume plugins of this node, and whether each one answers. The node reports this to the scheduler."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from swarm.pulse import Pulse
+from swarm.v1.types_pb2 import VolumeDriver
+
+from agent.volumes.plugins.discovery import discover
+from agent.volumes.plugins.protocol import Endpoint, PluginDown, PluginError
+
+CHECK_PERIOD = 3.0  # seconds
+PROBE_TIMEOUT = 10.0
+
+
+class Drivers:
+    """`directories` hold the sockets of the host's own plugins. A managed plugin hides one of the same name."""
+
+    def __init__(self, directories: Sequence[Path] = ()) -> None:
+        self._directories = directories
+        self._managed: dict[str, Endpoint | None] = {}  # None while it does not run
+        self._states: dict[str, VolumeDriver] = {}
+        self.changed = Pulse()
+
+    def states(self) -> list[VolumeDriver]:
+        return [self._states[name] for name in sorted(self._states)]
+
+    def set_managed(self, state: VolumeDriver, endpoint: Endpoint | None = None) -> None:
+        self._managed[state.name], self._states[state.name] = endpoint, state
+        self.changed.beat()
+
+    def forget(self, name: str) -> None:
+        self._managed.pop(name, None)
+        if self._states.pop(name, None) is not None:
+            self.changed.beat()
+
+    def knows(self, name: str) -> bool:
+        return name in self._managed or name in discover(self._directories)
+
+    async def require(self, name: str) -> Endpoint:
+        """Checks that the plugin answers now. Raises PluginDown."""
+        endpoint = self._managed[name] if name in self._managed else discover(self._directories).get(name)
+        if endpoint is None and name in self._managed:
+            raise PluginDown(name, self._states[name].error or "is starting")
+        if endpoint is None:
+            self.forget(name)
+            raise PluginDown(name, "is not on this node; start it there, or see `swarmctl plugin ls`")
+        before = self._states.get(name)
+        error = await probe(endpoint)
+        state = VolumeDriver(name=name, ready=not error, error=error, version=before.version if before else 0)
+        if self._states.get(name) is before and state != before:
+            self._states[name] = state
+            self.changed.beat()
+        if error:
+            raise PluginDown(name, error)
+        return endpoint
+
+    async def run(self) -> None:
+        await check_each(lambda: {*self._states, *discover(self._directories)}, self.require)
+
+
+async def probe(endpoint: Endpoint) -> str:
+    """Why the plugin cannot provide volumes. Empty if it can."""
+    try:
+        kinds = (await endpoint.call("Plugin.Activate", PROBE_TIMEOUT)).get("implements")
+    except PluginError as error:
+        return error.problem
+    return "" if isinstance(kinds, list) and "VolumeDriver" in kinds else f"provides no volumes, but {kinds!a:.80}"
+
+
+async def check_each(names: Callable[[], Iterable[str]], check: Callable[[str], Awaitable[object]]) -> None:
+    """Checks all names regularly. A check that hangs or meets a dead plugin does not affect the others."""
+    busy: set[str] = set()
+
+    async def once(name: str) -> None:
+        with suppress(PluginDown):
+            await check(name)
+        busy.remove(name)
+
+    async with asyncio.TaskGroup() as group:
+        while True:
+            for name in set(names()) - busy:
+                busy.add(name)
+                group.create_task(once(name))
+            await asyncio.sleep(CHECK_PERIOD)

@@ -1,0 +1,203 @@
+"""Creates, mounts and removes the volumes of plugins.
+
+A node asks the plugin for one mount of a volume, however many containers hold it. It binds that mount to the volume's usual
+directory, where containers find it. Plugins refuse repeated calls, and forget volumes when they crash. So:
+
+* The id of a mount is on disk before the plugin gets it, and stays until the plugin has answered its `Unmount`.
+* A mount that is in doubt is never repaired. It is unmounted, and the next one has a new id.
+* Before each mount, the plugin is asked to create the volume unless it knows it.
+
+A container cannot get a new mount while it runs. So the holders of a dead mount are killed, and their restart policies apply.
+Only child processes look into a mount, because that blocks while the plugin hangs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import secrets
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, replace
+from functools import cached_property
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+from swarm.errors import FailedPrecondition, NotFound, SwarmError
+from swarm.host import durable
+from swarm.rpc.cancellation import carried_through
+from swarm.specs.volumes import plugin_of
+from swarm.v1.types_pb2 import VolumeSpec
+
+from agent.host.mounting import unmount
+from agent.volumes.mounting import fill_if_empty, is_dead, is_mounted, mount
+from agent.volumes.plugins.drivers import Drivers, check_each
+from agent.volumes.plugins.protocol import Endpoint, PluginDown, PluginRefused
+
+log = logging.getLogger(__name__)
+
+CALL_TIMEOUT = 120.0  # seconds, as in Docker; a cloud takes long to attach a disk
+
+Kill = Callable[[str], Awaitable[None]]  # takes the id of a container
+
+
+@dataclass
+class _Mount:
+    plugin: str
+    id: str
+    source: str = ""  # the plugin's mount point on this host
+    holders: list[str] = field(default_factory=list)  # ids of containers
+
+
+class PluginVolumes:
+    """`directory` holds all volumes. `users` returns the containers that still exist and use a volume.
+
+    The methods raise PluginError, other SwarmErrors and OSError."""
+
+    def __init__(self, directory: Path, drivers: Drivers, users: Callable[[str], Collection[str]], kill: Kill) -> None:
+        self.drivers = drivers
+        self._directory, self._records, self._users, self._kill = directory, directory / ".mounts", users, kill
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._lost: dict[str, set[str]] = {}  # container → the volumes whose mounts died under it
+
+    async def create(self, spec: VolumeSpec) -> None:
+        """Does nothing if the plugin has the volume."""
+        plugin = await self._plugin(spec)
+        if not await _has(plugin, spec.name):
+            try:
+                await plugin.call("VolumeDriver.Create", CALL_TIMEOUT, Name=spec.name, Opts=dict(spec.options))
+            except PluginRefused:
+                if not await _has(plugin, spec.name):  # else another node was faster
+                    raise
+
+    async def remove(self, spec: VolumeSpec, *, force: bool = False) -> None:
+        """No container may hold the volume. With `force`, the node forgets it whatever the plugin does."""
+        async with self._lock(spec.name):
+            try:
+                await self._unmount(spec.name)
+                plugin = await self._plugin(spec)
+                try:
+                    await plugin.call("VolumeDriver.Remove", CALL_TIMEOUT, Name=spec.name)
+                except PluginRefused:
+                    if await _has(plugin, spec.name):  # else another node was faster
+                        raise
+            except FailedPrecondition as error:
+                if not force:
+                    raise FailedPrecondition(f"{error}; with --force, the node only forgets the volume") from error
+            self._forget(spec.name)
+
+    async def hold(self, container_id: str, spec: VolumeSpec, image: Path | None) -> None:
+        """Mounts the volume until `let_go`. An empty one is filled with the directory `image`."""
+        name = spec.name
+        async with self._lock(name):
+            plugin, known = await self._plugin(spec), self._mounts.get(name)
+            if known is None or not known.holders or await self._is_broken(name):
+                await self._unmount(name)
+                await self.create(spec)
+                await self._mount(plugin, name)
+            if image is not None:
+                await fill_if_empty(image, self._directory / name)
+            self._mounts[name].holders = sorted({*self._mounts[name].holders, container_id})
+            self._lost.get(container_id, set()).discard(name)
+            await self._save(name)
+
+    async def let_go(self, container_id: str) -> None:
+        """Call this when a container has exited. Raises nothing, because `run` unmounts what is left."""
+        for name in [name for name, known in self._mounts.items() if container_id in known.holders]:
+            async with self._lock(name):
+                if (known := self._mounts.get(name)) is None or container_id not in known.holders:
+                    continue
+                known.holders.remove(container_id)
+                try:
+                    await (self._save(name) if known.holders else self._unmount(name))
+                except (SwarmError, OSError) as error:
+                    log.warning("the volume %s will be unmounted later: %s", name, error)
+        self._lost.pop(container_id, None)
+
+    def loss_of(self, container_id: str) -> str:
+        """Why the container must not run. Empty if it has all its mounts."""
+        lost = self._lost.get(container_id)
+        return f"the volume {min(lost)} was disconnected from its plugin" if lost else ""
+
+    async def run(self) -> None:
+        """Unmounts the volumes that are dead or unused."""
+        await check_each(lambda: self._mounts, self._check)
+
+    async def _check(self, name: str) -> None:
+        known = self._mounts.get(name)
+        is_broken = known is not None and known.holders and await self._is_broken(name)
+        async with self._lock(name):
+            if known is not None and known is self._mounts.get(name):
+                users = await asyncio.to_thread(self._users, name)
+                known.holders = [each for each in known.holders if each in users]
+                if is_broken or not known.holders:
+                    await self._unmount(name)
+
+    async def _is_broken(self, name: str) -> bool:
+        return not is_mounted(self._directory / name) or await is_dead(self._directory / name)
+
+    async def _mount(self, plugin: Endpoint, name: str) -> None:
+        new = self._mounts[name] = _Mount(plugin.name, secrets.token_hex(32))
+        await self._save(name)
+        response = await plugin.call("VolumeDriver.Mount", CALL_TIMEOUT, Name=name, ID=new.id)
+        new.source = str(plugin.on_host(response.get("mountpoint", "")))
+        await self._save(name)
+        try:
+            await mount({"type": "none", "o": "bind", "device": new.source}, self._directory / name)
+        except FailedPrecondition as error:
+            raise PluginRefused(plugin.name, f"returned a mount point that cannot be used: {error}") from error
+        # If the plugin has exited meanwhile, this may be the empty directory below its mount.
+        await self.drivers.require(plugin.name)
+
+    async def _unmount(self, name: str) -> None:
+        """Kills the holders first."""
+        known = self._mounts.get(name)
+        if known is None:
+            return
+        if known.holders:
+            with suppress(PluginDown):  # the scheduler must know of a dead plugin before it places the successors
+                await self.drivers.require(known.plugin)
+        for holder in known.holders:
+            self._lost.setdefault(holder, set()).add(name)
+            with suppress(NotFound):
+                await self._kill(holder)
+        known.holders = []
+        await carried_through(asyncio.to_thread(unmount, self._directory / name))
+        plugin = await self.drivers.require(known.plugin)
+        # Not before the plugin is back: rclone 1.73 hangs at its start if it can restore a mount.
+        if known.source and await is_dead(Path(known.source)):
+            await asyncio.to_thread(unmount, Path(known.source))
+        try:
+            await plugin.call("VolumeDriver.Unmount", CALL_TIMEOUT, Name=name, ID=known.id)
+        except PluginRefused as error:  # usual after a crash
+            log.warning("volume %s: %s", name, error)
+        self._forget(name)
+
+    async def _plugin(self, spec: VolumeSpec) -> Endpoint:
+        found = await self.drivers.require(plugin_of(spec))
+        return replace(found, secrets=(*found.secrets, *spec.options.values()))
+
+    def _lock(self, name: str) -> asyncio.Lock:
+        return self._locks.setdefault(name, asyncio.Lock())
+
+    @cached_property
+    def _mounts(self) -> dict[str, _Mount]:
+        return {path.stem: _Mount(**json.loads(path.read_bytes())) for path in self._records.glob("[!.]*.json")}
+
+    async def _save(self, name: str) -> None:
+        durable.make_directory(self._records)
+        text = json.dumps(asdict(self._mounts[name])).encode()
+        await carried_through(asyncio.to_thread(durable.write_atomically, self._records / f"{name}.json", text))
+
+    def _forget(self, name: str) -> None:
+        durable.remove(self._records / f"{name}.json")
+        self._mounts.pop(name, None)
+
+
+async def _has(plugin: Endpoint, name: str) -> bool:
+    """The protocol has no special error for an unknown volume."""
+    try:
+        return bool((await plugin.call("VolumeDriver.Get", CALL_TIMEOUT, Name=name)).get("volume"))
+    except PluginRefused:
+        return False

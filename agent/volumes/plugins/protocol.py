@@ -1,0 +1,112 @@
+"""Docker's plugin protocol: each call posts a JSON object, and gets one back."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from swarm.errors import FailedPrecondition
+from swarm.host.logs import one_line
+from swarm.host.tls import client_context
+
+from agent.runtime.secret_variables import masked
+
+MEDIA_TYPE = "application/vnd.docker.plugins.v1.2+json"
+MAX_RESPONSE = 1 << 20  # bytes
+MAX_MESSAGE = 300  # characters
+MIN_SECRET = 4  # characters; hiding values such as 0 would make messages unreadable
+
+
+class PluginError(FailedPrecondition):
+    """`problem` completes a sentence that begins with the plugin."""
+
+    def __init__(self, plugin: str, problem: str) -> None:
+        super().__init__(f"the volume plugin {plugin} {problem}")
+        self.problem = problem
+
+
+class PluginDown(PluginError):
+    """The plugin is missing or gave no usable response. A call may still take effect."""
+
+
+class PluginRefused(PluginError):
+    """The plugin answered with an error."""
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """Where a plugin listens."""
+
+    name: str
+    address: str  # unix://PATH, or tcp://, http:// or https:// with HOST:PORT
+    tls: Mapping[str, Any] = field(default_factory=dict)  # Docker's TLSConfig, with keys in lower case
+    # Its directories that the host sees, and their paths on the host.
+    directories: Mapping[str, Path] = field(default_factory=lambda: {"/": Path("/")})
+    secrets: tuple[str, ...] = field(default=(), repr=False)  # no error shows them
+
+    async def call(self, method: str, timeout: float, **arguments: object) -> dict[str, Any]:
+        """Returns the response, with keys in lower case. Raises PluginError."""
+        from swarm.http import client as http
+
+        scheme, _, place = self.address.partition("://")
+        is_local = scheme == "unix"
+        try:
+            tls = (
+                await asyncio.to_thread(self._tls_context) if not is_local and (self.tls or scheme == "https") else None
+            )
+            async with asyncio.timeout(timeout):
+                response = await http.fetch(
+                    "POST",
+                    f"{'https' if tls else 'http'}://{'plugin' if is_local else place.partition('/')[0]}/{method}",
+                    {"Accept": MEDIA_TYPE, "Content-Type": MEDIA_TYPE},
+                    json.dumps(arguments).encode(),
+                    max_body=MAX_RESPONSE,
+                    tls=tls,
+                    unix_socket=place if is_local else None,
+                )
+        except TimeoutError:
+            raise PluginDown(self.name, f"did not answer within {timeout:g} s") from None
+        except (http.HttpError, OSError) as error:
+            raise PluginDown(self.name, f"does not answer: {error}") from error
+        found = parse_object(response.body)
+        if response.status != 200 or found.get("err"):
+            reason = str(found.get("err") or response.body.decode(errors="replace") or f"status {response.status}")
+            raise PluginRefused(self.name, f"refused {method.partition('.')[2]}: {quoted(reason, self.secrets)}")
+        return found
+
+    def on_host(self, mountpoint: object) -> Path:
+        """The host's path for one that the plugin returned. Raises PluginRefused."""
+        path = Path(str(mountpoint))
+        for inner in sorted(self.directories, reverse=True):
+            if path.is_relative_to(inner) and ".." not in path.parts and str(path).isprintable():
+                return self.directories[inner] / path.relative_to(inner)
+        raise PluginRefused(self.name, f"returned the mount point {str(mountpoint)[:80]!r}, which the host cannot see")
+
+    def _tls_context(self) -> ssl.SSLContext:
+        authority, certificate, key = (str(self.tls.get(name) or "") for name in ("cafile", "certfile", "keyfile"))
+        context = client_context(authority or None)
+        if self.tls.get("insecureskipverify") is True:
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        if certificate:
+            context.load_cert_chain(certificate, key or None)
+        return context
+
+
+def parse_object(text: bytes) -> dict[str, Any]:
+    """A JSON object with its keys in lower case, because Go ignores their case. Empty if `text` is none."""
+    try:
+        found = json.loads(text, object_hook=lambda each: {key.lower(): value for key, value in each.items()})
+    except (ValueError, RecursionError):
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def quoted(message: str, secrets: Iterable[str]) -> str:
+    """A plugin's message for a status, which viewers read."""
+    text = masked(message, (each for each in secrets if len(each) >= MIN_SECRET))
+    return one_line(" ".join(text.split()).encode(errors="replace").decode())[:MAX_MESSAGE]

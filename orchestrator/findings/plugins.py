@@ -1,0 +1,27 @@
+"""Volume plugins that do not work: the managed ones, and those of hosts if a service uses them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.names import some_of
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import NODE_STATE_READY
+
+from orchestrator.findings.finding import finding
+from orchestrator.store import Snapshot
+from orchestrator.store.plugins import driver_on, plugins_of
+from orchestrator.store.tables import node_name
+
+
+def plugin_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    nodes = [
+        node for node in snapshot.nodes if node.description.volume_drivers and node.status.state == NODE_STATE_READY
+    ]
+    for name in sorted({driver.name for node in nodes for driver in node.description.volume_drivers if driver.error}):
+        failed = sorted((node for node in nodes if driver_on(node, name).error), key=node_name)
+        driver = driver_on(failed[0], name)
+        if driver.version or any(name in plugins_of(snapshot, service.spec.task) for service in snapshot.services):
+            problem = f"on {some_of(list(map(node_name, failed)))} {driver.error}"
+            advice = f"swarmctl plugin inspect --pretty {name}" if driver.version else "restart the plugin on that host"
+            yield finding("plugin", name, "plugin-failed", problem, advice)

@@ -1,0 +1,178 @@
+"""The volumes of a plugin that is as strict as rclone. tests/cluster/test_plugins.py has the real one."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from swarm.errors import FailedPrecondition
+from swarm.escaping import is_word
+from swarm.rpc.cancellation import cancelled
+from swarm.v1 import types_pb2 as types
+from swarm.v1.types_pb2 import VolumeSpec
+
+from agent.host.layout import Directories
+from agent.host.mounting import unmount, unmount_below
+from agent.volumes.plugins.drivers import Drivers
+from agent.volumes.store import VolumeStore
+from tests.support.waiting import until
+from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
+
+pytestmark = pytest.mark.root
+SPEC = VolumeSpec(name="data", driver="fake:latest", options={"password": "sesame"})
+
+
+class Plugin:
+    """`answers` replace those of single methods. With None, the call takes effect and is never answered."""
+
+    def __init__(self, root: Path) -> None:
+        self.root, self.data = root, root / "data"
+        self.data.mkdir()
+        self.volumes: dict[str, set[str]] = {}  # the ids of their mounts
+        self.answers: dict[str, object] = {}
+        self.killed: list[str] = []
+
+    def store(self) -> VolumeStore:
+        """That of a new agent process."""
+
+        async def kill(container_id: str) -> None:
+            self.killed.append(container_id)
+
+        return VolumeStore(Directories(self.root / "state", self.root / "run"), drivers=Drivers([self.root]), kill=kill)
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            head = (await reader.readuntil(b"\r\n\r\n")).decode()
+            method, size = re.search(r"\.(\w+) .*Content-Length: (\d+)", head, re.DOTALL).groups()
+            request = json.loads(await reader.readexactly(int(size)))
+            answer = self.answers.get(method) or self._answer(method, request.get("Name"), request.get("ID"))
+            if self.answers.get(method, True) is None:
+                await reader.read()
+            writer.write(b"HTTP/1.0 200 OK\r\n\r\n" + json.dumps(answer).encode())
+        except asyncio.IncompleteReadError:
+            pass
+        finally:
+            writer.close()
+
+    def _answer(self, method: str, name: str, id_: str) -> dict:
+        mounts = self.volumes.get(name)
+        if method == "Create" and mounts is None:
+            self.volumes[name] = set()
+        elif method == "Mount" and mounts is not None and id_ not in mounts:
+            mounts.add(id_)
+        elif method == "Unmount" and id_ in (mounts or ()):
+            mounts.remove(id_)
+        elif method == "Remove" and mounts == set():
+            del self.volumes[name]
+        elif method != "Activate" and (method != "Get" or mounts is None):
+            return {"Err": "not possible"}
+        return {"Implements": ["VolumeDriver"], "Volume": {"Name": name}, "mountpoint": str(self.data)}
+
+
+@pytest.fixture
+async def plugin(tmp_path: Path) -> AsyncIterator[Plugin]:
+    made = Plugin(tmp_path)
+    async with await asyncio.start_server(made.serve, "127.0.0.1", 0) as server:
+        (tmp_path / "fake.spec").write_text(f"tcp://127.0.0.1:{server.sockets[0].getsockname()[1]}\n")
+        yield made
+    unmount_below(tmp_path)
+
+
+async def test_containers_share_a_mount_across_agents_and_the_first_fills_it(plugin: Plugin, tmp_path: Path) -> None:
+    (tmp_path / "image/etc").mkdir(parents=True)
+    await plugin.store().provide("one", SPEC, tmp_path / "image")
+    mounts, store = set(plugin.volumes["data"]), plugin.store()
+    await store.provide("two", VolumeSpec(name="data"), None)
+    await store.release("one")
+    assert plugin.volumes["data"] == mounts and (store.path("data") / "etc").is_dir()
+    assert not store.used() and not store.contents()  # or tasks would wait for this node
+    await store.release("two")
+    await store.remove("data")
+    assert not plugin.volumes and not plugin.killed and (plugin.data / "etc").is_dir()
+
+
+async def test_a_lost_mount_kills_its_holders_and_a_forgotten_volume_is_created_again(plugin: Plugin) -> None:
+    store = plugin.store()
+    await store.provide("old", SPEC, None)
+    unmount(store.path("data"))
+    plugin.volumes.clear()
+    await store.provide("new", SPEC, None)
+    assert plugin.killed == ["old"] and store.plugins.loss_of("old") and not store.plugins.loss_of("new")
+    await store.release("old")
+    assert store.path("data").samefile(plugin.data)
+
+
+async def test_a_hanging_mount_delays_no_other_volume_and_the_next_agent_undoes_it(plugin: Plugin) -> None:
+    store, plugin.answers["Mount"] = plugin.store(), None
+    hanging = asyncio.create_task(store.provide("one", SPEC, None))
+    await until(lambda: plugin.volumes.get("data"))
+    await store.provide("two", VolumeSpec(name="plain"), None)
+    assert len(await store.listed(sizes=True)) == 2
+    await cancelled(hanging)
+    loop = asyncio.create_task(plugin.store().plugins.run())
+    await until(lambda: not plugin.volumes["data"])
+    await cancelled(loop)
+
+
+@pytest.mark.parametrize(
+    ("method", "answer", "problem"),
+    [
+        ("Activate", {"Implements": ["NetworkDriver"]}, "provides no volumes, but .'NetworkDriver'"),
+        ("Activate", "nonsense", "provides no volumes"),
+        ("Create", {"Err": "wrong:\tsesame\n\x1b\ud800"}, r"refused Create: wrong: \*+ "),
+        ("Mount", {"Err": ""}, "mount point '', which"),
+        ("Mount", {"Mountpoint": [1]}, "which the host cannot see"),
+        ("Mount", {"Mountpoint": "/nonexistent"}, "cannot be used"),
+    ],
+)
+async def test_a_bad_answer_gives_no_volume(plugin: Plugin, method: str, answer: object, problem: str) -> None:
+    store, plugin.answers[method] = plugin.store(), answer
+    with pytest.raises(FailedPrecondition, match=problem) as raised:
+        await store.provide("one", SPEC, None)
+    assert is_word(str(raised.value).encode().decode())
+    plugin.answers.clear()
+    await store.provide("one", SPEC, None)
+    assert store.path("data").samefile(plugin.data)
+
+
+async def test_no_local_volume_stands_in_and_only_force_removes_without_the_plugin(plugin: Plugin) -> None:
+    store = plugin.store()
+    await store.create(SPEC)
+    (plugin.root / "fake.spec").unlink()
+    with pytest.raises(FailedPrecondition, match="fake is not on this node"):
+        await store.provide("one", VolumeSpec(name="data"), None)
+    await store.release("one")
+    with pytest.raises(FailedPrecondition, match="--force"):
+        await store.remove("data")
+    await store.remove("data", force=True)
+    await store.create(VolumeSpec(name="data"))
+    with pytest.raises(FailedPrecondition, match="with the driver local, not fake"):
+        await store.provide("one", SPEC, None)
+
+
+async def test_an_anonymous_volume_is_removed_with_its_task(plugin: Plugin) -> None:
+    store = plugin.store()
+    await store.provide("one", VolumeSpec(name="anonymous.one.0", driver="fake"), None)
+    await store.release("one")
+    assert not plugin.volumes and not await store.listed(sizes=False)
+
+
+async def test_a_task_waits_for_its_plugin_and_holds_the_mount_only_while_it_runs(plugin: Plugin) -> None:
+    host = FakeHost(plugin.root / "state")
+    host.volumes, host.sleep = plugin.store(), lambda _: asyncio.sleep(0.01)
+    container, tasks = types.ContainerSpec(image="web"), host.supervisor()
+    container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data").volume.spec.CopyFrom(SPEC)
+    plugin.answers["Activate"] = {"Err": "not yet"}
+    await tasks.prepare_recovery()
+    tasks.apply(mirror_of(make_revision(container), make_task(desired=types.TASK_STATE_READY)))
+    await until(lambda: "not yet" in tasks.workers["t1"].status.error)
+    plugin.answers.clear()
+    for state, mounts in ((types.TASK_STATE_READY, 0), (types.TASK_STATE_RUNNING, 1), (types.TASK_STATE_SHUTDOWN, 0)):
+        tasks.apply(mirror_of(make_revision(container), make_task(desired=state), index=state))
+        await host.sink.until("t1", state)
+        assert len(plugin.volumes["data"]) == mounts
+    await tasks.close()
