@@ -118,7 +118,10 @@ class VolumeStore:
                 # `Path.exists` would hang if the volume is mounted and its file server is gone.
                 if spec.name not in await asyncio.to_thread(self._names):
                     await self._create(
-                        spec, image if is_directory(spec) else None, standalone=self.is_standalone(container_id), mode=mode
+                        spec,
+                        image if is_directory(spec) else None,
+                        standalone=self.is_standalone(container_id),
+                        mode=mode,
                     )
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here

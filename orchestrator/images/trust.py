@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from swarm.specs.task_parts import image_users
 from swarm.specs.trust import enforce, is_signed, repository_of, rule_for, signers_of
+from swarm.v1.plugins_pb2 import Plugin
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
 from swarm.v1.types_pb2 import Service, ServiceRevision, TaskSpec
 
@@ -87,6 +88,14 @@ def added_by(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[ImageUse
                 yield from added_to(snapshot.services.get(service.id), service.spec.task)
             case Create(ServiceRevision() as revision):  # a canary is not in its service's spec
                 yield from added_to(snapshot.services.get(revision.service_id), revision.spec.task)
+            case Create(Plugin() as plugin) | Update(Plugin() as plugin):
+                before = snapshot.get(kinds.PLUGIN, plugin.id) or Plugin()
+                if _of_plugin(plugin) != _of_plugin(before) or plugin.spec.enabled > before.spec.enabled:
+                    yield _of_plugin(plugin)
+
+
+def _of_plugin(plugin: Plugin) -> ImageUse:
+    return ImageUse(plugin.spec.image, plugin.spec.image_digest)
 
 
 def running(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse]]]:
@@ -97,6 +106,9 @@ def running(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse]]]:
             specs = (each.spec for each in snapshot.revisions.of_service(service.id) if each.id in revisions)
             uses = [use for spec in (service.spec, *specs) for use in uses_of(spec.task, service.id)]
             yield "service", service.spec.name, uses
+    for plugin in snapshot.table(kinds.PLUGIN):
+        if plugin.spec.enabled:
+            yield "plugin", plugin.spec.name, [_of_plugin(plugin)]
 
 
 def needed(snapshot: Snapshot) -> Iterator[ImageUse]:

@@ -156,7 +156,7 @@ class _References:
     def check_volume(self, spec: types.VolumeSpec) -> None:
         if spec.backups.secret:
             self._check_name("secret", spec.backups.secret)
-        if HIDDEN_PASSWORD in spec.options.get("o", ""):
+        if any(HIDDEN_PASSWORD in value for value in spec.options.values()):
             raise PermissionDenied("the password in the options of its volume is hidden from you; give it again")
 
     def check_labels(self, labels: Mapping[str, str]) -> None:

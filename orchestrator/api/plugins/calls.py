@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 
 import grpc
 from swarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable, from_rpc
+from swarm.rpc.servers import current_peer
 from swarm.specs.plugins import privileges
 from swarm.specs.registries import registry_of
 from swarm.v1 import control_pb2 as control
@@ -15,8 +17,9 @@ from swarm.v1.node_pb2 import ImageRequest
 from swarm.v1.node_pb2_grpc import ImagesStub
 from swarm.v1.types_pb2 import LoginSpec
 
-from orchestrator.api.calls import Calls, Context, require_written
+from orchestrator.api.calls import Context, require_written
 from orchestrator.api.credentials import own_auth
+from orchestrator.api.images.trust import TrustCalls
 from orchestrator.api.lookup import find_node
 from orchestrator.api.plugins import changes
 from orchestrator.api.services.image_configs import REGISTRY_TIMEOUT
@@ -27,7 +30,7 @@ from orchestrator.store import Change, Snapshot, features, kinds
 POLL_PERIOD = 0.2  # seconds
 
 
-class PluginCalls(Calls):
+class PluginCalls(TrustCalls):
     async def ListPlugins(self, request: plugins.ListPluginsRequest, context: Context) -> plugins.ListPluginsResponse:
         snapshot = await self._read()
         found = sorted(snapshot.table(kinds.PLUGIN), key=lambda plugin: plugin.spec.name)
@@ -43,28 +46,26 @@ class PluginCalls(Calls):
             await asyncio.sleep(POLL_PERIOD)
 
     async def CheckPlugin(self, request: plugins.CheckPluginRequest, context: Context) -> plugins.CheckPluginResponse:
-        resolved, _ = await self._resolve_plugin(request.image)
+        resolved = await self._resolve_plugin(request.image)
         return plugins.CheckPluginResponse(privileges=privileges(resolved.config))
 
     async def InstallPlugin(self, request: plugins.InstallPluginRequest, context: Context) -> plugins.ChangedPlugin:
-        resolved, warnings = await self._resolve_plugin(request.image)
-        written = await self._write(
-            plugins.Plugin,
-            request.request_id,
-            lambda snapshot: changes.install(snapshot, request, resolved, self.ids()),
-        )
+        resolved = await self._resolve_plugin(request.image)
+        decide = partial(changes.install, request=request, resolved=resolved, id_=self.ids())
+        warnings = await self._admit_changes(request.request_id, decide)
+        written = await self._write(plugins.Plugin, request.request_id, decide)
         return plugins.ChangedPlugin(name=require_written(written).spec.name, warnings=warnings)
 
     async def UpdatePlugin(self, request: plugins.UpdatePluginRequest, context: Context) -> plugins.ChangedPlugin:
         before = changes.find_plugin(await self._read(), request.reference).spec
-        resolved, warnings = None, list[str]()
-        if request.image:
-            resolved, warnings = await self._resolve_plugin(request.image)
-            warnings += [f"the new version has no setting {key}" for key in changes.dropped_settings(before, resolved)]
+        resolved = await self._resolve_plugin(request.image) if request.image else None
         volumes = await self._volumes_of(before) if before.enabled and not request.force else ()
-        await self._write(
-            plugins.Plugin, request.request_id, lambda snapshot: changes.update(snapshot, request, resolved, volumes)
-        )
+        decide = partial(changes.update, request=request, resolved=resolved, volumes=volumes)
+        warnings = await self._admit_changes(request.request_id, decide)
+        warnings += [
+            f"the new version has no setting {key}" for key in changes.dropped_settings(before, resolved or before)
+        ]
+        await self._write(plugins.Plugin, request.request_id, decide)
         return plugins.ChangedPlugin(name=before.name, warnings=warnings)
 
     async def RemovePlugin(self, request: control.RemoveRequest, context: Context) -> control.RemoveResponse:
@@ -82,10 +83,10 @@ class PluginCalls(Calls):
     async def _volumes_of(self, plugin: plugins.PluginSpec) -> Sequence[control.VolumeSummary]:
         """Only the nodes know their standalone containers."""
         request = control.ListVolumesRequest(filters=[control.Filter(key="driver", value=plugin.name)])
-        return (await self._volumes.listed(self.store.snapshot(), request)).volumes
+        return (await self._volumes.listed(self.store.snapshot(), request, current_peer())).volumes
 
-    async def _resolve_plugin(self, image: str) -> tuple[plugins.PluginSpec, list[str]]:
-        """Asks the registry for the digest and the configuration. Also returns warnings. Raises SwarmError."""
+    async def _resolve_plugin(self, image: str) -> plugins.PluginSpec:
+        """Asks the registry for the digest and the configuration. Raises SwarmError."""
         snapshot = await self._read()
         features.check_writable(features.PLUGINS, features.level_of(snapshot.cluster), "a plugin")
         auth = own_auth(snapshot, "", LoginSpec(), registry_of(image, require_cluster(snapshot).spec.default_registry))
@@ -100,4 +101,4 @@ class PluginCalls(Calls):
                 FailedPrecondition(str(cause)) if isinstance(cause, Unavailable | DeadlineExceeded) else cause
             ) from error
         config = read_config(image, found.config)
-        return plugins.PluginSpec(image=found.reference, image_digest=found.digest, config=config), []
+        return plugins.PluginSpec(image=found.reference, image_digest=found.digest, config=config)

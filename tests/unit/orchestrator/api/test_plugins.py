@@ -6,6 +6,7 @@ import io
 import json
 from collections.abc import Iterator
 from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -14,13 +15,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.plugins import configured
+from swarm.specs.trust import signer_of_key
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import plugins_pb2 as plugins
+from swarm.v1.trust_pb2 import Verification
 
 from orchestrator.cli import main
 from orchestrator.docker.plugins import read_config, shown_plugin
+from orchestrator.findings.trust import trust_findings
 from orchestrator.store import kinds
 from tests.support.plugins import CONFIG
+from tests.unit.agent.images.signatures.signing import Key
 from tests.unit.orchestrator.api.support import ServedApi
 
 IMAGES = {
@@ -29,18 +34,30 @@ IMAGES = {
     "loki": {"Plugin": {"Interface": {"Types": ["docker.logdriver/1.0"]}}},
     "nginx": {},
 }
+KEY = Key().pem
 INSTALL = "plugin install --disable --grant-all-permissions"
 
 
+def digest_of(image: str) -> str:
+    return f"sha256:{sha256(image.encode()).hexdigest()}"
+
+
 class Agent:
-    """The channel to an agent that knows IMAGES, has no volumes, and starts no plugin."""
+    """The channel to an agent that knows IMAGES, has no volumes, and starts no plugin. KEY has signed `store:2`."""
 
     def unary_unary(self, path: str, **_: Any) -> Any:
         async def call(request: Any, **_: Any) -> Any:
             if path.endswith("/List"):
                 return node.ListNodeVolumesResponse()
+            if path.endswith("/VerifySignatures"):
+                digest = request.reference.partition("@")[2]
+                if digest != digest_of("store:2"):
+                    return Verification(result=Verification.RESULT_UNSIGNED, digest=digest)
+                return Verification(result=Verification.RESULT_SIGNED, digest=digest, signer=signer_of_key(KEY))
             config = json.dumps(IMAGES.get(request.reference, {}))
-            return node.ResolveImageResponse(reference=request.reference, digest=f"sha256:{'1' * 64}", config=config)
+            return node.ResolveImageResponse(
+                reference=request.reference, digest=digest_of(request.reference), config=config
+            )
 
         return call
 
@@ -118,6 +135,22 @@ def test_a_declaration_never_makes_the_volume_of_a_plugin_local(swarmctl) -> Non
     swarmctl(create.format("data"))
     assert "mounted with store" in swarmctl("volume create --copies 1 data", fails=True)
     assert "make copies in that storage" in swarmctl("volume create -d store --copies 1 other", fails=True)
+
+
+def test_no_change_starts_a_plugin_against_a_trust_rule(managers: ServedApi, swarmctl, tmp_path: Path) -> None:
+    swarmctl(f"{INSTALL} store")
+    managers.call("UpdatePlugin", plugins.UpdatePluginRequest(reference="store", enabled=True))
+    (tmp_path / "key").write_text(KEY)
+    swarmctl(f"trust add --key {tmp_path}/key store")
+    assert [each.name for each in trust_findings(managers.api.store.snapshot())] == ["store:latest"]
+    swarmctl("plugin disable store")
+    swarmctl(f"{INSTALL} --alias signed store:2")
+    for line in (
+        f"{INSTALL} --alias other store",
+        "plugin enable store",
+        "plugin upgrade --grant-all-permissions signed store",
+    ):
+        assert "is not signed" in swarmctl(line, fails=True)
 
 
 KEYS = st.sampled_from([*CONFIG, "name", "value", "settable", "types", "socket", "type", "devices", "path", "source"])
