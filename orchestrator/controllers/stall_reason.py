@@ -98,7 +98,7 @@ def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task]) -> str:
     status = task.status
     if status.state == TASK_STATE_ASSIGNED:
         return f"node {snapshot.nodes.name_of(task.node_id)} has not taken it yet"
-    if status.state == TASK_STATE_READY:
+    if status.state == TASK_STATE_READY and status.message in ("", "ready"):  # else it mounts a volume or runs a step
         return _waits_for(snapshot, task, slot)
     if status.health == HEALTH_STATE_UNHEALTHY:
         return "it has failed, and is being stopped"

@@ -145,6 +145,8 @@ def check_volume_mount(field: str, mount: types.Mount) -> None:
         raise refuse(f"{field}.volume.create_subpath", "needs a subpath")
     if mount.volume.mode > MAX_MODE:
         raise refuse(f"{field}.volume.mode", f"{mount.volume.mode:o} is not a file mode; give at most 7777 (octal)")
+    if mount.volume.mode and plugin_of(mount.volume.spec):
+        raise refuse(f"{field}.volume.mode", "is not for volumes of plugins; use the plugin's options")
     if mount.volume.shared_as:
         check_name(f"{field}.volume.shared_as", mount.volume.shared_as, dots=True)
         if mount.source:
