@@ -106,6 +106,18 @@ def mount_points(mountinfo: str, below: Path) -> set[Path]:
     return found
 
 
+def is_private_to(pid: int, path: Path) -> bool:
+    """Whether a process has mounted a filesystem at or above `path` that is mounted nowhere here. Raises OSError."""
+    theirs, ours = (
+        [line.split(" ") for line in Path(f"/proc/{name}/mountinfo").read_text(errors="replace").splitlines()]
+        for name in (pid, "self")
+    )
+    above = {
+        fields[4]: fields[2] for fields in theirs if fields[4] != "/" and path.is_relative_to(_unescape(fields[4]))
+    }
+    return bool(above) and above[max(above)] not in {fields[2] for fields in ours}
+
+
 def _unescape(text: str) -> str:
     """Decodes space, tab, line feed and backslash, which the kernel writes as octal numbers."""
     for code, character in (("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")):

@@ -88,8 +88,9 @@ def _script(crun: Path, unified: Path, path: Path) -> Path:
     """Writes a script that hides the hierarchy of version 2 from crun. It has no controllers, so crun does not need it."""
     text = (
         "#!/bin/sh\n"
-        f"exec unshare --mount --propagation slave sh -c "
-        f'\'mount -t tmpfs -o size=1m swarm {unified} && exec {crun} "$@"\' crun "$@"\n'
+        "exec unshare --mount --propagation unchanged sh -c "  # or no container could share its mounts with the host
+        f"'mount --make-private {unified} && "
+        f'mount -t tmpfs -o size=1m swarm {unified} && exec {crun} "$@"\' crun "$@"\n'
     )
     if not path.exists() or path.read_text() != text:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -30,11 +31,11 @@ def small(request: pytest.FixtureRequest) -> Iterator[TestLab]:
         yield lab
 
 
-def by_socket(lab: TestLab, name: str) -> AbstractContextManager[subprocess.Popen[bytes]]:
+def by_socket(lab: TestLab, name: str, *wrapper: str) -> AbstractContextManager[subprocess.Popen[bytes]]:
     host = lab.host(name)
     own, socket = host.state_directory / "rclone", host.run_directory / "plugins/rclone.sock"
     options = (f"--base-dir={own}/volumes", f"--cache-dir={own}/cache", f"--socket-addr={socket}")
-    return plugins.running(host.namespace_path, program("rclone"), "serve", "docker", *options)
+    return plugins.running(host.namespace_path, *wrapper, program("rclone"), "serve", "docker", *options)
 
 
 def client(lab: TestLab, directory: Path) -> docker26.Client:
@@ -47,6 +48,10 @@ def create_writer(lab: TestLab, data: Path) -> None:
     lab.swarmctl("volume", "create", "-d", "rclone", "-o", f"remote={data}", "data")
     flags = ("--name", "writer", "--mount", "type=volume,source=data,target=/data", "-e", "ID={{.Task.ID}}")
     lab.swarmctl("service", "create", *QUICK, *flags, "box", "sh", "-c", "echo $ID >/data/$ID; sleep 9999")
+
+
+def wait_written(file: Path) -> None:
+    eventually(lambda: file.exists() and file.read_text())
 
 
 def wait_status(lab: TestLab, text: str) -> None:
@@ -80,7 +85,7 @@ def test_a_task_waits_for_its_plugin_and_is_replaced_after_its_crash(small: Test
     wait_status(lab, "1 node lacks a volume plugin (rclone is not installed")
     with by_socket(lab, "m1"):
         first = successor(lab, "writer")
-        eventually((data / first.id).exists)
+        wait_written(data / first.id)
     wait_status(lab, "(rclone on m1 does not answer")
     assert any("disconnected from its plugin" in task.error for task in lab.tasks("writer"))
     with by_socket(lab, "m1"):
@@ -94,11 +99,14 @@ def test_a_task_waits_for_its_plugin_and_is_replaced_after_its_crash(small: Test
 @pytest.mark.parametrize("small", [1], indirect=True)
 def test_data_follows_a_task_and_a_hanging_plugin_delays_no_others(small: TestLab, tmp_path: Path) -> None:
     lab, data, docker = small, tmp_path / "data", client(small, tmp_path)
-    with by_socket(lab, "w1"):
+    with by_socket(lab, "w1", "unshare", "--mount"):
         create_writer(lab, data)
+        wait_status(lab, "in a private mount namespace")
+    shutil.rmtree(lab.host("w1").state_directory / "rclone")
+    with by_socket(lab, "w1"):
         first = successor(lab, "writer")
         assert first.node == "w1"
-        eventually((data / first.id).exists)
+        wait_written(data / first.id)
         assert "for all nodes" in lab.refused("volume", "rm", "--node", "w1", "data")[1]
         assert "stores the volume" in lab.refused("volume", "backup", "data")[1]
         lab.kill("w1")
@@ -171,7 +179,7 @@ def test_a_managed_plugin_serves_the_example_on_all_nodes(small: TestLab, tmp_pa
         eventually(lambda: "2/2" in lab.swarmctl("plugin", "ls"), period=1.0, timeout=120)
         lab.swarmctl("stack", "deploy", "--quiet", "-c", str(EXAMPLES / "volume-plugin/compose.yaml"), "notes")
         first = successor(lab, "notes_diary")
-        eventually(lambda: "started on w1" in lab.swarmctl("service", "logs", "notes_diary"))
+        wait_written(data / first.id)
         assert b'service "notes_diary"' in docker.run("plugin", "disable", "rclone").stderr
         search = ["grep", "-rlF", "--exclude=rclone", token, lab.layout.state_directory]
         assert not subprocess.run(search, capture_output=True, check=False).stdout

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import ssl
+import struct
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -14,12 +17,14 @@ from swarm.errors import FailedPrecondition
 from swarm.host.logs import one_line
 from swarm.host.tls import client_context
 
+from agent.host.mounting import is_private_to
 from agent.runtime.secret_variables import masked
 
 MEDIA_TYPE = "application/vnd.docker.plugins.v1.2+json"
 MAX_RESPONSE = 1 << 20  # bytes
 MAX_MESSAGE = 300  # characters
 MIN_SECRET = 4  # characters; hiding values such as 0 would make messages unreadable
+_PEER = struct.Struct("3i")  # struct ucred
 
 
 class PluginError(FailedPrecondition):
@@ -82,10 +87,24 @@ class Endpoint:
     def on_host(self, mountpoint: object) -> Path:
         """The host's path for one that the plugin returned. Raises PluginRefused."""
         path = Path(str(mountpoint))
+        if self._keeps_to_itself(path):
+            raise PluginRefused(
+                self.name, "mounts volumes in a private mount namespace; share its mounts with the host"
+            )
         for inner in sorted(self.directories, reverse=True):
             if path.is_relative_to(inner) and ".." not in path.parts and str(path).isprintable():
                 return self.directories[inner] / path.relative_to(inner)
         raise PluginRefused(self.name, f"returned the mount point {str(mountpoint)[:80]!r}, which the host cannot see")
+
+    def _keeps_to_itself(self, path: Path) -> bool:
+        """The host would then see only the empty directory below the mount. False if that cannot be known."""
+        if self.address.startswith("unix://"):
+            with suppress(OSError), socket.socket(socket.AF_UNIX) as connection:
+                connection.setblocking(False)
+                connection.connect(self.address.removeprefix("unix://"))
+                pid, _, _ = _PEER.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))
+                return is_private_to(pid, path)
+        return False
 
     def _tls_context(self) -> ssl.SSLContext:
         authority, certificate, key = (str(self.tls.get(name) or "") for name in ("cafile", "certfile", "keyfile"))
