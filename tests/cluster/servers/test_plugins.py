@@ -39,7 +39,16 @@ def test_mounts_survive_a_restart_of_swarmd_and_return_after_a_boot(site: Site) 
     init = (host.cgroup / "init.scope/cgroup.procs").read_text().split()[0]
     with plugins.registry(f"/proc/{init}/ns/net"):
         image = f"{plugins.REGISTRY}/rclone:1"
-        host.swarmctl("plugin", "install", "--alias=managed", image, "data=/srv/data", stdin="y\n", timeout=300)
+        host.swarmctl(
+            "plugin",
+            "install",
+            "--alias=managed",
+            image,
+            "data=/srv/data",
+            "args=--forget-state",
+            stdin="y\n",
+            timeout=300,
+        )
     mounts = (
         "--mount=type=volume,source=one,target=/one,volume-driver=rclone,volume-opt=remote=/srv/data",
         "--mount=type=volume,source=two,target=/two,volume-driver=managed,volume-opt=remote=/data",
