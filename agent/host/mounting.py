@@ -13,13 +13,24 @@ import errno
 import os
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 
 from agent.host.disk import disk_error
-from agent.host.mount_calls import CLONE_FS, MS_BIND, MS_PRIVATE, libc, mount, mount_overlay, unshare
+from agent.host.mount_calls import (
+    CLONE_FS,
+    MS_BIND,
+    MS_PRIVATE,
+    attach_tree,
+    clone_tree,
+    libc,
+    mount,
+    mount_overlay,
+    unshare,
+)
 
 MNT_DETACH, MS_SHARED = 2, 1 << 20  # from sys/mount.h
 MS_PROTECTED = 2 | 4 | 8  # nosuid, nodev, noexec
@@ -74,6 +85,17 @@ def share(target: Path) -> None:
     """Lets mounts below a mount point pass to and from its later copies, but not its parent. Raises OSError."""
     mount(None, target, "", MS_PRIVATE)
     mount(None, target, "", MS_SHARED)
+
+
+def propagate_again(directory: Path) -> None:
+    """Mounts everything below a shared directory anew, so that all its copies get these mounts. Raises OSError."""
+    points = mount_points(Path("/proc/self/mountinfo").read_text(), directory.resolve())
+    for point in (each for each in points if points.isdisjoint(each.parents)):
+        with ExitStack() as opened:
+            opened.callback(os.close, root := os.open(point, os.O_PATH))
+            opened.callback(os.close, tree := clone_tree(root, read_only=False))
+            unmount(point)
+            attach_tree(tree, str(point))
 
 
 def unmount(target: Path) -> None:

@@ -94,6 +94,8 @@ class ManagedPlugin:
             mounting.bind(propagated, propagated)
         mounting.share(propagated)
         await PluginLaunch(self.id, spec, configured(spec), self._backends).run()
+        # The plugin must see the mounts of its last run, which crun 1.8 leaves out.
+        await asyncio.to_thread(mounting.propagate_again, propagated)
         (self._directory / "version").write_text(version)
         await self._runtime.start(self.id)
 
