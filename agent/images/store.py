@@ -33,6 +33,7 @@ from swarm.specs.references import parse_image_reference
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
 
+from agent.host.disk import within_room
 from agent.host.layout import Owner
 from agent.images import confined
 from agent.images.build.builder import Builder
@@ -527,6 +528,14 @@ class BuildahImages:
                     log.warning("cannot remove an unused image: %s", error)
             gone = tuple(stored[f"sha256:{record.id}"] for record in chosen if layers.by_id(record.id) is None)
             return Pruned(gone, max(0, before - layers.bytes_of_layers()))
+
+    async def pull_plugin(self, reference: str, digest: str, changes: list[str]) -> str:
+        """See `ImageStore`. Docker gives a plugin's layer a wrong diff id, so newer versions of buildah cannot pull it."""
+        wanted = self.storage.reference(reference).with_digest(digest)
+        with self.storage.scratch() as scratch:
+            archive = scratch / "plugin"
+            await within_room(scratch, self._ask(partial(self._registries.download_plugin, archive), wanted, ""))
+            return await self.import_archive(archive, "", changes)
 
     async def import_archive(self, archive: Path, reference: str, changes: list[str]) -> str:
         from agent.images.root_archives import import_root  # most hosts never parse a Dockerfile

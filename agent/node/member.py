@@ -52,9 +52,9 @@ from agent.node.paths import PathWatch, Port, neighbour_ports
 from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
 from agent.node.role import NodeRole
 from agent.node.routing import Routing
+from agent.plugins.keeper import PluginKeeper
 from agent.proxy.console import ConsoleProcess
 from agent.proxy.proxy import PROXY_DIRECTORY
-from agent.plugins.keeper import PluginKeeper
 from agent.proxy.snapshot import ProxySnapshot
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self

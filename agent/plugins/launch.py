@@ -7,21 +7,19 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.errors import NotFound
 from swarm.specs.plugins import environment
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import HostAccess
-from swarm.v1.plugins_pb2 import PluginConfig, PluginSpec
+from swarm.v1.plugins_pb2 import PluginConfig
 
 from agent.containers.backends import Backends
 from agent.containers.launch import Launch
 from agent.host.layout import Directories, Owner
-from agent.images.interface import Image, ImageConfig
+from agent.images.interface import Image
 from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings
@@ -45,22 +43,14 @@ class PluginLaunch(Launch):
     owner = Owner.PLUGIN
     missing_device = "load its kernel module"
 
-    def __init__(self, container_id: str, plugin: PluginSpec, config: PluginConfig, backends: Backends) -> None:
+    def __init__(self, container_id: str, image: Image, config: PluginConfig, backends: Backends) -> None:
         paths = PluginPaths(backends.directories, container_id)
         super().__init__(container_id, types.TaskSpec(container=_container(config, paths)), backends)
-        self._plugin, self._config = plugin, config
+        self.image, self._config = image, config
         self.paths = replace(self.paths, log=paths.log)
 
-    @asynccontextmanager
-    async def hold_image(self) -> AsyncIterator[Image]:
-        """The root filesystem keeps what the plugin wrote until an upgrade."""
-        images = self.backends.images
-        async with images.holding():
-            image = await images.ensure(self._plugin.image, self._plugin.image_digest)
-            with suppress(NotFound):
-                if (await images.image_of(self.id)).image.id != image.id:
-                    await images.discard(self.id)
-            yield replace(image, config=ImageConfig())
+    def hold_image(self) -> AbstractAsyncContextManager[Image]:
+        return nullcontext(self.image)  # its root filesystem holds it
 
     async def namespace(self) -> Path | None:
         return None

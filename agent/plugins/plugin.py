@@ -14,13 +14,14 @@ from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import Backoff
 from swarm.specs.plugins import configured
 from swarm.specs.volumes import driver_name
-from swarm.v1.plugins_pb2 import Plugin
+from swarm.v1.plugins_pb2 import Plugin, PluginSpec
 from swarm.v1.types_pb2 import VolumeDriver
 
 from agent.containers.backends import Backends
 from agent.host import mounting
 from agent.host.disk import remove_tree, text_or_empty
 from agent.host.layout import Owner
+from agent.images.interface import Image, ImageConfig
 from agent.logs.last_line import last_line
 from agent.plugins.launch import PluginLaunch, PluginPaths
 from agent.runtime.interface import ContainerPhase
@@ -35,6 +36,7 @@ STABLE_AFTER = 60.0  # seconds; after a longer run, the backoff begins again
 LISTEN_TIMEOUT = 30.0  # seconds from the start until a plugin must answer
 LISTEN_POLL = 0.2
 GRACE_PERIOD = 10.0
+DIGEST_LABEL = "swarm.plugin.digest"  # of the image below a plugin's root filesystem
 
 
 class ManagedPlugin:
@@ -86,18 +88,33 @@ class ManagedPlugin:
         found, version = await self._runtime.state(self.id), f"{plugin.id} {plugin.meta.version}"
         if found and found.phase is ContainerPhase.RUNNING and text_or_empty(self._directory / "version") == version:
             return
-        await self._backends.images.ensure(spec.image, spec.image_digest)  # the old version runs meanwhile
+        durable.make_directory(propagated)
+        image = await self._provide_rootfs(spec)
         await self.stop()
         self._paths.sockets.mkdir(parents=True, mode=0o700)
-        durable.make_directory(propagated)
         if not is_mounted(propagated):
             mounting.bind(propagated, propagated)
         mounting.share(propagated)
-        await PluginLaunch(self.id, spec, configured(spec), self._backends).run()
+        await PluginLaunch(self.id, image, configured(spec), self._backends).run()
         # The plugin must see the mounts of its last run, which crun 1.8 leaves out.
         await asyncio.to_thread(mounting.propagate_again, propagated)
         (self._directory / "version").write_text(version)
         await self._runtime.start(self.id)
+
+    async def _provide_rootfs(self, spec: PluginSpec) -> Image:
+        """It keeps what the plugin writes until an upgrade. The old version runs during the pull."""
+        images, digest = self._backends.images, spec.image_digest
+        with suppress(NotFound):
+            found = await images.image_of(self.id)
+            if found.config.get("Labels") == {DIGEST_LABEL: digest}:
+                return Image(found.image.id, digest, spec.image, ImageConfig())
+        async with images.holding():
+            id_ = await images.pull_plugin(spec.image, digest, [f"LABEL {DIGEST_LABEL}={digest}"])
+            image = Image(id_, digest, spec.image, ImageConfig())
+            await self.stop()
+            await images.discard(self.id)
+            await images.mount(self.id, image, owner=Owner.PLUGIN)
+        return image
 
     async def _until_exit(self, plugin: Plugin, endpoint: Endpoint) -> str:
         """Offers the plugin as soon as it listens. Returns how it exited."""

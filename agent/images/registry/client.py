@@ -29,12 +29,13 @@ from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.host.tls import client_context
 from swarm.http import client as http
 from swarm.identity.peers import TlsFiles
+from swarm.specs.platforms import architecture_of
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
 from agent.images.messages import untrusted
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
 from agent.images.registry.challenges import Challenge, parse_challenges
-from agent.images.registry.manifests import MANIFESTS, config_digest, platforms_of, variants_of
+from agent.images.registry.manifests import MANIFESTS, config_digest, only_layer, platforms_of, variants_of
 from agent.images.registry.proxies import proxy_for
 from agent.images.registry.sources import Source, certificates_of
 from agent.images.signatures.finding import Signature, find_signatures
@@ -132,6 +133,21 @@ class Registries:
                     return digest, found
         return await ask(registry)
 
+    async def download_plugin(
+        self, file: Path, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
+    ) -> None:
+        """Writes the archive of a plugin's root filesystem to `file`. The sources name it by its digest."""
+        wanted, architecture = sources[-1].reference, architecture_of(os.uname().machine)
+        async with contextlib.aclosing(http.Connections()) as connections:
+            client, _ = await self._first(sources, find_login, tls, connections)
+            manifest, _ = await client.documents(wanted.digest)
+            for own, platform in variants_of(wanted.digest, manifest, None):
+                if platform.get("architecture") == architecture and _DIGEST.fullmatch(own):
+                    manifest, _ = await client.documents(own)
+            if not _DIGEST.fullmatch(layer := only_layer(manifest)):
+                raise FailedPrecondition(f"image {wanted} is not a plugin with one layer for {architecture}")
+            await client.download(layer, file)
+
     async def refuses(self, source: Source, login: LoginSpec | None) -> bool:
         """Whether the registry denies these credentials the image. False if it does not answer quickly."""
         try:
@@ -203,6 +219,7 @@ class _Client:
         self._tls = tls
         host = PUBLIC_HOST if self._reference.registry == PUBLIC_REGISTRY else self._reference.registry
         self._path = f"{host}/v2/{self._reference.path}"
+        self._file: Path | None = None  # takes the registry's response during a download
         self._scheme = ""  # unknown before the first response
         self._authorization = ""  # what the registry accepted
         self._contexts: dict[bool, ssl.SSLContext] = {}  # key: whether the server's certificate is accepted unchecked
@@ -244,6 +261,17 @@ class _Client:
         if is_digest and kind != "referrers" and hashed(body).hexdigest() != expected:
             raise Unavailable(f"{self._subject}: the registry sent other content than {name[:19]}")
         return body
+
+    async def download(self, digest: str, file: Path) -> None:
+        """Like `read`, for a blob of any size."""
+        self._file = file
+        try:
+            await self._request("GET", f"blobs/{digest}")
+        finally:
+            self._file = None
+        with file.open("rb") as stream:
+            if f"sha256:{(await asyncio.to_thread(hashlib.file_digest, stream, 'sha256')).hexdigest()}" != digest:
+                raise Unavailable(f"{self._subject}: the registry sent other content than {digest[:19]}")
 
     async def _json(self, path: str) -> Any:
         """`path` ends with a digest."""
@@ -308,7 +336,7 @@ class _Client:
         elsewhere = False
         for _ in range(MAX_REDIRECTS + 1):
             headers = {"Accept": MANIFESTS, **({"Authorization": authorization} if authorization else {})}
-            response = await self._fetch(method, url, headers)
+            response = await self._fetch(method, url, headers, file=self._file)
             if response.status == 401 and elsewhere:
                 raise PermissionDenied(
                     f"{self._subject}: {_server(url)[1]}, where the registry redirects to, refused access"
@@ -326,7 +354,9 @@ class _Client:
             url = target
         raise Unavailable(f"{self._subject}: the registry redirects more than {MAX_REDIRECTS} times")
 
-    async def _fetch(self, method: str, url: str, headers: dict[str, str], body: bytes | None = None) -> http.Response:
+    async def _fetch(
+        self, method: str, url: str, headers: dict[str, str], body: bytes | None = None, *, file: Path | None = None
+    ) -> http.Response:
         """Raises `http.NotTls` and SwarmErrors."""
         try:
             tls = await asyncio.to_thread(self._ssl_context, unverified=self._is_insecure(url))
@@ -337,6 +367,7 @@ class _Client:
                 headers,
                 body,
                 max_body=MAX_BODY,
+                file=file,
                 idle_timeout=self._idle_timeout,
                 tls=tls,
                 proxy=proxy,
@@ -349,7 +380,7 @@ class _Client:
         except (http.HttpError, OSError, ValueError) as error:  # ValueError: a malformed URL
             if isinstance(error, http.BadCertificate) and self._only_cluster:
                 self._only_cluster, self._contexts = False, {}
-                return await self._fetch(method, url, headers, body)
+                return await self._fetch(method, url, headers, body, file=file)
             if isinstance(error, http.UnknownAuthority):
                 raise Unavailable(f"{self._subject}: {untrusted(self._reference.registry)}") from error
             raise Unavailable(f"{self._subject}: the registry cannot be reached: {error}") from error

@@ -27,6 +27,14 @@ def config_digest(manifest: Any) -> str:
     return digest if isinstance(digest, str) else ""
 
 
+def only_layer(manifest: Any) -> str:
+    """The digest of the image's layer. Empty unless it has exactly one."""
+    match manifest:
+        case {"layers": [{"digest": str(digest)}]}:
+            return digest
+    return ""
+
+
 def platforms_of(manifest: Any, config: Any) -> Sequence[Platform]:
     """Returns the platforms, or nothing if they are unknown, so that every node may try the image.
 

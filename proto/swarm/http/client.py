@@ -20,6 +20,7 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextman
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, zip_longest
+from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -98,13 +99,16 @@ async def fetch(
     body: bytes | None = None,
     *,
     max_body: int,
+    file: Path | None = None,
     idle_timeout: float | None = None,
     tls: ssl.SSLContext | None = None,
     proxy: str = "",
     unix_socket: str | None = None,
     connections: Connections | None = None,
 ) -> Response:
-    """Like `stream`, but reads the whole body. With a `max_body` of 0, it reads none."""
+    """Like `stream`, but reads the whole body. With a `max_body` of 0, it reads none.
+
+    With `file`, a body with the status 200 goes there, whatever its size. That can raise OSError."""
     async with stream(
         method,
         url,
@@ -116,6 +120,11 @@ async def fetch(
         unix_socket=unix_socket,
         connections=connections,
     ) as (response, chunks):
+        if file is not None and response.status == 200:
+            with file.open("wb") as target:
+                async for chunk in chunks:
+                    await asyncio.to_thread(target.write, chunk)
+            return response
         return replace(response, body=await _read(chunks, max_body)) if max_body else response
 
 
