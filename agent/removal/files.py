@@ -35,7 +35,7 @@ async def remove(options: Options, *, volumes: bool) -> list[str]:
         notes.append(f"{run} stays with its mounts, because it may not belong to swarmd alone.")
     for directory in ours:
         _unmount_below(directory)
-    has_volumes = any(volumes_directory.glob("[!.]*")) or any(volumes_directory.glob(".copies/*"))
+    has_volumes = any(any(volumes_directory.glob(pattern)) for pattern in ("[!.]*", ".copies/*", ".plugins/*/*"))
     if has_volumes and not volumes:
         ours.remove(volumes_directory)
         notes.append(f"The volumes stay in {volumes_directory}. A new installation finds them there.")

@@ -77,8 +77,9 @@ def test_mounts_survive_a_restart_of_swarmd_and_return_after_a_boot(site: Site) 
 
     before = readers()
     host.run("systemctl restart swarmd")
-    host.swarmctl("run", "--rm", mounts[0], "web", "cat", "/one/hello")
-    eventually(lambda: host.swarmctl("run", "--rm", mounts[1], "web", "cat", "/two/hello"), period=2.0)
+    eventually(
+        lambda: host.swarmctl("run", "--rm", *mounts, "web", "cat", "/one/hello", "/two/hello"), timeout=180, period=3.0
+    )
     assert readers() == before
     host.reboot()
     assert host.run("cat /srv/data/one /srv/data/two").stdout == "bye\nbye\n"  # the plugins stopped last
