@@ -323,6 +323,7 @@ def _failure(state: ServiceState, progress: RolloutProgress) -> str:
         if exited_by_itself(task)
         and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW
         and not is_of_earlier_run(state.service, task)
+        and (is_paused(state.service) or not state.is_dirty(task))  # otherwise the update replaces it
     ]
     if restarting:
         failed, rest = restarting, f"{failures_up_to(restarting[0])} times in a row; the swarm keeps restarting it"

@@ -132,6 +132,11 @@ def test_a_task_that_fails_again_and_again_ends_the_wait() -> None:
     assert has_converged(service(), task(1), task(2, failures=5)), "it came up in the end"
 
 
+def test_the_failures_of_an_earlier_revision_do_not_fail_its_repair() -> None:
+    subject, old = service(1), task(1, FAILED, revision="r1", failures=9)
+    assert measured(subject, old).outcome == UNDER_WAY, "the update has not begun yet"
+
+
 def test_a_service_that_waits_for_a_failed_one_says_why_that_failed() -> None:
     web = service(1)
     proxy = types.Service(id="p", revision_id="r2", waiting=True)
