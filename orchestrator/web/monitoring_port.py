@@ -34,7 +34,8 @@ Channel = Callable[[Node], grpc.aio.Channel]
 
 class MonitoringPort:
     def __init__(self, host: str, port: int, store: Store, *, to_agent: Channel, to_manager: Channel) -> None:
-        self._host = "::" if host == "0.0.0.0" and socket.has_dualstack_ipv6() else host  # as gRPC's ports do
+        """Tasks have only IPv4, so an IPv6 address as the `host` means all addresses, as 0.0.0.0 does."""
+        self._host = "::" if (host == "0.0.0.0" or ":" in host) and socket.has_dualstack_ipv6() else host
         self._port = port
         self._store = store
         self._pages: dict[str, Page] = {

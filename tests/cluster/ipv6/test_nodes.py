@@ -34,7 +34,7 @@ def test_hosts_with_only_ipv6_form_an_encrypted_swarm_behind_firewalls(tmp_path:
         printed = lab.swarmctl("swarm", "init", "--firewall", *allowed, node="m1")
         assert "The swarm is encrypted" in printed and f"'[{first.address}]:2377'" in printed
         [join] = (line for line in lab.swarmctl("swarm", "join-token", "manager").splitlines() if "--token" in line)
-        eventually(lambda: lab.swarmctl(*shlex.split(join)[1:], node="w1"))
+        eventually(lambda: lab.swarmctl(*shlex.split(join)[1:], f"--listen-addr={second.address}", node="w1"))
         eventually(lab.managers_reachable)
         outside = lab.outside(tmp_path / "ann", "w1")
         assert second.address in commands.swarmctl(("node", "inspect", "w1"), outside, "", 60).stdout
