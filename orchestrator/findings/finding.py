@@ -27,7 +27,7 @@ class Failing(NamedTuple):
 
     since: float
     seen_at: float
-    revisions: frozenset[str]  # ids of those that served then
+    revisions: frozenset[str]  # ids of those that caused the errors
     errors: int
     requests: int
     is_silent: bool  # the proxies made all these responses

@@ -33,8 +33,12 @@ def failing_services(
         tasks = list(filter(is_serving, snapshot.tasks.of_service(service.id)))
         revisions = frozenset(task.revision_id for task in tasks)
         counted = traffic.services.get(service.id) or ServiceTraffic()
-        responses = total(counted.revisions[id_] for id_ in revisions if id_ in counted.revisions)
-        if not responses.latency and any(seconds_of(task.status.at) < now - WINDOW for task in tasks):
+        answers = {id_: counted.revisions[id_] for id_ in revisions if id_ in counted.revisions}
+        responses = total(answers.values())
+        blamed = frozenset(id_ for id_, each in answers.items() if errors(each))
+        settled = {task.revision_id for task in tasks if seconds_of(task.status.at) < now - WINDOW}
+        if settled and not responses.latency:
+            blamed |= settled
             # The proxy sends nothing to a task that refuses connections, so these errors belong to no task.
             responses.classes[5] += max(
                 0, errors(total(counted.routes.values())) - errors(total(counted.tasks.values()))
@@ -43,7 +47,7 @@ def failing_services(
         known = before.get(service.id)
         if known is not None and not known.revisions & revisions:
             known = None
-        seen = Failing(now, now, revisions, failed, requests, is_silent=not responses.latency)
+        seen = Failing(now, now, blamed, failed, requests, is_silent=not responses.latency)
         if known is None:
             if are_mostly_errors(responses, MIN_UNANSWERED if seen.is_silent else MIN_REQUESTS):
                 found[service.id] = seen

@@ -53,6 +53,15 @@ def test_it_clears_when_an_update_has_replaced_the_tasks() -> None:
     assert not failing_services(running("r2"), answered(1, 29), failing, NOW)
 
 
+def test_it_clears_after_an_update_in_which_old_and_new_tasks_served_together() -> None:
+    old, new = running(), task("u", types.TASK_STATE_RUNNING)
+    new.revision_id = "r2"
+    both = swarm(*old.services.routed(), *old.tasks.of_service("db"), new)
+    for before in {}, failing_services(old, answered(1, 29), {}, NOW):
+        failing = failing_services(both, answered(1, 29), before, NOW)
+        assert failing and not failing_services(running("r2"), answered(1, 29), failing, NOW)
+
+
 def test_the_proxys_own_errors_count_only_if_tasks_ran_all_the_time() -> None:
     refused = Traffic(services={"db": ServiceTraffic(routes={"db.test": Responses(classes={5: 3})})})
     assert not failing_services(running(since=5), refused, {}, NOW)
