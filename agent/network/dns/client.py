@@ -162,7 +162,6 @@ class ResolverClient:
             await self._open()
             hello = await self._exchange({"op": "ping"})
             if hello.get("version") != VERSION:
-                await self._exchange({"op": "stop"})
                 raise ConnectionError(f"version {hello.get('version')} is replaced")
         except (OSError, ValueError) as error:
             if is_host_exhausted(error):  # the resolver itself may be healthy
@@ -211,17 +210,13 @@ class ResolverClient:
             raise Unavailable(f"the resolver did not start: {error}; see {self._log_path}") from error
 
     async def _terminate(self) -> None:
-        """Stops a resolver that uses the run directory but does not answer. Finds it by its pid file."""
+        """Stops the resolver that uses the run directory, whether it answers or not."""
         await processes.stop(_find(self._run_dir), REPLY_TIMEOUT)
 
     async def stop(self, *, remove: bool) -> None:
         """Disconnects from the resolver. With `remove`, stops it and removes its files."""
         async with self._lock:
             if remove:
-                with contextlib.suppress(OSError, ValueError):
-                    if self._connection is None:
-                        await self._open()
-                    await self._exchange({"op": "stop"})
                 await self._terminate()
                 for name in (STATE, PID, SOCKET):
                     (self._run_dir / name).unlink(missing_ok=True)

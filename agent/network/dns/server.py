@@ -329,7 +329,7 @@ class Resolver:
                     reply["failed"] = self.update(message)
                 elif operation == "asked":
                     reply["services"] = await self._demand.take()
-                elif operation == "stop":
+                elif operation == "stop":  # from agents below feature level 6
                     self.stopping.set()
                 elif operation != "ping":
                     reply = {"ok": False, "error": f"unknown operation {operation!r}"}
@@ -374,8 +374,6 @@ async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -
             os.close(ready_fd)
         log.info("the resolver runs as process %d", os.getpid())
         await resolver.stopping.wait()
-        # The agent's SIGTERM may follow its `stop`. Python logs an error if it arrives while the loop closes.
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
         listener.close()
         resolver.close()
         path.unlink(missing_ok=True)
