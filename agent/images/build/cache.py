@@ -124,9 +124,8 @@ class BuildCache:
 
     def _write(self, entry: Entry) -> None:
         fields = {name: getattr(entry, name) for name in ("type", "key", "description", "created_at")}
-        if (
-            entry.layer
-        ):  # releases below feature level 6 would delete lent files and still use the entry; now they drop it
+        if entry.layer:
+            # Releases below feature level 6 would delete lent files and still use the entry. Without `key` they drop it.
             fields["layer_key"] = fields.pop("key")
         draft = entry.directory / "entry.new"
         draft.write_text(json.dumps({**fields, "boot_id": self._boot_id()}))
