@@ -9,7 +9,6 @@ Stored files are copied. Hard links would be faster, but containers see them, an
 
 from __future__ import annotations
 
-import os
 import tarfile
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, contextmanager
@@ -19,11 +18,11 @@ from typing import IO
 
 from google.protobuf.message import DecodeError
 from swarm.errors import InvalidArgument, is_disk_full
-from swarm.rpc.frames import PIECE_BYTES, decompressed
+from swarm.rpc.frames import decompressed
 from swarm.v1.image_peers_pb2 import LayerEntries, LayerEntry
 
 from agent.host.disk import check_room, disk_error
-from agent.images.peers.earlier import EarlierFiles, StoredFile
+from agent.images.peers.earlier import EarlierFiles
 from agent.images.peers.tree import Tree, name_of, parse
 from agent.images.storage import tar_split
 from agent.images.storage.placing import UnpackedLayer
@@ -93,6 +92,7 @@ class Assembly:
             self._steps.close()
 
     def _unpack(self, batch: LayerEntries) -> _Steps:
+        self._earlier.read_ahead(filter(None, map(self._earlier.with_content, batch.entries)))
         for entry in batch.entries:
             padding = 0 if self._has_ended else -self.position % tarfile.BLOCKSIZE
             header = entry.header[padding:]
@@ -115,23 +115,12 @@ class Assembly:
         else:
             with self._tree.file(member) as file:
                 if stored:
-                    self._copy(stored, file)
+                    for data in self._earlier.read(stored):
+                        self._hash(data)
+                        file.write(data)
                 else:
                     yield from self._receive(entry, file)
         return name_of(member)
-
-    def _copy(self, stored: StoredFile, copy: IO[bytes]) -> None:
-        (directory, name), size = self._earlier.locate(stored), stored.size
-        descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NOATIME, dir_fd=directory)
-        try:
-            while size:
-                if not (data := os.read(descriptor, min(size, PIECE_BYTES))):
-                    raise ValueError(f"the stored file {name!r} is too short")
-                size -= len(data)
-                self._hash(data)
-                copy.write(data)
-        finally:
-            os.close(descriptor)
 
     def _receive(self, entry: LayerEntry, file: IO[bytes]) -> _Steps:
         missing, crc = entry.size, 0

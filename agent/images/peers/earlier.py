@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from swarm.rpc.frames import PIECE_BYTES
 from swarm.v1.image_peers_pb2 import LayerEntry
 
 from agent.host.mount_calls import open_in_root
@@ -39,7 +40,7 @@ def replaced_layers(layers: Layers, repository: str, diff_ids: Collection[str]) 
 
 
 class EarlierFiles:
-    """The non-empty files of some stored layers. The constructor and `locate` block. Call `close` at the end."""
+    """The non-empty files of some stored layers. The constructor and the reads block. Call `close` at the end."""
 
     def __init__(self, layers: Layers, ids: Sequence[str]) -> None:
         self._layers = layers
@@ -53,10 +54,28 @@ class EarlierFiles:
         file = self._by_content.get(entry.crc)
         return file if file is not None and file.size == entry.size else None
 
-    def locate(self, file: StoredFile) -> tuple[int, bytes]:
-        """Returns a directory inside the file's layer, open until the next call, and the name of a regular file in it.
+    def read_ahead(self, files: Iterable[StoredFile]) -> None:
+        """Lets the disk read the files together. Waiting for each in turn takes longer than all other work on it."""
+        for file in files:
+            descriptor = self._open(file)
+            try:
+                os.posix_fadvise(descriptor, 0, PIECE_BYTES, os.POSIX_FADV_WILLNEED)
+            finally:
+                os.close(descriptor)
 
-        Raises OSError and ValueError."""
+    def read(self, file: StoredFile) -> Iterator[bytes]:
+        descriptor, left = self._open(file), file.size
+        try:
+            while left:
+                if not (data := os.read(descriptor, min(left, PIECE_BYTES))):
+                    raise ValueError(f"the stored file {file.name!r} is too short")
+                left -= len(data)
+                yield data
+        finally:
+            os.close(descriptor)
+
+    def _open(self, file: StoredFile) -> int:
+        """Opens only regular files inside their layer. Raises OSError and ValueError."""
         parent, _, name = file.name.rpartition(b"/")
         if (file.layer, parent) not in self._opened:
             self.close()
@@ -69,7 +88,7 @@ class EarlierFiles:
         status = os.lstat(name, dir_fd=directory)
         if not stat.S_ISREG(status.st_mode) or status.st_size != file.size:
             raise ValueError(f"the stored file {file.name!r} has changed")
-        return directory, name
+        return os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NOATIME, dir_fd=directory)
 
     def close(self) -> None:
         while self._opened:
