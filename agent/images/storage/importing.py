@@ -66,8 +66,10 @@ async def _store(
     digests: list[str] = json.loads(config)["rootfs"].get("diff_ids") or []
     unpacked = {digests.index(one): layer for one in digests if isinstance(layer := given.get(one), UnpackedLayer)}
     unpacked.update(enumerate(on_top, len(digests) - len(on_top)))
-    if unpacked and await carried_through(asyncio.to_thread(place_image, layers, config, unpacked)):
-        return
+    if unpacked:
+        is_placed = await carried_through(asyncio.to_thread(place_image, layers, config, unpacked))
+        if is_placed:
+            return
     stored = layers.sizes_by_digest()
     archives = {digest: layer for digest, layer in given.items() if isinstance(layer, Path)}
     with storage.scratch() as scratch:

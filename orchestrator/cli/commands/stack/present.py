@@ -67,7 +67,7 @@ def check_with_managers(
     managers: Managers, stack: Stack, plan: Plan, present: Present
 ) -> control.CheckStackResponse | None:
     """What the managers would refuse, and which contents differ. None if the managers are too old to check that."""
-    if present.feature_level < CHECKS_STACKS:
+    if present.feature_level is not None and present.feature_level < CHECKS_STACKS:
         return None
     request = check_request(stack, plan, secrets.token_bytes(32))
     return managers.call(lambda stub: stub.CheckStack, request, timeout=CHECK_TIMEOUT)
