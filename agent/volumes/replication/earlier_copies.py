@@ -10,7 +10,8 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import NotFound
 from swarm.host.process import run
 
-from agent.volumes.store import COPY_TIMEOUT, VolumeStore
+from agent.volumes.mounting import COPY_TIMEOUT
+from agent.volumes.store import VolumeStore
 
 
 def moments(store: VolumeStore, name: str) -> list[Timestamp]:
