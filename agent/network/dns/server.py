@@ -329,9 +329,7 @@ class Resolver:
                     reply["failed"] = self.update(message)
                 elif operation == "asked":
                     reply["services"] = await self._demand.take()
-                elif operation == "stop":  # from agents below feature level 6
-                    self.stopping.set()
-                elif operation != "ping":
+                elif operation not in ("ping", "stop"):
                     reply = {"ok": False, "error": f"unknown operation {operation!r}"}
                 await write_message(writer, reply)
         except (OSError, ValueError, KeyError, TypeError) as error:
@@ -351,7 +349,7 @@ def _network_names(record: Message) -> NetworkNames:
 
 
 async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -> int:
-    """Runs until a signal or the agent's `stop`. A second process for the same run directory exits at once."""
+    """Runs until a signal. A second process for the same run directory exits at once."""
     run_dir.mkdir(parents=True, exist_ok=True)
     with (run_dir / PID).open("a+") as pid_file:
         try:

@@ -264,11 +264,11 @@ def test_a_client_waits_while_the_resolver_lacks_descriptors(resolver: LocalReso
         assert not errors
 
 
-def test_the_agent_gets_an_answer_to_its_stop(resolver: LocalResolver) -> None:
+def test_an_older_agents_stop_is_answered_and_left_to_its_signal(resolver: LocalResolver) -> None:
     with resolver.connect(resolver.converse) as agent, resolver.running():
         agent.sendall(encoded({"op": "stop"}))
         assert b'"ok": true' in agent.recv(4096)
-    assert resolver.stopping.is_set()
+        assert not resolver.stopping.is_set()
 
 
 async def test_wrong_answers_without_a_pause_do_not_outlast_the_timeout() -> None:
