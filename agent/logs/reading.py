@@ -274,7 +274,10 @@ def open_ahead(path: Path) -> None:
 
 
 class LogFile:
-    """Reads the files of a log as one. It starts at the oldest line. Use it as a context manager."""
+    """Reads the files of a log as one. It starts at the oldest line. Use it as a context manager.
+
+    Use it only in the event loop that rotates the log, because rotation opens files for it (`open_ahead`).
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path

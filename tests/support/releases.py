@@ -16,10 +16,13 @@ ROOT = Path(__file__).parents[2]
 # The commit of each release, by its feature level. Adding one freezes the stored formats of its level.
 RELEASES = {1: "0cde787", 3: "310f940", 4: "1df8cc12", 5: "6b4fd465"}
 # What the released managers log when they refuse a newer feature level, and after they have lost their leader.
+# The released resolver logs the last two when it is stopped.
 KNOWN_ERRORS = (
     "NewerVersion: the swarm is at feature level",
     "_consume_request_iterator",
     "generator is already running",
+    "signal wakeup fd",
+    "ignored due to race condition",
 )
 
 

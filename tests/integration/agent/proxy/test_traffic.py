@@ -172,15 +172,14 @@ def receiving(node: Node, directory: Path, **options: int) -> Iterator[AccessLog
         node.call(cancelled(running))
 
 
-def logged(log: AccessLog, tail: int | None = None, **wanted: str) -> list[str]:
+def logged(node: Node, log: AccessLog, tail: int | None = None, **wanted: str) -> list[str]:
     async def read() -> list[Line]:
         return [
             line async for batch in AccessLines(log.path, AccessFilter(**wanted)).lines(tail=tail) for line in batch
         ]
 
     return [
-        re.sub(r" \d+ \d+(?= \S+$)", "", f"{line.source.task_name} {line.text.decode()}")
-        for line in asyncio.run(read())
+        re.sub(r" \d+ \d+(?= \S+$)", "", f"{line.source.task_name} {line.text.decode()}") for line in node.call(read())
     ]
 
 
@@ -192,23 +191,23 @@ def test_the_access_log(node: Node, one: int, tmp_path: Path) -> None:
     with receiving(node, tmp_path / "access", limit=8000) as log:  # HAProxy has kept the line for it
         node.site("x.app.test").request("/")
         node.http("/a", {"Host": "a b\x9b[2J\t"})
-        eventually(lambda: len(logged(log)) == 3)
-        shop, wildcard, unknown = sorted(logged(log), reverse=True)
+        eventually(lambda: len(logged(node, log)) == 3)
+        shop, wildcard, unknown = sorted(logged(node, log), reverse=True)
         assert shop == "shop 127.0.0.1 GET shop.test / HTTP/1.1 200 a"
         assert unknown == "- 127.0.0.1 GET a?b?[2j /a HTTP/1.1 404 <NOSRV>" or "<BADREQ> 400" in unknown  # since 3.0
         assert unknown.isprintable()
-        assert logged(log, 1, service_id="shop") == logged(log, domain="shop.test") == [shop]
-        assert logged(log, domain="*.app.test") == logged(log, domain="x.app.test") == [wildcard]
+        assert logged(node, log, 1, service_id="shop") == logged(node, log, domain="shop.test") == [shop]
+        assert logged(node, log, domain="*.app.test") == logged(node, log, domain="x.app.test") == [wildcard]
 
     with receiving(node, tmp_path / "access", limit=8000) as log:  # the next agent
         # HAProxy 3.0 sends one more line to the previous agent, so a single request is not enough.
-        eventually(lambda: node.http("/next", {"Host": "other.test"}) and len(logged(log)) > 3)
-        assert len([line for line in logged(log) if " /next " not in line]) == 3
+        eventually(lambda: node.http("/next", {"Host": "other.test"}) and len(logged(node, log)) > 3)
+        assert len([line for line in logged(node, log) if " /next " not in line]) == 3
         node.apply(snapshot(services[:1], tasks, access_log=True))  # a reload
         eventually(lambda: not process.find(node.directory, process.RETIRED))
         for number in range(200):
             node.http(f"/{number}", {"Host": "other.test"})
-        eventually(lambda: any(" /199 " in line for line in logged(log)))
+        eventually(lambda: any(" /199 " in line for line in logged(node, log)))
         eventually(lambda: size_and_time(log.path)[0] <= 8000)
 
         node.apply(snapshot(services[:1], tasks))
