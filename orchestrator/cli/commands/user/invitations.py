@@ -60,7 +60,6 @@ def invite(context: typer.Context, name: UserName, *, options: InviteFlags) -> N
     if domain := cluster.spec.console.domain:
         output.line("Or use it for the console instead, with this link:\n")
         output.line(f"    {login_link(domain, invitation.token)}\n")
-    _note_firewall(cluster)
 
 
 @takes(InviteFlags)
@@ -68,12 +67,11 @@ def token(context: typer.Context, name: UserName, *, options: InviteFlags) -> No
     """Create a user, and print a token for CI. It works any number of times, for 90 days.
 
     For a user that exists, give only the name. Example: swarmctl user token shop-ci --team shop"""
-    invitation, expires_at, cluster = _invite(context, name, options, reusable=True)
+    invitation, expires_at, _ = _invite(context, name, options, reusable=True)
     output.line(str(invitation))
     if not options.quiet:
         output.note(f"Store it as a secret in CI. It expires {when(expires_at)}. A job runs:")
         output.note('  echo "$SWARM_TOKEN" | swarmctl user login -')
-        _note_firewall(cluster)
 
 
 def address(context: typer.Context, address: Addresses = None) -> None:
@@ -123,11 +121,6 @@ def _login_address(client: Session, given: list[str] | None) -> tuple[LoginAddre
     if not given:
         raise FailedPrecondition("the managers do not show you their addresses; name one with --address")
     return LoginAddress(tuple(dict.fromkeys(map(parse_manager, given))), digest_of(cluster.ca.certificate_pem)), cluster
-
-
-def _note_firewall(cluster: Cluster) -> None:
-    if cluster.spec.firewall:
-        output.note("While the swarm has users, its ports 2377 and 2378 are open to all addresses.")
 
 
 @takes(output.ListOptions)

@@ -11,11 +11,12 @@ from swarm.errors import InvalidArgument
 from swarm.specs.quantities import duration
 from swarm.v1.users_pb2 import IdentityProviderSpec
 
+from orchestrator.cli.commands.user.objects import LoginCommands
 from orchestrator.cli.commands.user.rights import TEAM, change_teams
-from orchestrator.cli.generic import ChangeFlags, NewFlags, ObjectCommands
+from orchestrator.cli.generic import ChangeFlags, NewFlags
 from orchestrator.cli.text_files import read_text
 
-PROVIDERS = ObjectCommands("provider", {"ISSUER": lambda provider: provider.spec.issuer})
+PROVIDERS = LoginCommands("provider", {"ISSUER": lambda provider: provider.spec.issuer})
 
 
 @dataclass

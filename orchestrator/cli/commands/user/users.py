@@ -12,10 +12,11 @@ from swarm.v1.control_pb2 import RemoveRequest
 from swarm.v1.users_pb2 import User, UserSpec
 
 from orchestrator.cli import completion
+from orchestrator.cli.commands.user.objects import LoginCommands
 from orchestrator.cli.commands.user.rights import TEAM, change_teams, described
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.generic import ChangeFlags, NewFlags, ObjectCommands
+from orchestrator.cli.generic import ChangeFlags, NewFlags
 from orchestrator.cli.invocation import for_each, session
 from orchestrator.cli.text_files import read_text
 
@@ -28,7 +29,7 @@ def _rights(user: User) -> str | Cell:
     return ", ".join([*described(user.spec.rights), *(f"group {group}" for group in user.account.groups)]) or "none"
 
 
-USERS = ObjectCommands("user", {"RIGHTS": _rights})
+USERS = LoginCommands("user", {"RIGHTS": _rights})
 
 
 @dataclass
