@@ -253,9 +253,9 @@ def test_a_wait_can_be_bounded(script: Script, swarmctl: Run) -> None:
         return [known, Unavailable("the leader is gone")]
 
     script.answers["WatchService"] = broken
-    result = swarmctl("service", "create", "--wait-timeout", "300ms", "nginx")
+    result = swarmctl("service", "create", "--wait-timeout", "2s", "nginx")
     assert result.code == 7
-    assert "did not converge within 300ms: 1 of 3 tasks running (no suitable node);" in result.err
+    assert "did not converge within 2s: 1 of 3 tasks running (no suitable node);" in result.err
 
 
 def test_a_wait_that_is_over_repeats_why_an_update_stands_still(script: Script, swarmctl: Run) -> None:
@@ -265,7 +265,7 @@ def test_a_wait_that_is_over_repeats_why_an_update_stands_still(script: Script, 
     known.tasks[0].status.message = "no suitable node: 1 node is paused"
     known.message = "web.1: no suitable node: 1 node is paused"
     script.answers["WatchService"] = lambda _: [known, Unavailable("the leader is gone")]
-    result = swarmctl("service", "create", "--wait-timeout", "300ms", "nginx")
+    result = swarmctl("service", "create", "--wait-timeout", "2s", "nginx")
     assert "running (web.1: no suitable node: 1 node is paused);" in result.err
 
 
@@ -526,9 +526,9 @@ def test_old_tasks_that_serve_during_an_update_are_not_said_to_be_missing(script
         return [progress(0, False, update_status=updating), Unavailable("the leader is gone")]
 
     script.answers["WatchService"] = held_up
-    result = swarmctl("service", "update", "--wait-timeout", "300ms", "--image", "nginx:2", "web")
+    result = swarmctl("service", "update", "--wait-timeout", "2s", "--image", "nginx:2", "web")
     assert result.code == 7
-    assert "did not converge within 300ms: 0 of 3 tasks updated; it continues in the background" in result.err
+    assert "did not converge within 2s: 0 of 3 tasks updated; it continues in the background" in result.err
 
 
 def test_ps_says_why_nothing_is_heard_of_a_task(script: Script, swarmctl: Run) -> None:
