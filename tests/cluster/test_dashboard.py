@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
+from tests.support.chromium import CHROMIUM
 from tests.support.lab import SWARMCTL, TestLab, temporary_lab
 from tests.support.waiting import eventually
 
@@ -33,7 +34,7 @@ def opened(lab: TestLab) -> Iterator[Page]:
         assert process.stdout is not None
         link = process.stdout.readline().strip()
         with sync_playwright() as playwright:
-            browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
+            browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
             page = browser.new_page()
             page.set_default_timeout(TIMEOUT)
             page.goto(link)

@@ -15,6 +15,7 @@ from playwright.sync_api import expect, sync_playwright
 from swarm.specs.console import SITE_LOGIN_PATH
 
 from orchestrator.lab import hosts
+from tests.support.chromium import CHROMIUM
 from tests.support.https.lab import HttpsLab
 from tests.support.https.site import Site
 from tests.support.https.visitor import Visitor, enable_console, invitation_link
@@ -80,17 +81,13 @@ def test_chromium_logs_in_by_provider_and_by_link(shop: TestLab, tmp_path: Path)
     gateway = shop.layout.gateway
     names = f"--host-resolver-rules=MAP *.test {shop.host('m1').address}, MAP * ~NOTFOUND, EXCLUDE {gateway}"
     shell = f"wss://{DOMAIN}/shell?of={shop.running('shop-web')[0].id}"
-    # Chromium aborts its requests when an address of its machine changes, as it does with each lab of another test.
-    chromium = tmp_path / "chromium"
-    chromium.write_text(f'#!/bin/sh\nexec nsenter --net={shop.host("m1").namespace_path} /usr/bin/chromium "$@"\n')
-    chromium.chmod(0o755)
     with (
         oidc_provider(tmp_path / "oidc", [f"{CONSOLE}callback"], {"ann": ["devs"]}, gateway) as provider,
         sync_playwright() as playwright,
     ):
         shop.swarmctl("provider", "create", "corp", *provider.flags, "--group=devs=shop")
         flags = ["--no-sandbox", "--no-proxy-server", names]
-        browser = playwright.chromium.launch(executable_path=chromium, args=flags)
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=flags)
         context = browser.new_context(ignore_https_errors=True)
         context.set_default_timeout(120_000)
         tab, console = context.new_page(), context.new_page()

@@ -15,6 +15,7 @@ import pytest
 from playwright.sync_api import sync_playwright
 
 from orchestrator.lab import forwarder, quickstart
+from tests.support.chromium import CHROMIUM
 from tests.support.https.lab import APPLICATION, HttpsLab
 from tests.support.https.site import Site
 from tests.support.lab import CommandFailed, TestLab
@@ -44,7 +45,7 @@ def test_the_quickstarts_address_works_in_curl_and_chromium(lab: TestLab, forwar
             "--host-resolver-rules=MAP *.localhost 127.0.0.1, MAP * ~NOTFOUND",
         ]
         browser = playwright.chromium.launch(
-            executable_path="/usr/bin/chromium", args=flags, env={**os.environ, "HOME": str(tmp_path)}
+            executable_path=CHROMIUM, args=flags, env={**os.environ, "HOME": str(tmp_path)}
         )
         tab = browser.new_page()
         response = tab.goto(detour, timeout=120_000)

@@ -17,6 +17,7 @@ from swarm.v1 import users_pb2 as users
 from orchestrator.client.login.addresses import parse_address
 from orchestrator.client.login.connection import find_port
 from tests.integration.orchestrator.users.conftest import Swarm
+from tests.support.chromium import CHROMIUM
 from tests.support.laptop import TIMEOUT, Laptop
 from tests.support.oidc import CLIENT_SECRET, OidcProvider, oidc_provider, sign_in
 from tests.support.waiting import eventually
@@ -45,7 +46,7 @@ def provider(swarm: Swarm, callback: str, tmp_path_factory: pytest.TempPathFacto
 @pytest.fixture
 def page() -> Iterator[Page]:
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
         page = browser.new_page(ignore_https_errors=True)
         page.set_default_timeout(1000 * TIMEOUT)
         yield page
