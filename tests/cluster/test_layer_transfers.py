@@ -196,6 +196,18 @@ async def test_the_whole_layer_comes_if_files_do_not_work(swarm: Swarm, sending,
     assert described(await files_of(b, new)) == described(await files_of(a, new))
 
 
+async def test_files_come_from_the_last_release_although_the_one_before_stopped_later(swarm: Swarm, sending) -> None:
+    a, b = await swarm.node("a"), await swarm.node("b")
+    first = await b.ensure("web:1", await release(swarm, a, layer({"version": b"0"})), own=True)
+    await b.mount("first", first)
+    second, third = versions()
+    await b.ensure("web:1", await release(swarm, a, second), own=True)
+    await b.discard("first")
+    sending["a"] = counting(sent := [])
+    await b.ensure("web:1", await release(swarm, a, third), own=True)
+    assert sent == [1]
+
+
 async def test_a_peer_learns_nothing_about_the_files_of_other_repositories(swarm: Swarm, sending) -> None:
     a, b, (old, new) = await swarm.node("a"), await swarm.node("b"), versions()
     await swarm.add(b, "web-private:1", OTHER, old)

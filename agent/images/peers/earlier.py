@@ -28,15 +28,16 @@ class StoredFile(NamedTuple):
 
 
 def replaced_layers(layers: Layers, repository: str, diff_ids: Collection[str]) -> list[str]:
-    """The layers of the repository's last used image that the new image, with these `diff_ids`, does not have.
+    """The layers of the repository's last stored image that the new image, with these `diff_ids`, does not have.
 
+    The last used image is often older, because an update stops the old task after it has started the new one.
     Other repositories do not count, because a peer learns which of its files this node has."""
     prefixes = (f"{repository}:", f"{repository}@")
     versions = [record for record in layers.records() if any(name.startswith(prefixes) for name in record.names)]
     if not versions:
         return []
     replaced = {layer.id for layer in layers.complete() if layer.diff_id not in diff_ids}
-    return [layer for layer in chain(max(versions, key=layers.last_used).layer, layers.sizes()) if layer in replaced]
+    return [layer for layer in chain(versions[-1].layer, layers.sizes()) if layer in replaced]
 
 
 class EarlierFiles:

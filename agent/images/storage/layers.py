@@ -86,7 +86,7 @@ class Layers:
         return self.root / f"{self.driver}-images"
 
     def records(self) -> list[Record]:
-        """Returns all images. They are cached until the file changes."""
+        """Returns all images, in the order in which they were stored. They are cached until the file changes."""
         path = self.image_list
         try:
             status = path.stat()
