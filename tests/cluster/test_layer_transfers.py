@@ -214,3 +214,17 @@ async def test_a_peer_learns_nothing_about_the_files_of_other_repositories(swarm
     sending["a"] = counting(sent := [])
     await b.ensure("web:1", await release(swarm, a, new), own=True)
     assert sent == [1001]
+
+
+@pytest.mark.parametrize("tar_format", [tarfile.PAX_FORMAT, tarfile.GNU_FORMAT])
+async def test_a_file_with_a_wrong_date_does_not_cost_the_whole_layer(swarm: Swarm, sending, tar_format: int) -> None:
+    a, b, files = await swarm.node("a"), await swarm.node("b"), {}
+    for time in (-3600, 9 * 10**9, 10**10):
+        for kind in (tarfile.REGTYPE, tarfile.LNKTYPE, tarfile.SYMTYPE, tarfile.DIRTYPE):
+            files[f"app/{time}-{kind.decode()}"] = Entry(kind, mtime=time, linkname=f"app/{time}-0")
+    del files[f"app/{10**10}-{tarfile.SYMTYPE.decode()}"]  # its time overflows in buildah
+    archive = packed(files, "", tar_format)
+    sending["a"] = counting(sent := [])
+    await b.ensure("web:1", await release(swarm, a, archive), own=True)
+    assert sum(sent) < len(archive)
+    assert described(await files_of(b, archive)) == described(await files_of(a, archive))

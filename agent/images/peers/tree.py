@@ -33,7 +33,7 @@ _XATTR = "SCHILY.xattr."
 _PLAIN_XATTRS = ("security.capability", "user.")
 _SPECIAL_FILES = {tarfile.CHRTYPE: stat.S_IFCHR, tarfile.BLKTYPE: stat.S_IFBLK, tarfile.FIFOTYPE: stat.S_IFIFO}
 _REGULAR_FILES = (tarfile.REGTYPE, tarfile.AREGTYPE)
-_MAX_SECONDS = 1 << 33
+_MAX_SECONDS = (1 << 63) // 10**9
 
 
 def parse(header: bytes, size: int) -> tarfile.TarInfo:
@@ -46,7 +46,7 @@ def parse(header: bytes, size: int) -> tarfile.TarInfo:
     if member is None or member.offset_data != len(header) or member.size != size:
         raise ValueError("a header does not fit its entry")
     is_plain = member.type in _REGULAR_FILES or not size
-    if not is_plain or member.sparse is not None or archive.pax_headers or not 0 <= member.mtime < _MAX_SECONDS:
+    if not is_plain or member.sparse is not None or archive.pax_headers:
         raise ValueError(f"{member.name!r} has an unusual header")
     return member
 
@@ -117,8 +117,8 @@ class Tree:
         """A link with other attributes than its file is left to buildah, which applies them to both."""
         os.link(self._path(_encoded(member.linkname)), path, follow_symlinks=False)
         status = os.lstat(path)
-        has = (status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode), int(status.st_mtime))
-        if has != (member.uid, member.gid, stat.S_IMODE(member.mode), int(member.mtime)) or _xattrs_of(member):
+        has = (status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode), status.st_mtime_ns)
+        if has != (member.uid, member.gid, stat.S_IMODE(member.mode), _time_of(member)) or _xattrs_of(member):
             raise ValueError(f"the hard link {member.name!r} has attributes of its own")
 
     def _path(self, name: bytes) -> bytes:
@@ -161,7 +161,11 @@ def _xattrs_of(member: tarfile.TarInfo) -> dict[str, bytes]:
 
 
 def _time_of(member: tarfile.TarInfo) -> int:
-    """In nanoseconds, which tarfile's float would round."""
+    """In nanoseconds, which tarfile's float would round.
+
+    As in buildah, a time after 2262 becomes 0. So does one before 1970, except that of a symbolic link."""
+    if abs(member.mtime) > _MAX_SECONDS or (member.mtime < 0 and not member.issym()):
+        return 0
     return int(Decimal(member.pax_headers.get("mtime", member.mtime)).scaleb(9))
 
 

@@ -17,6 +17,7 @@ MESSAGE_BYTES = 1 << 20
 _LIST_BYTES = 256 << 10
 _OVERHEAD = 64  # bytes of an entry or a part, at most, without its names and data
 _SECOND = 10**9
+_MAX_TIME_NS = (1 << 63) - 1  # the most that an entry can hold, in the year 2262
 # A file can change again without a new ctime until the file system's clock has ticked.
 _TICK_NS, _COARSE_TICK_NS = _SECOND // 20, 2 * _SECOND
 _STAMP = struct.Struct("<QQq")
@@ -48,7 +49,8 @@ def list_files(directory: Directory, patterns: Sequence[str], now_ns: int) -> It
     """The entries that the patterns name, in as few messages as fit."""
     files, size = FileList(), 0
     for path, found in directory.entries(patterns):
-        entry = files.entries.add(path=os.fsencode(path), mode=found.st_mode, modified_ns=found.st_mtime_ns)
+        modified_ns = found.st_mtime_ns if abs(found.st_mtime_ns) <= _MAX_TIME_NS else 0
+        entry = files.entries.add(path=os.fsencode(path), mode=found.st_mode, modified_ns=modified_ns)
         if stat.S_ISREG(found.st_mode):
             entry.size, entry.stamp = found.st_size, stamp(found, now_ns)
         elif stat.S_ISLNK(found.st_mode):

@@ -188,6 +188,11 @@ def test_only_used_files_are_sent_and_only_if_they_changed(build: Run, builder: 
     assert build(".").code == 0 and sorted(builder.found) == ["src", "src/main.py"]
 
 
+def test_a_file_from_the_far_future_is_sent(build: Run, builder: Builder, project: Path) -> None:
+    os.utime(project / "notes", (0, 10**10))
+    assert build(".").code == 0 and builder.found == tree(project)
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_the_copy_follows_random_changes(build: Run, builder: Builder, project: Path, seed: int) -> None:
     rng = random.Random(seed)
