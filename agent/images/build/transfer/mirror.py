@@ -1,8 +1,8 @@
 """Makes one copy of a context equal to the client's list of files. All functions block.
 
 The copy's directory has `files/` and `list`, which describes these files. A copy counts only if it has a list from this boot
-of the host. The list is removed before the first change and written after the last. So the copy starts empty after an
-interrupted transfer or a power cut, and nothing needs an fsync.
+of the host. The list is removed before the first change and written after the last. So the copy starts empty after a
+failed update or a power cut, and nothing needs an fsync.
 
 Unchanged files are not touched, so their remembered hashes stay valid. A changed file is replaced and never rewritten, so
 copies can share files through hard links.
@@ -148,6 +148,15 @@ class Mirror:
                 _set_attributes(file, entry)
         finally:
             os.close(file)
+
+    def finish_early(self) -> None:
+        """Keeps the complete files of an interrupted transfer. The next update asks for the others."""
+        while self.wanted:
+            position = self.wanted.pop()
+            entry = self._files.entries[position]
+            self._size_bytes -= max(0, entry.size - self._written.get(position, 0))
+            forget_content(entry)
+        self.finish()
 
     def finish(self) -> None:
         if self.wanted:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from swarm.builds.limits import MAX_SECRET_BYTES
-from swarm.errors import InvalidArgument
+from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable
 from swarm.rpc.cancellation import carried_through
 from swarm.specs.registries import registry_name
 from swarm.v1.builds_pb2 import BuildOutput, ListFiles, ReadFiles
@@ -68,11 +68,7 @@ class RemoteClient:
         async with self._kept.updating(mirror) as siblings:
             await carried_through(asyncio.to_thread(mirror.begin, bytes(listing), siblings))
             if mirror.wanted:
-                reading = BuildOutput(read_files=ReadFiles(files=sorted(mirror.wanted)))
-                async for contents in channel.ask(reading, "contents"):
-                    await carried_through(asyncio.to_thread(mirror.write, contents))
-                    if on_transfer is not None:
-                        await on_transfer(mirror.received_bytes, mirror.wanted_bytes)
+                await _receive(mirror, channel, on_transfer)
             await carried_through(asyncio.to_thread(mirror.finish))
 
     async def secret(self, secret_id: str) -> bytes | None:
@@ -103,3 +99,16 @@ class RemoteClient:
             ssh_agents.forwarded(self._conversation, agent_id, directory) as socket,
         ):
             yield socket
+
+
+async def _receive(mirror: Mirror, channel: Channel, on_transfer: OnTransfer | None) -> None:
+    reading = BuildOutput(read_files=ReadFiles(files=sorted(mirror.wanted)))
+    try:
+        async for contents in channel.ask(reading, "contents"):
+            await carried_through(asyncio.to_thread(mirror.write, contents))
+            if on_transfer is not None:
+                await on_transfer(mirror.received_bytes, mirror.wanted_bytes)
+    except (asyncio.CancelledError, DeadlineExceeded, Unavailable):
+        with suppress(OSError):  # then the copy is removed
+            await carried_through(asyncio.to_thread(mirror.finish_early))
+        raise

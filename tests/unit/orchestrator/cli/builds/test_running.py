@@ -21,7 +21,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.errors import FailedPrecondition, Unavailable
 from swarm.v1 import node_pb2 as node
 from swarm.v1.builds_pb2 import BuildOptions, BuildOutput, BuildResult, StepProgress
 
@@ -323,6 +323,27 @@ def test_a_failed_step_shows_its_last_output_and_exports_nothing(build: Run, bui
     result = build("-q", "-o", "out", ".")
     assert result.err.splitlines() == ["------", " > [1/1] RUN make:", "0.0 no rule", "------", "Error: 2"]
     assert not (project / "out").exists()
+
+
+@pytest.mark.parametrize("cause", [asyncio.CancelledError(), Unavailable("the client has gone")])
+def test_an_interrupted_transfer_keeps_its_complete_files(build: Run, builder: Builder, project: Path, cause) -> None:
+    async def interrupt(received: int, _: int) -> None:
+        if received > 2 << 20:
+            raise cause
+
+    async def work(client: BuildClient) -> None:
+        with pytest.raises(type(cause)):
+            async with client.context("", ["."], interrupt):
+                pass
+
+    assert build(".").code == 0
+    for name in "abc":
+        (project / name).write_bytes(os.urandom(2 << 20))
+    read, builder.work = builder.work, work
+    build(".")
+    builder.work = read
+    assert "Sent 2 files" in build(".").err
+    assert builder.found == tree(project)
 
 
 def test_ctrl_c_cancels_the_build_on_the_node(build: Run, builder: Builder, tmp_path: Path) -> None:

@@ -72,7 +72,7 @@ async def test_a_file_that_went_or_changed_during_the_transfer_is_read_again(tmp
     assert await sent(kept, file(b"a")) == [0]
 
 
-async def test_an_interrupted_transfer_is_never_used(tmp_path: Path) -> None:
+async def test_an_unfinished_update_is_never_used(tmp_path: Path) -> None:
     kept = KeptContexts(tmp_path)
     await sent(kept, file(b"a"))
     async with kept.reserve("key") as mirror:
