@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO
 
@@ -13,6 +13,7 @@ from swarm.v1 import node_pb2 as node
 
 from orchestrator.cli.formatting import output
 from orchestrator.client.session import Session
+from orchestrator.wording import words
 
 TRANSFER_TIMEOUT = 3600.0  # seconds; long enough to transfer or build a very large image
 
@@ -48,7 +49,7 @@ def registry_auth(client: Session, reference: str, creds: str | None) -> str:
     return image_auth(client, reference)
 
 
-def write_archive(received: Iterable[Any], archive: str) -> None:
+def write_archive(received: Iterable[Any], archive: str, *, quiet: bool = False) -> None:
     """Writes the `data` of messages to a file, which exists only when it is complete, or to stdout for `-`."""
     if archive == "-":
         for chunk in received:
@@ -59,9 +60,8 @@ def write_archive(received: Iterable[Any], archive: str) -> None:
     is_special = target.exists() and not target.is_file()  # for example /dev/stdout: it must not be replaced by a file
     unfinished = target if is_special else Path(f"{target.resolve()}.part")
     try:
-        with unfinished.open("wb") as stream:
-            for chunk in received:
-                stream.write(chunk.data)
+        with unfinished.open("wb") as stream, output.live_line(quiet=quiet or is_special) as progress:
+            stream.writelines(counted((chunk.data for chunk in received), "Receiving", progress))
         if not is_special:
             unfinished.replace(target.resolve())
     finally:
@@ -73,3 +73,13 @@ def chunks(stream: BinaryIO) -> Iterator[bytes]:
     """The file's content, in chunks that fit into a message."""
     while chunk := stream.read(CHUNK):
         yield chunk
+
+
+def counted(parts: Iterable[bytes], verb: str, progress: Callable[[str], None]) -> Iterator[bytes]:
+    """Passes the parts on, and shows their size so far."""
+    size = 0
+    for part in parts:
+        size += len(part)
+        progress(f"{verb} {words.size(size)}")
+        yield part
+    progress("")

@@ -23,7 +23,7 @@ def export(archive: Iterator[bytes], wanted: Export) -> None:
     parts = itertools.chain([next(archive, b"")], archive)
     try:
         if wanted.type == "tar":
-            write_archive((ImageChunk(data=part) for part in parts), wanted.destination)
+            write_archive((ImageChunk(data=part) for part in parts), wanted.destination, quiet=True)
             return
         Path(wanted.destination).mkdir(parents=True, exist_ok=True)
         with Unpacker(wanted.destination, (os.getuid(), os.getgid()), SHARED) as unpacker:

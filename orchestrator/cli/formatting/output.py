@@ -11,7 +11,8 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Annotated, Any, TextIO
 
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from orchestrator.cli.formatting.templates import Record
 
 
+_ERASE_LINE = "\r\x1b[K"
 LIST_FORMATS = "table|json|full|TEMPLATE"
 INSPECT_FORMATS = "json|pretty|TEMPLATE"
 Stale = Annotated[
@@ -107,6 +109,23 @@ def note(text: str) -> None:
     sys.stdout.flush()
     sys.stderr.write(f"{visible(text)}\n")
     sys.stderr.flush()
+
+
+@contextmanager
+def live_line(*, quiet: bool = False) -> Iterator[Callable[[str], None]]:
+    """Yields a function that replaces the last line of stderr, but only on a terminal. Erases that line at the end."""
+    is_live = not quiet and is_terminal(sys.stderr)
+
+    def show(text: str) -> None:
+        if is_live:
+            sys.stderr.write(f"{_ERASE_LINE}{text}")
+            sys.stderr.flush()
+
+    try:
+        yield show
+    finally:
+        show("")
+        is_live = False  # gRPC's thread may still send
 
 
 def waiting(text: str) -> None:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from swarm.rpc.frames import compressed
@@ -21,20 +20,13 @@ if TYPE_CHECKING:
 
 
 FIND_TIMEOUT = 60.0  # seconds
-_ERASE_LINE = "\r\x1b[K"
 
 
 def upload(node: Caller[ImagesStub], archive: Archive, image: SavedImage, *, quiet: bool) -> None:
     """Returns when the node has stored the image, without a name. Raises SwarmError."""
     missing = node.call(lambda stub: stub.FindLayers, FindLayersRequest(config=image.config), timeout=FIND_TIMEOUT)
-    is_live = not quiet and output.is_terminal(sys.stderr)
 
-    def show(text: str) -> None:
-        if is_live:
-            sys.stderr.write(f"{_ERASE_LINE}{text}")
-            sys.stderr.flush()
-
-    def requests() -> Iterator[UploadRequest]:
+    def requests(show: Callable[[str], None]) -> Iterator[UploadRequest]:
         yield UploadRequest(config=image.config)
         for diff_id in dict.fromkeys(image.details.diff_ids):
             outcome = "Layer already exists"
@@ -50,8 +42,6 @@ def upload(node: Caller[ImagesStub], archive: Archive, image: SavedImage, *, qui
             if not quiet:
                 output.note(f"{words.short_id(diff_id)}: {outcome}")
 
-    try:
-        for _ in node.send_stream(lambda stub: stub.Upload, requests(), timeout=TRANSFER_TIMEOUT):
+    with output.live_line(quiet=quiet) as show:
+        for _ in node.send_stream(lambda stub: stub.Upload, requests(show), timeout=TRANSFER_TIMEOUT):
             pass
-    finally:
-        show("")

@@ -25,7 +25,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.images import TRANSFER_TIMEOUT, Push, chunks, registry_auth, show, write_archive
+from orchestrator.cli.images import TRANSFER_TIMEOUT, Push, chunks, counted, registry_auth, show, write_archive
 from orchestrator.cli.invocation import JsonFormat, NoConfirmation, for_each, inspect_each, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.publishing import lost_by_pruning, publish_new, reachable_cluster
@@ -207,7 +207,7 @@ def import_(
     caller = client.images()
     pushed = bool(reachable_cluster(client).spec.default_registry) if push is None else push
     auth = registry_auth(client, reference, None) if pushed else ""
-    with opened(archive) as stream:
+    with opened(archive) as stream, output.live_line(quiet=quiet) as progress:
 
         def requests() -> Iterator[node.ImportRequest]:
             yield node.ImportRequest(
@@ -215,7 +215,7 @@ def import_(
                     reference=reference, changes=change or (), push=pushed, registry_auth=auth
                 )
             )
-            for chunk in chunks(stream):
+            for chunk in counted(chunks(stream), "Sending", progress):
                 yield node.ImportRequest(archive=chunk)
 
         last = show(caller.send_stream(lambda stub: stub.Import, requests(), timeout=TRANSFER_TIMEOUT), quiet)
@@ -234,8 +234,8 @@ def load(
     """Load images from an archive."""
     client = session(context)
     caller, loaded = client.images(), []
-    with opened(archive) as stream:
-        requests = (node.ImageChunk(data=chunk) for chunk in chunks(stream))
+    with opened(archive) as stream, output.live_line(quiet=quiet) as progress:
+        requests = (node.ImageChunk(data=chunk) for chunk in counted(chunks(stream), "Sending", progress))
         for response in caller.send_stream(lambda stub: stub.Load, requests, timeout=TRANSFER_TIMEOUT):
             name = response.reference or response.image_id
             if name:

@@ -94,6 +94,17 @@ def test_a_save_to_a_device_leaves_the_device_there(script: Script, swarmctl: Ru
     assert link.is_symlink() and pipe.is_fifo()
 
 
+def test_a_terminal_shows_the_bytes_of_an_archive(script: Script, swarmctl: Run, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("orchestrator.cli.formatting.output.is_terminal", lambda stream=None: True)
+    script.answers["Save"] = [node.ImageChunk(data=b"one")] * 2
+    script.answers["Load"] = script.answers["Import"] = [node.ImageProgress(image_id="sha256:abc")]
+    archive = str(tmp_path / "saved.tar")
+    assert "Receiving 6B\r\x1b[K" in swarmctl("image", "save", "-o", archive, "web").err
+    for words in (("load", "-i", archive), ("import", "--no-push", archive, "base")):
+        assert "Sending 6B\r\x1b[K" in swarmctl("image", *words).err
+        assert swarmctl("image", *words, "--quiet").err == ""
+
+
 def test_a_broken_save_leaves_no_file(script: Script, swarmctl: Run, tmp_path: Path) -> None:
     script.answers["Save"] = [node.ImageChunk(data=b"one"), NotFound("gone")]
     assert swarmctl("image", "save", "-o", str(tmp_path / "saved.tar"), "web").code == 3
