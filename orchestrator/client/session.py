@@ -285,4 +285,6 @@ def _membership(state: LocalState) -> SwarmError:
         return Unavailable(f"this host's membership is {state.state}{message}; managers: {managers}")
     if not state.control_socket:
         return FailedPrecondition(f"this host is a worker; run this command on a manager ({managers})")
-    return Unavailable(f"the manager of this host is not running; other managers: {managers}")
+    others = ", ".join(manager for manager in state.managers if split_address(manager)[0] != state.address)
+    advice = f"other managers: {others}" if others else "if it is starting, try again"
+    return Unavailable(f"the manager of this host is not running; {advice}")

@@ -95,7 +95,8 @@ class Target:
             named = contexts.read(self.context_name)
             if named.host and self.node:
                 raise _invalid(
-                    f'--node {self.node} names a host of a lab, but the context "{self.context_name}" is no lab; add --lab'
+                    f'--node {self.node} names a host of a lab, but the context "{self.context_name}" is no lab; '
+                    "add --lab, or choose a server with --host ssh://USER@HOST"
                 )
             if named.host or named.lab:
                 return Target(named.host, named.tls, named.lab, self.node).find(run_directory, lab_directory)

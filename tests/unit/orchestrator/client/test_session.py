@@ -38,6 +38,8 @@ def state(**fields: Any) -> node.LocalState:
             Unavailable,
             "pending: waiting for a certificate",
         ),
+        (state(state="active", control_socket="/x", address="a", managers=["a:2378"]), Unavailable, "try again$"),
+        (state(state="active", control_socket="/x", address="a", managers=["a:1", "b:1"]), Unavailable, ": b:1$"),
         (state(state="active", control_socket="/x"), Unavailable, "not running"),
     ],
 )

@@ -10,6 +10,7 @@ from swarm.errors import (
     NotFound,
 )
 
+from orchestrator.client import contexts
 from orchestrator.client.target import Target
 
 
@@ -68,3 +69,10 @@ def test_bad_targets_say_what_to_do(tmp_path: Path, target: Target, kind: type[E
 def test_addresses_get_the_port_and_may_be_several() -> None:
     places = Target(host="10.0.0.1,[fd00::1]:99, fd00::2", tls="/t").find()
     assert [one.address for one in places.control] == ["10.0.0.1:2378", "[fd00::1]:99", "[fd00::2]:2378"]
+
+
+def test_node_with_servers_says_how_to_reach_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    contexts.write("shop", contexts.Context(host="ssh://root@a"))
+    with pytest.raises(InvalidArgument, match="--host ssh://USER@HOST"):
+        Target(context="shop", node="b").find()
