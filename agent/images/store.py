@@ -140,6 +140,7 @@ class BuildahImages:
             record = lookup.by_reference(layers, wanted)
         if record is None:
             raise NotFound(f"image {wanted} was pulled, but is not in the store; another command may have removed it")
+        await (await self.storage.integrity()).require_genuine(record, str(wanted))
         return layers.image(record, str(wanted), wanted.digest)
 
     async def _fetch_by_name(self, reference: str, digest: str, on_progress: OnProgress) -> None:
@@ -304,6 +305,7 @@ class BuildahImages:
             if record is None:
                 return
             if not may_repeat or await integrity.check_image(record, earlier):
+                await integrity.require_genuine(record, str(wanted))
                 yield f"sha256:{record.id}"
                 return
             yield f"The stored files of {wanted.familiar} were damaged; getting them again"

@@ -79,6 +79,7 @@ class BaseImages:
                 record = self._stored(layers, image) or await self._pulled(layers, image, stages, report)
                 if record is None or not await self._store.reserve(self._user, record.id):
                     raise NotFound(f"image {image.reference} was removed while the build started; build again")
+            await (await self._store.storage.integrity()).require_genuine(record, image.reference)
         self.ids.add(f"sha256:{record.id}")
         document = layers.document(record.id)
         if not platforms.matches(image.platform, document):

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from agent.host.mount_calls import open_in_root
 from agent.images.storage import layer_archives
-from agent.images.storage.layers import Layer, Layers
+from agent.images.storage.layers import Layer, Layers, Record, chain
 
 log = logging.getLogger(__name__)
 
@@ -26,6 +26,17 @@ def of_image(layers: Layers, image_id: str) -> str:
     """Checks the configuration, but not the layers. Raises OSError."""
     path = layers.big_data(image_id, f"sha256:{image_id}")
     return "" if path.exists() and path.read_bytes().strip(b"\0") else "its configuration is missing"
+
+
+def of_chain(layers: Layers, record: Record) -> str:
+    """Compares the image's layers with those that its configuration lists. Raises InternalError."""
+    diff_ids = {layer.id: layer.diff_id for layer in layers.complete()}
+    stored = [diff_ids.get(layer) for layer in chain(record.layer, layers.sizes())][::-1]
+    rootfs = layers.document(record.id).get("rootfs")
+    if not all(stored):  # one was not made from an archive
+        return ""
+    is_listed = isinstance(rootfs, dict) and (rootfs.get("diff_ids") or []) == stored
+    return "" if is_listed else "its layers do not match its configuration"
 
 
 def of_layer(layers: Layers, layer: Layer, *, thorough: bool) -> str:

@@ -15,6 +15,7 @@ import secrets
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 
+from swarm.errors import FailedPrecondition
 from swarm.host import durable
 from swarm.rpc.cancellation import carried_through
 
@@ -36,6 +37,7 @@ class Integrity:
         self._list, self._aside = layers.root / "swarm-synced", layers.root / "swarm-damaged"
         self._synced = set(text_or_empty(self._list).split())
         self._intact: set[str] = set()  # what this process has stored or checked
+        self._genuine: set[tuple[str, str]] = set()  # ids of images and their top layers
         self._has_recovered = False
         self._recovering, self._syncing = asyncio.Lock(), asyncio.Lock()
 
@@ -58,6 +60,19 @@ class Integrity:
         """Reads those of the image's layers that are `among` these. If it is damaged, drops it and returns False."""
         await self._drop_damaged([record], [one for one in self._layers_of([record]) if one in among], thorough=True)
         return self._layers.by_id(record.id) is not None
+
+    async def require_genuine(self, record: Record, name: str) -> None:
+        """Drops the image and raises FailedPrecondition unless it has the layers that its id stands for.
+
+        buildah does not compare them. So any registry could store its own files under the id or digest of another image."""
+        if (record.id, record.layer) in self._genuine:
+            return
+        if reason := damage.of_chain(self._layers, record):
+            with self._disk_errors():
+                await carried_through(self._drop({record.id: reason}))
+            await self.remove_dropped()
+            raise FailedPrecondition(f"image {name} was removed, because {reason}; if this repeats, build it again")
+        self._genuine.add((record.id, record.layer))
 
     async def check_layer(self, diff_id: str) -> None:
         """Reads a layer. If it is damaged, drops it and its images."""
