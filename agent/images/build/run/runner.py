@@ -76,6 +76,7 @@ class Runner:
                 swap_bytes=self.settings.swap_bytes,
                 access=self.settings.cpu_limits,
                 ulimits=self.settings.ulimits,
+                capabilities_drop=self.settings.capabilities_drop,
             )
             code = await self._containers.run(settings, memory.absolute(), report, offline=run.network == "none")
         if code:

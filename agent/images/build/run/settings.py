@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import InvalidArgument
-from swarm.names import HOST_GATEWAY
+from swarm.names import HOST_GATEWAY, RAW_SOCKETS
 from swarm.specs import fields
 from swarm.specs.containers import check_ulimit
 from swarm.v1.builds_pb2 import BuildOptions
@@ -24,6 +24,7 @@ class StepSettings:
     memory_bytes: int
     swap_bytes: int | None  # as in `ContainerSettings`
     cpu_limits: HostAccess
+    capabilities_drop: tuple[str, ...]
 
     @property
     def in_key(self) -> object:
@@ -52,8 +53,9 @@ def step_settings(options: BuildOptions, network: Path | None) -> StepSettings:
         memory_nodes=options.memory_nodes,
     )
     check_cpus(cpu_limits)
+    dropped = (RAW_SOCKETS,) if options.HasField("limits") else ()  # as for the tasks of teams
     return StepSettings(
-        network, hosts, ulimits, options.shm_size_bytes, options.memory_bytes, _swap(options), cpu_limits
+        network, hosts, ulimits, options.shm_size_bytes, options.memory_bytes, _swap(options), cpu_limits, dropped
     )
 
 
