@@ -11,6 +11,7 @@ import logging
 import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import Any
 
 import grpc
@@ -81,6 +82,8 @@ class InsideService(InsideServicer):
         task = await self._task(opening.reference, any_state=opening.resume or opening.attach.start)
         if is_member(current_peer()):
             check_opening(self.store.snapshot(), current_peer().deploys, task, opening)
+            # A node finds a session by its id alone, whichever task the opening names.
+            opening.session_id = sha256(f"{task.id} {opening.session_id}".encode()).hexdigest()[:32]
         node = self.store.snapshot().nodes.get(task.node_id)
         if node is None:
             raise NotFound(f"the node of task {name_of_task(task)} was removed")

@@ -17,10 +17,12 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
 from swarm.v1.inside_pb2_grpc import NodeInsideServicer, add_NodeInsideServicer_to_server
+from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.api.nodes.inside import InsideService, running_task
 from orchestrator.store import Create, Snapshot
-from tests.unit.orchestrator.api.support import Api
+from tests.support.members import with_rights
+from tests.unit.orchestrator.api.support import Api, web
 
 
 def test_a_service_means_a_task_that_serves_on_a_node_that_is_up() -> None:
@@ -110,6 +112,34 @@ async def test_passwords_in_command_lines_are_for_administrators(
     await agent.stop(0)
     assert "ann: exec_start: psql in task t1" in caplog.text and "ann used exec_start: psql: " in caplog.text
     assert "secret" not in caplog.text
+
+
+async def test_a_member_resumes_only_sessions_of_the_task_that_was_checked(tmp_path: Path) -> None:
+    class Node(NodeInsideServicer):
+        async def Connect(self, requests: Any, context: Any) -> AsyncIterator[inside.ConnectResponse]:
+            yield inside.ConnectResponse(data=(await anext(requests)).opening.session_id.encode())
+
+    async def session_on_node(task_id: str) -> list[bytes]:
+        async def requests() -> AsyncIterator[inside.ConnectRequest]:
+            yield inside.ConnectRequest(opening=inside.Opening(reference=task_id, session_id="1" * 32, resume=True))
+
+        return [answer.data async for answer in manager.Connect(requests(), None)]
+
+    api = await Api().start()
+    node_id = next(iter(api.snapshot.nodes)).id
+    team = Team(id="t", spec=TeamSpec(name="shop", networks=["default"]))
+    revision = types.ServiceRevision(id="r", spec=web("shop-web"))
+    tasks = [types.Task(id=id_, service_name="shop-web", revision_id="r", node_id=node_id) for id_ in ("t1", "t2")]
+    await api.transactions.commit([Create(each) for each in (team, revision, *tasks)])
+    agent = RpcServer()
+    add_NodeInsideServicer_to_server(Node(), agent.server)
+    agent.listen_unix(tmp_path / "agent.sock")
+    await agent.start()
+    manager: Any = InsideService(api.store, api.log, lambda _: open_local(tmp_path / "agent.sock"), None)  # type: ignore[arg-type]
+    servers._peer.set(with_rights(Peer("ann", Role.USER, "cluster1")))
+    first, again, other = [await session_on_node(id_) for id_ in ("t1", "t1", "t2")]
+    await agent.stop(0)
+    assert first == again != other and len(first[0]) == 32
 
 
 async def test_nodes_without_tasks_say_what_they_use_too(tmp_path: Path) -> None:
