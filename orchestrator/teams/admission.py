@@ -22,13 +22,14 @@ from swarm.specs.registries import PUBLIC_REGISTRY, registry_of
 from swarm.specs.routes import route_secrets
 from swarm.specs.task_parts import containers_of, image_users
 from swarm.specs.teams import owns_domain, owns_name, owns_port, prefixes_of, who_can
-from swarm.specs.templates import in_slot
+from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 from swarm.v1.inside_pb2 import Opening
 from swarm.v1.teams_pb2 import TeamSpec
 
 from orchestrator.store import Change, Kind, Snapshot, kinds
 from orchestrator.store.changes import key_of_change
+from orchestrator.store.states import is_ended
 from orchestrator.teams.images import image_rights
 from orchestrator.teams.settings import check_settings
 from orchestrator.teams.sight import OWNED_BY_NAME
@@ -137,17 +138,14 @@ class _References:
 
     def check_task(self, spec: types.ServiceSpec) -> None:
         task = spec.task
-        for attachment in task.networks or [types.NetworkAttachmentConfig(network=DEFAULT_NETWORK)]:
-            self._check_network(attachment.network)
-            if attachment.container:
-                self._check_name("container", attachment.container)
+        self._check_networks(task, checked=set())
         for container in containers_of(task):
             for kind, reference in kinds.references(types.TaskSpec(container=container)):
                 self._check_object(kind, reference)
             self.check_labels(container.labels)
             for mount in (each for each in container.mounts if each.type == types.MOUNT_TYPE_VOLUME):
                 if mount.source:  # other placeholders can only follow the separator
-                    self._check_name("volume", in_slot(mount.source, spec.name, 1))
+                    self._check_name("volume", in_service(mount.source, spec.name))
                 self.check_volume(mount.volume.spec)
             image = container.image or task.container.image
             digests = {container.image_digest, image.partition("@")[2]} - {""}
@@ -162,6 +160,27 @@ class _References:
     def check_labels(self, labels: Mapping[str, str]) -> None:
         if STACK_LABEL in labels:
             self._check_name("stack", labels[STACK_LABEL])
+
+    def _check_networks(self, task: types.TaskSpec, checked: set[str]) -> None:
+        for attachment in task.networks or [types.NetworkAttachmentConfig(network=DEFAULT_NETWORK)]:
+            check_settings(self.team, attachment)
+            self._check_network(attachment.network)
+            if attachment.container:
+                self._check_name("container", attachment.container)
+                self._check_partner(attachment.container.partition(".")[0], checked)
+
+    def _check_partner(self, name: str, checked: set[str]) -> None:
+        """A sidecar gets the networks of any task of its partner, also those that an administrator chose."""
+        if name in checked:
+            return
+        checked.add(name)
+        snapshot = self.snapshot
+        for service in snapshot.services.named(name):
+            used = {task.revision_id for task in snapshot.tasks.of_service(service.id) if not is_ended(task)}
+            running = (each.spec for each in snapshot.revisions.of_service(service.id) if each.id in used)
+            with _about(f'the network of service "{name}"'):
+                for spec in (*snapshot.specs_of(service), *running):
+                    self._check_networks(spec.task, checked)
 
     def _check_network(self, reference: str) -> None:
         network = self.snapshot.networks.get(reference)
@@ -179,15 +198,26 @@ class _References:
             raise PermissionDenied(f"the domain {domain} is in use outside the team; only administrators may share it")
 
     def _check_object(self, kind: Kind[Any], reference: kinds.Reference) -> None:
-        found = self.snapshot.get(kind, reference.id) or self.snapshot.get(kind, reference.name)
-        self._check_name(kind.name, reference.name if found is None else found.spec.name)
+        """Handlers also take a name or the beginning of an id for the id. A refusal repeats only what the caller wrote."""
+        table, written = self.snapshot.table(kind), reference.id or reference.name
+        found = [table[written]] if written in table else list(table.named(written))
+        if reference.id and not found:
+            found = table.with_prefix(written)
+        if not found:
+            self._check_name(kind.name, reference.name)
+        elif not all(owns_name(self.team, each.spec.name) for each in found):
+            is_name_known = found[0].spec.name == reference.name
+            raise self._not_owned_name(kind.name, reference.name if is_name_known else written)
 
     def _check_name(self, noun: str, name: str) -> None:
         if not owns_name(self.team, name):
-            raise PermissionDenied(
-                f'team {self.team.name} does not own the {noun} "{name[:80]}"; begin its name with {self.team.name}-, or '
-                f"{who_can(self.team.name, '--prefix-add NAME')}"
-            )
+            raise self._not_owned_name(noun, name)
+
+    def _not_owned_name(self, noun: str, name: str) -> PermissionDenied:
+        return PermissionDenied(
+            f'team {self.team.name} does not own the {noun} "{name[:80]}"; begin its name with {self.team.name}-, or '
+            f"{who_can(self.team.name, '--prefix-add NAME')}"
+        )
 
     def _not_owned(self, thing: str, flags: str) -> PermissionDenied:
         return PermissionDenied(f"team {self.team.name} does not own {thing}; {who_can(self.team.name, flags)}")

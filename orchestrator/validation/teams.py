@@ -15,7 +15,8 @@ MAX_PREFIX = 32  # characters
 MAX_ENTRIES = 100  # of each list
 _NAME = re.compile(r"[a-z0-9]+(-[a-z0-9]+)*")
 _PREFIX = re.compile(r"[a-z0-9]+([-_][a-z0-9]+)*")
-_RESERVED = (DEFAULT_NETWORK, INGRESS_NETWORK, *PREDEFINED_NETWORKS, "library", "localhost")
+# The last three begin the names of official images, of hidden images and of anonymous volumes.
+_RESERVED = (DEFAULT_NETWORK, INGRESS_NETWORK, *PREDEFINED_NETWORKS, "library", "localhost", "anonymous")
 _is_of_swarm = name_matcher(["swarm"])  # as the stack of `monitoring enable`
 _WITHOUT_VALUE = (
     Allowance.BUILD_URL, Allowance.HOST_NETWORK, Allowance.OOM_SCORE_ADJ, Allowance.RANDOM_PORT, Allowance.VOLUME_HOOK,

@@ -76,6 +76,11 @@ def in_slot(text: str, service: str, slot: int) -> str:
     return _ACTION.sub(lambda found: known.get(found[1], found[0]), text) if slot and "{{" in text else text
 
 
+def in_service(text: str, service: str) -> str:
+    """Fills in the name of the service. Other placeholders stay."""
+    return _ACTION.sub(lambda found: service if found[1] == ".Service.Name" else found[0], text)
+
+
 def as_first_replica(text: str, service: types.Service) -> str:
     """Fills in the placeholders of the service, for a task of another service. Those of tasks and nodes stay."""
     values = values_of(

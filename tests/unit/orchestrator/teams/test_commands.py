@@ -61,6 +61,7 @@ def test_teams_are_created_changed_and_removed(swarm: Swarm) -> None:
         "update blog --domain-add test": "share the domain shop.test",
         "update blog --port-add 7000-8000": "share the port 8000",
         "create swarm": "the swarm itself uses",
+        "create anonymous": "the swarm itself uses",
         "create Shop": "is not valid",
         "create x --prefix default": "the swarm itself uses",
         "create x --port 9-1": "is not a port",

@@ -8,6 +8,7 @@ import pytest
 from swarm.errors import FailedPrecondition, PermissionDenied
 from swarm.images.rights import check_image
 from swarm.names import STACK_LABEL
+from swarm.specs.networks import attachment_to
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions
 from swarm.v1.inside_pb2 import Opening
@@ -86,6 +87,41 @@ def test_steps_are_judged_like_the_container(step: dict[str, Any]) -> None:
     spec.task.pre_start.add(**step)
     with pytest.raises(PermissionDenied):
         check_spec(state(), {"shop", "blog"}, kinds.SERVICE, spec)
+
+
+def test_a_volume_belongs_to_the_team_in_every_slot() -> None:
+    def mount(source: str) -> None:
+        spec = web("team1-db")
+        spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=source)
+        check_spec(snapshot, {"team1"}, kinds.SERVICE, spec)
+
+    snapshot = state().with_changes([Create(Team(id="t3", spec=TeamSpec(name="team1", networks=["default"])))])
+    mount("{{.Service.Name}}-{{.Task.Slot}}")
+    with pytest.raises(PermissionDenied, match="does not own the volume"):
+        mount("team{{.Task.Slot}}-data")
+
+
+@pytest.mark.parametrize("id_", ["k", "k1", "blog-key"])
+def test_the_id_of_a_reference_counts_before_its_name(id_: str) -> None:
+    snapshot = state().with_changes([Create(types.Secret(id="k1", number=1, spec=types.FileSpec(name="blog-key")))])
+    spec = web("shop-web")
+    spec.task.container.secrets.add(id=id_, name="shop-key")
+    with pytest.raises(PermissionDenied, match=f'does not own the secret "{id_}"'):
+        check_spec(snapshot, {"shop"}, kinds.SERVICE, spec)
+
+
+@pytest.mark.parametrize("network", ["host", "blog-net", "container:blog-web"])
+@pytest.mark.parametrize("partner", ["shop-vpn", "shop-vpn.1"])
+def test_a_sidecar_needs_the_right_to_the_networks_of_its_partner(network: str, partner: str) -> None:
+    sidecar, plain, privileged = web("shop-side"), web("shop-vpn"), web("shop-vpn")
+    sidecar.task.networks.append(attachment_to(f"container:{partner}"))
+    privileged.task.networks.append(attachment_to(network))
+    updated = [types.Service(id="s2", spec=plain), types.ServiceRevision(id="r2", service_id="s2", spec=privileged)]
+    check_spec(state().with_changes(map(Create, updated)), {"shop"}, kinds.SERVICE, sidecar)
+    old_task = types.Task(id="a", service_id="s2", revision_id="r2")
+    for objects in ([types.Service(id="s2", spec=privileged)], [*updated, old_task]):
+        with pytest.raises(PermissionDenied, match='the network of service "shop-vpn"'):
+            check_spec(state().with_changes(map(Create, objects)), {"shop"}, kinds.SERVICE, sidecar)
 
 
 def test_members_enter_tasks_without_privileges() -> None:
