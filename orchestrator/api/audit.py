@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 from itertools import islice
@@ -21,10 +22,16 @@ def _is_by(record: AuditRecord, user: str) -> bool:
     return user in {record.actor.user, person, person.partition("@")[0], account or person}
 
 
+def _has_action(record: AuditRecord, action: str) -> bool:
+    """`service remove` is also found by each of its words, and as `service rm`."""
+    action = re.sub(r"\brm$", "remove", action)
+    return action == record.action or action in record.action.split()
+
+
 _FILTERS: Mapping[str, Predicate[AuditRecord]] = {
     "user": _is_by,
     "type": lambda record, value: record.type == value,
-    "action": lambda record, value: value == record.action or value in record.action.split(),
+    "action": _has_action,
     "name": lambda record, value: any(fnmatchcase(name, value) for name in record.target.split(", ")),
     "node": lambda record, value: record.node == value,
 }

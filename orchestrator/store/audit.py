@@ -9,17 +9,18 @@ from __future__ import annotations
 import threading
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
+from copy import deepcopy
 from typing import Any
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.audit.methods import CHANGE
-from swarm.audit.queue import share_of, shortened
+from swarm.audit.queue import cut, share_of, shortened
 from swarm.names import some_of
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.audit_pb2 import Actor, AuditRecord
 
 from orchestrator.store import kinds
-from orchestrator.store.snapshot import ObjectChange
+from orchestrator.store.snapshot import ObjectChange, Snapshot
 from orchestrator.store.tables import node_name
 
 CHANGE_BYTES, OTHER_BYTES = 4 << 20, 512 << 10  # of the share for changes, and of each other share
@@ -75,6 +76,16 @@ def records_of(changes: Sequence[ObjectChange], actor: Actor, at: Timestamp) -> 
         record = shortened(AuditRecord(type=CHANGE, actor=actor, action=action, target=target, detail=detail))
         record.MergeFrom(AuditRecord(at=at, count=1))
         yield record
+
+
+def with_name(snapshot: Snapshot, record: AuditRecord) -> AuditRecord:
+    """Replaces a target that is an id. Clients send ids, but users search the log by name."""
+    for kind in filter(is_recorded, kinds.KINDS.values()):
+        if (found := snapshot.get(kind, record.target)) is not None:
+            named = deepcopy(record)
+            named.target = cut(_name(kind, None, found))
+            return named
+    return record
 
 
 def is_recorded(kind: kinds.Kind[Any]) -> bool:

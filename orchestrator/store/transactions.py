@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import Event
 
 from orchestrator.consensus import Consensus
 from orchestrator.store import features
-from orchestrator.store.audit import is_recorded
+from orchestrator.store.audit import is_recorded, with_name
 from orchestrator.store.changes import Change, Create, Update, key_of_change, split_changes, to_action
 from orchestrator.store.encoding import unwrap_key
 from orchestrator.store.kinds import key_of
@@ -75,6 +75,7 @@ class Transactions:
         FailedPrecondition (an older manager could not read the entry), Unavailable (this manager does not lead, and nothing
         was written), OutcomeUnknown (the entry may still be applied).
         """
+        audit = [with_name(self._store.snapshot(), record) for record in audit]
         result = await self._propose(changes, Command(request_id=request_id, events=events, audit=audit), timeout)
         if result.replayed:
             return self._replayed(result)

@@ -43,7 +43,7 @@ def served_to_members(served: ServedApi, directory: Path) -> Iterator[str]:
         TlsFiles(directory / name).write(each.key, each.certificate, each.ca)
 
     async def start() -> tuple[RpcServer, int]:
-        server = RpcServer(with_rights=with_rights)
+        server = RpcServer(with_rights=with_rights, audit=served.api.audit.add)
         served.api.service.register(server)
         served.api.overview.register(server, served.api.forwarder)
         api = served.api

@@ -1,20 +1,23 @@
 """Describes a gRPC call for the audit log. Pure.
 
-A method counts as a change unless it is known to read, so a new method needs no code here. Of a request, only the fields in
-`_NAMING` reach the log.
+A method counts as a change unless it is known to read, so a new method needs no code here. Of a request, only the names of its
+targets reach the log.
 """
 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
-from google.protobuf import descriptor_pool, message_factory
+from google.protobuf import any_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError, Message
 
 from swarm.identity.authorization import RELAYED, is_for_viewers
 from swarm.identity.redaction import program_of
+from swarm.names import STACK_LABEL
+from swarm.packing import unpacked
 from swarm.v1.audit_pb2 import AuditRecord
 
 CHANGE, ACCESS, LOGIN, REFUSAL = TYPES = ("change", "access", "login", "refusal")
@@ -26,10 +29,19 @@ _ACCESSES = (
     "/GetJoinTokens", "/GetUnlockKey", "/SaveSnapshot", "/GetReport",
 )  # fmt: skip
 _NOUNS = {"NodeContainers": "container", "Images": "image", "NodeVolumes": "volume", "LocalNode": "swarm"}
-_ACTIONS = {  # of the methods whose names are not a verb and a noun
+_ACTIONS = {  # of the methods whose names users would not recognise
     "LogIn": "login", "LogOut": "logout", "WhoAmI": "user whoami", "Invite": "user invite", "RevokeCredentials": "user revoke",
+    "ListCredentials": "user sessions", "CreateLink": "console open", "CreateSiteCode": "login", "RedeemSiteCode": "login",
+    "Solve": "image build", "PushIndex": "image push", "ForgetStack": "stack remove", "CreateOneOff": "service run",
+    "ServiceLogs": "service logs", "TaskLogs": "logs", "SetServiceStopped": "service start", "UpdateCluster": "swarm update",
+    "SetMonitoring": "monitoring disable", "BackUp": "volume backup", "RequestBackup": "volume backup", "Diagnose": "doctor",
 }  # fmt: skip
-_NAMING = ("reference", "references", "name", "names", "target", "tags", "volume", "domain", "stack", "user")
+_VARIANTS = {  # the action if the request has this flag
+    "Invite": ("reusable", "user token"),
+    "SetServiceStopped": ("stopped", "service stop"),
+    "SetMonitoring": ("enabled", "monitoring enable"),
+}
+_NAMING = ("reference", "references", "name", "names", "target", "tags", "volume", "domain", "stack", "user", "host")
 _PARTS = ("opening", "options", "start", "spec")  # the messages in a request that may name its target
 _OPENINGS = {"copy": "cp", "forward": "port-forward"}  # the others have the names of their commands
 
@@ -64,16 +76,22 @@ def _action(method: str, request: Any) -> str:
     if service.endswith("Inside") and name == "Connect":
         return "exec"
     if name in _ACTIONS:
-        return "user token" if getattr(request, "reusable", False) else _ACTIONS[name]
+        flag, variant = _VARIANTS.get(name, ("", ""))
+        return variant if getattr(request, flag, False) else _ACTIONS[name]
     verb, *nouns = (word.lower() for word in re.findall("[A-Z][a-z]*", name.replace("RollBack", "Rollback")))
     noun = getattr(request, "kind", "") or "-".join(nouns) or _NOUNS.get(service, "system")
     return f"{noun} {verb}"
 
 
 def _target(request: Any) -> str:
+    if isinstance(request, any_pb2.Any):
+        with suppress(DecodeError):
+            request = unpacked(request)
     if not isinstance(request, Message):
         return ""
     fields = {field.name: (field, value) for field, value in request.ListFields()}
+    if request.DESCRIPTOR.name == "CheckStackRequest" and "services" in fields:
+        return str(fields["services"][1][0].labels.get(STACK_LABEL, ""))
     for field, value in (fields[name] for name in _NAMING if name in fields):
         if field.type == field.TYPE_STRING:
             return ", ".join(value) if field.is_repeated else str(value)

@@ -33,12 +33,12 @@ def share_of(record: AuditRecord) -> str:
     return "stranger" if record.type == REFUSAL and record.actor.role == Role.ANONYMOUS.value else record.type
 
 
+def cut(text: str, most: int = MAX_NAME) -> str:
+    return text if len(data := text.encode()) <= most else data[:most].decode(errors="ignore") + "…"
+
+
 def shortened(record: AuditRecord) -> AuditRecord:
     """A copy of bounded size, without number, time and count."""
-
-    def cut(text: str, most: int = MAX_NAME) -> str:
-        return text if len(data := text.encode()) <= most else data[:most].decode(errors="ignore") + "…"
-
     actor = record.actor
     return AuditRecord(
         type=record.type,

@@ -15,6 +15,9 @@ from swarm.identity.authorization import ALLOWED
 from swarm.identity.peers import Role
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.audit_pb2 import AuditRecord
+from swarm.v1.console_pb2 import CreateSiteCodeRequest
+from swarm.v1.control_pb2 import CreateObjectRequest
+from swarm.v1.monitoring_pb2 import SetMonitoringRequest
 from swarm.v1.overview_pb2 import ListAuditRequest
 
 from orchestrator.store import Store, Update, copy_of, features
@@ -48,6 +51,7 @@ def test_changes_are_recorded_once_with_the_names_of_fields_and_without_values(s
         "join-tokens get||",
     ]
     assert audit(swarm, f"-f action=create -f name=w* -f user={own_account().name}") == ["service create|web|"]
+    assert audit(swarm, "-f action=rm") == ["service remove|web|"]
     assert audit(swarm, "-f type=access") == audit(swarm, "-n 1")
     assert audit(swarm, "-f user=nobody") == audit(swarm, "--until 1") == []
     assert "not one of" in swarm.run("audit -f type=x", InvalidArgument.exit_code)
@@ -126,6 +130,21 @@ def test_strangers_and_nodes_displace_only_their_own_records() -> None:
 
 def test_every_method_has_a_description_whatever_its_request() -> None:
     assert all(describe(method, request).action for method in ALLOWED for request in (None, b"", b"\xff"))
+
+
+def test_calls_have_the_names_of_their_commands() -> None:
+    damaged = {"type_url": "/swarm.v1.FileSpec", "value": b"\xff"}
+    for method, request, expected in (
+        ("BuildHost/Solve", None, "image build|"),
+        ("Control/ServiceLogs", None, "service logs|"),
+        ("Users/CreateLink", None, "console open|"),
+        ("Overview/SetMonitoring", SetMonitoringRequest(enabled=True), "monitoring enable|"),
+        ("Overview/SetMonitoring", SetMonitoringRequest(), "monitoring disable|"),
+        ("SiteLogin/CreateSiteCode", CreateSiteCodeRequest(host="a.test"), "login|a.test"),
+        ("Control/CreateObject", CreateObjectRequest(kind="secret", spec=damaged), "secret create|"),
+    ):
+        record = describe(f"/swarm.v1.{method}", request)
+        assert f"{record.action}|{record.target}" == expected
 
 
 def test_an_account_arrives_as_it_was_sent_or_not_at_all() -> None:
