@@ -258,8 +258,8 @@ class Session:
                 return Unavailable("swarmd of this host does not answer, and no manager runs here; is swarmd running?")
             return FailedPrecondition(
                 "there is no swarm on this host: swarmd does not run here. Start it, choose a swarm with --host or "
-                "`swarmctl context use`, set up servers with `swarmctl swarm init --ssh`, "
-                "or try a lab with `swarmctl lab up`"
+                "`swarmctl context use`, accept an invitation with `swarmctl user login`, "
+                "set up servers with `swarmctl swarm init --ssh`, or try a lab with `swarmctl lab up`"
             )
         if self._endpoints.lab and not self._endpoints.host and any(one.state == "active" for one in states):
             # The user did not choose a host, so describe the whole lab instead of one host.

@@ -11,8 +11,10 @@ from typing import Annotated
 
 import typer
 from swarm.addresses import join_address, split_address, with_default_port
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.identity.authorization import is_member
 from swarm.names import MONITORING_PORT, MONITORING_STACK, is_domain
+from swarm.specs.routes import parse_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.monitoring_pb2 import SetMonitoringRequest, SetMonitoringResponse
@@ -92,9 +94,13 @@ def enable(context: typer.Context, *, options: EnableFlags) -> None:
                 _remove_secrets(managers)
                 _set_monitoring(context, enabled=bool(cluster.monitoring.certificate_pem))
         raise
-    output.note("To see Prometheus, run: swarmctl monitoring open")
+    output.note(_way_to("Prometheus", options.domain, "swarmctl monitoring open"))
     if options.has_grafana:
-        output.note("To see Grafana, run: swarmctl monitoring open --grafana")
+        output.note(_way_to("Grafana", options.grafana_domain, "swarmctl monitoring open --grafana"))
+
+
+def _way_to(title: str, route: str, command: str) -> str:
+    return f"{title} is at https://{parse_route(route).domain}" if route else f"To see {title}, run: {command}"
 
 
 def disable(context: typer.Context) -> None:
@@ -130,6 +136,11 @@ def open_(
     try:
         get_service(session(context).control(), program.service)
     except NotFound:
+        if is_member(session(context).peer()):
+            raise PermissionDenied(
+                f"members of teams reach {title} only at a domain; an administrator can give it one: "
+                f"swarmctl monitoring enable --{'grafana-' * grafana}domain NAME,login=TEAM"
+            ) from None
         raise NotFound(f"{title} is not deployed; run `swarmctl monitoring enable{' --grafana' * grafana}`") from None
     ports = [(program.port if port is None else port, program.port)]
     forward_ports(context, program.service, ports, lambda local, _: f"{title} is at http://{local}/ until Ctrl-C")

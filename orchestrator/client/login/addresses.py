@@ -31,6 +31,8 @@ class LoginAddress:
 
 def parse_address(text: str) -> LoginAddress:
     """Raises InvalidArgument, which does not quote the token."""
+    if text.startswith("https://"):
+        raise InvalidArgument("this link is for a browser; give the invitation or address that begins with swarm://")
     found = _ADDRESS.fullmatch(text.strip())
     if found is None:
         raise InvalidArgument("this is no complete invitation or login address; copy all of it, from swarm:// on")

@@ -10,7 +10,7 @@ import time
 from swarm.addresses import join_address, split_address
 from swarm.errors import SwarmError, Unauthenticated, Unavailable
 from swarm.identity.keys import new_key_and_request
-from swarm.identity.peers import TlsFiles
+from swarm.identity.peers import LOG_IN_AGAIN, TlsFiles
 
 from orchestrator.client.failover import NotSent, Untrusted
 from orchestrator.client.login.stored import StoredLogin
@@ -29,7 +29,7 @@ def is_due(endpoint: Endpoint) -> bool:
     if login is None:
         return False
     if not login.address().token:
-        raise Unauthenticated("you are logged out; log in with `swarmctl user login`")
+        raise Unauthenticated(f"you are logged out; {LOG_IN_AGAIN}")
     peer = TlsFiles(login.directory).read().peer
     return time.time() >= min(peer.issued_at + RENEWAL_AGE, peer.expires_at)
 
@@ -67,7 +67,7 @@ def _renew(login: StoredLogin, endpoint: Endpoint) -> None:
     try:
         response = verified_port(manager, address.digest).call(lambda stub: stub.LogIn, request)
     except Unauthenticated as error:
-        raise Unauthenticated("your session has ended; log in again with `swarmctl user login`") from error
+        raise Unauthenticated(f"your session has ended; {LOG_IN_AGAIN}") from error
     except (Unavailable, Untrusted) as error:
         raise NotSent(f"your certificate cannot be renewed: {error}") from error
     if login.address().token == address.token:  # the user may have logged out or in meanwhile

@@ -21,7 +21,9 @@ _NO_RELEASES = "No releases yet. `swarmctl stack deploy` records them, once all 
 def stack_page(details: StackDetails, traffic: Traffic | None) -> Page:
     services = {f"s-{each.service.id}": service_row(each, details.curves, None, traffic) for each in details.services}
     releases = {str(release.number): _row(release, details) for release in details.history.releases}
-    warnings = [f"Warning: {text}" for release in details.history.releases[:1] for text in release.warnings]
+    warnings = [
+        f"Release #{last.number} warned: {text}" for last in details.history.releases[:1] for text in last.warnings
+    ]
     if drift := list(details.history.drift):
         warnings.append(f"Changed since the last release: {some_of(drift)}")
     title = (tag("a", "Stacks", href="stacks", class_="above"), tag("h1", details.name))

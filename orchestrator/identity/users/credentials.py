@@ -10,6 +10,7 @@ import hmac
 
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import Unauthenticated
+from swarm.identity.peers import LOG_IN_AGAIN
 from swarm.ids import ID_LENGTH
 from swarm.v1.users_pb2 import Credential, User
 
@@ -89,7 +90,7 @@ def hold(snapshot: Snapshot, session_id: str, now: float) -> Change:
     """Conflicts with a simultaneous `end` of the session, so that no link escapes a revocation. Raises Unauthenticated."""
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)
     if session is None or not owner(snapshot, session, now):
-        raise Unauthenticated("your session has ended; log in again with `swarmctl user login`")
+        raise Unauthenticated(f"your session has ended; {LOG_IN_AGAIN}")
     return Update(copy_of(session))
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.errors import Unauthenticated, Unavailable
-from swarm.identity.peers import JOINING_GRACE, Peer, Role
+from swarm.identity.peers import JOINING_GRACE, LOG_IN_AGAIN, Peer, Role
 from swarm.identity.users import holding, rights_of
 from swarm.v1.users_pb2 import Identity, IdentityProvider, Rights, User
 
@@ -33,7 +33,7 @@ def with_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
         raise Unavailable("this manager has not received your login yet; try again")
     user = owner(snapshot, credential, now)
     if user is None or user.spec.disabled:
-        raise Unauthenticated(f"the session of {peer.name!r} has ended; log in again with `swarmctl user login`")
+        raise Unauthenticated(f"the session of {peer.name!r} has ended; {LOG_IN_AGAIN}")
     return holding(peer, granted(snapshot, user))
 
 

@@ -35,7 +35,7 @@ def add_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now:
     session = _session_of(snapshot, code)
     teams, admitted = _login_of(snapshot, session).teams, _admitted_at(snapshot, host)
     if not admitted or (ADMINS not in teams and admitted.isdisjoint(teams)):
-        raise PermissionDenied(f"{host} is not a site of your teams; ask an administrator")
+        raise PermissionDenied(f"your teams may not open {host}; ask an administrator")
     cookies = [each for each in session.site_cookies if seconds_of(each.expires_at) > now]
     digest = _code_digest(code, host, request.state)
     cookies.append(SiteCookie(host=host, code_digest=digest, expires_at=timestamp(now + CODE_SECONDS)))

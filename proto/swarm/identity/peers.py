@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 BACKDATED_SECONDS = 3600.0  # certificates start this much before their issue, because hosts' clocks differ
 JOINING_GRACE = 60.0  # seconds after a certificate's issue until every manager knows its node
+LOG_IN_AGAIN = "ask an administrator for a new invitation, or run `swarmctl user login` if you use an identity provider"
 
 
 class Role(enum.Enum):

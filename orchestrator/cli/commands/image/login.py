@@ -59,6 +59,8 @@ def login(
 
     All nodes then use these credentials for images of the registry. The default REGISTRY is Docker Hub.
     """
+    if registry.startswith("swarm://"):
+        raise InvalidArgument("this address is that of a swarm, not of a registry; give it to `swarmctl user login`")
     username, password = credentials(options)
     wanted = LoginSpec(name=registry_name(registry), username=username, password=password)
     managers = session(context).control()

@@ -52,20 +52,23 @@ def _status(context: typer.Context) -> overview.GetStatusResponse:
         return managers.call(lambda stub: stub.GetStatus, overview.GetStatusRequest(stale=True))
 
 
-def status_lines(response: overview.GetStatusResponse, columns: int, rows: int = 0) -> Iterator[str]:
-    """The text for one screen. With `rows`, leaves out the last findings if there are too many."""
+def _summary(response: overview.GetStatusResponse) -> str:
     problems = sum(not finding.note for finding in response.findings)
     leader = f"leader {response.leader}" if response.leader else "no leader, so this may be outdated"
-    size = (
-        f"{plural(response.nodes, 'node')}, {plural(response.managers, 'manager')} ({leader}), "
-        f"{plural(response.services, 'service')}, {plural(response.running_tasks, 'running task')}"
-    )
+    running = f"{plural(response.services, 'service')}, {plural(response.running_tasks, 'running task')}"
+    if response.only_teams:  # members get no findings of nodes, so "healthy" must not seem to cover those
+        heading = f"{plural(problems, 'problem')} in your teams" if problems else "Your services are healthy"
+        return f"{heading}: {running}" if response.leader else f"{heading}: {running} ({leader})"
+    heading = f"{plural(problems, 'problem')} in the swarm" if problems else "The swarm is healthy"
+    size = f"{plural(response.nodes, 'node')}, {plural(response.managers, 'manager')} ({leader}), {running}"
     if encrypted := coverage(response.encryption):
         size += f", {encrypted}"
-    heading = f"{plural(problems, 'problem')} in the swarm" if problems else "The swarm is healthy"
-    if response.only_teams:
-        heading = f"{plural(problems, 'problem')} in your teams" if problems else "Your services are healthy"
-    first = textwrap.wrap(f"{heading}: {size}", columns)
+    return f"{heading}: {size}"
+
+
+def status_lines(response: overview.GetStatusResponse, columns: int, rows: int = 0) -> Iterator[str]:
+    """The text for one screen. With `rows`, leaves out the last findings if there are too many."""
+    first = textwrap.wrap(_summary(response), columns)
     yield from first
     blocks = [list(finding_lines(finding, columns)) for finding in response.findings]
     # Beside the findings, there are an empty line, the last line and the prompt.

@@ -62,7 +62,7 @@ def test_an_invitation_logs_in_once_until_the_logout(swarm: Swarm, laptop: Lapto
 
     stolen = shutil.copytree(laptop.files("ann").directory, tmp_path / "stolen", symlinks=True)
     laptop("user", "logout")
-    assert "logged out" in laptop.refused("service", "ls")
+    assert re.search("logged out.*new invitation", laptop.refused("service", "ls"))
     assert not any(key.exists() for key in laptop.directory.rglob("node.key"))
     assert "has ended" in laptop.refused(f"--host={swarm.second.address}", f"--tls={stolen}", "service", "ls")
     laptop("context", "rm", "--force", "ann")

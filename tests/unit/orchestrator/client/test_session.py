@@ -70,7 +70,7 @@ def test_a_lab_without_a_manager_does_not_speak_of_one_host(serve: Serve, answer
 
 
 def test_without_anything_there_is_no_swarm() -> None:
-    with pytest.raises(FailedPrecondition, match="there is no swarm on this host"):
+    with pytest.raises(FailedPrecondition, match=r"there is no swarm on this host.*user login"):
         Session(Endpoints((), ())).control()
 
 

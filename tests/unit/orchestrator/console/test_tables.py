@@ -41,7 +41,7 @@ def test_a_stack_shows_its_drift_and_the_warnings_of_its_last_release() -> None:
     releases = [stacks.Release(number=2, warnings=["new"]), stacks.Release(number=1, warnings=["old"])]
     history = control.GetStackResponse(releases=releases, drift=["web"])
     page = stack_page(StackDetails(NOW, "shop", (), history, Curves(900, {}), ADMIN), None)
-    assert words_in(page.regions()["warnings"].html()) == "Warning: new Changed since the last release: web"
+    assert words_in(page.regions()["warnings"].html()) == "Release #2 warned: new Changed since the last release: web"
 
 
 def test_domains_show_the_state_of_their_certificates() -> None:

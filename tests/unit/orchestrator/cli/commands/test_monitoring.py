@@ -59,3 +59,9 @@ def test_older_managers_get_no_token(swarm: Swarm) -> None:
     cluster.feature_level = features.MONITORING - 1
     swarm.served.commit([Update(cluster)])
     assert "--finish" in swarm.run("monitoring enable", FailedPrecondition.exit_code)
+
+
+def test_enable_ends_with_the_way_to_each_program(swarm: Swarm) -> None:
+    swarm.run("console enable --domain console.test")
+    said = swarm.run("monitoring enable --detach --grafana --domain a.test")
+    assert "Prometheus is at https://a.test" in said and "monitoring open --grafana" in said

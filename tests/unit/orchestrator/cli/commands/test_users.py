@@ -16,3 +16,15 @@ def test_a_new_way_to_log_in_names_the_ports_that_it_opens(swarmctl, script, com
     result = swarmctl(*command.split())
     assert result.out == "new\n"
     assert ("open to all addresses" in result.err) == firewall
+
+
+@pytest.mark.parametrize(
+    ("command", "advice"),
+    [
+        ("login swarm://m1/digest/hunter2", "swarmctl user login"),
+        ("user login https://console.test/login?token=hunter2", "browser"),
+    ],
+)
+def test_an_invitation_in_the_wrong_place_gets_directions_and_is_not_repeated(swarmctl, command, advice):
+    result = swarmctl(*command.split())
+    assert advice in result.err and "hunter2" not in result.err

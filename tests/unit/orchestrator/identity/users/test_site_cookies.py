@@ -64,3 +64,8 @@ def test_a_cookie_ends_with_its_session_or_rights_or_after_too_many_others() -> 
     for _ in range(MAX_COOKIES):
         snapshot = with_code(snapshot)
     assert proxy_login(snapshot, "s") is None
+
+
+def test_a_refusal_does_not_begin_with_the_host_which_its_page_would_capitalise() -> None:
+    with pytest.raises(PermissionDenied, match=r"^your teams may not open root\.test"):
+        with_code(host="root.test")

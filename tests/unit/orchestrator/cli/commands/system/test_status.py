@@ -96,3 +96,10 @@ def test_a_command_stays_in_one_line(columns: int) -> None:
     advice = f"bring the node back. Or continue elsewhere: {first}, or without a backup: {second} (no node has a copy)"
     text = "\n".join(status_lines(GetStatusResponse(findings=[Finding(advice=advice)]), columns))
     assert first in text and second in text
+
+
+def test_a_members_status_says_nothing_of_the_nodes_whose_problems_it_omits() -> None:
+    response = GetStatusResponse(only_teams=True, nodes=2, leader="m1", services=1, running_tasks=2)
+    assert list(status_lines(response, 80)) == ["Your services are healthy: 1 service, 2 running tasks"]
+    response.leader = ""
+    assert "may be outdated" in next(status_lines(response, 200))

@@ -1,0 +1,31 @@
+"""What commands tell a member of a team, and what the audit log says of the member's attempts."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.unit.orchestrator.teams.test_commands import Swarm, swarm
+
+__all__ = ["swarm"]
+pytestmark = pytest.mark.slow
+
+
+def test_the_audit_log_names_what_was_refused(swarm: Swarm) -> None:
+    (value := swarm.directory / "value").write_text("hunter2")
+    (swarm.directory / "Dockerfile").write_text("FROM scratch")
+    swarm.run("ann", "service create -d --name shop-web nginx")
+    for user, line, record in (
+        ("ann", "service update -d --cap-add NET_ADMIN shop-web", "service update|shop-web"),
+        ("ann", "team update --domain-add a.test shop", "team update|shop"),
+        ("ann", f"secret create key {value}", "secret create|key"),
+        ("bob", swarm.deploy("build: ."), "stack check|shop"),
+        ("bob", "stack rm shop", "stack remove|shop"),
+        ("bob", "service stop shop-web", "service stop|shop-web"),
+    ):
+        swarm.refused(user, line)
+        assert swarm.run("admin", "audit -n 1 --format {{.Action}}|{{.Name}}") == record
+
+
+def test_monitoring_is_not_called_missing_because_a_member_cannot_see_it(swarm: Swarm) -> None:
+    swarm.run("admin", "monitoring enable --detach")
+    assert "--domain NAME,login=TEAM" in swarm.refused("ann", "monitoring open")
