@@ -33,13 +33,13 @@ _ACTIONS = {  # of the methods whose names users would not recognise
     "LogIn": "login", "LogOut": "logout", "WhoAmI": "user whoami", "Invite": "user invite", "RevokeCredentials": "user revoke",
     "ListCredentials": "user sessions", "CreateLink": "console open", "CreateSiteCode": "login", "RedeemSiteCode": "login",
     "Solve": "image build", "PushIndex": "image push", "ForgetStack": "stack remove", "CreateOneOff": "service run",
-    "ServiceLogs": "service logs", "TaskLogs": "logs", "SetServiceStopped": "service start", "UpdateCluster": "swarm update",
-    "SetMonitoring": "monitoring disable", "BackUp": "volume backup", "RequestBackup": "volume backup", "Diagnose": "doctor",
+    "ServiceLogs": "service logs", "TaskLogs": "logs", "SetServiceStopped": "service update", "UpdateCluster": "swarm update",
+    "BackUp": "volume backup", "RequestBackup": "volume backup", "Diagnose": "doctor",
 }  # fmt: skip
-_VARIANTS = {  # the action if the request has this flag
-    "Invite": ("reusable", "user token"),
-    "SetServiceStopped": ("stopped", "service stop"),
-    "SetMonitoring": ("enabled", "monitoring enable"),
+_VARIANTS = {  # a flag of the request, and the actions with and without it
+    "Invite": ("reusable", "user token", "user invite"),
+    "SetServiceStopped": ("stopped", "service stop", "service start"),
+    "SetMonitoring": ("enabled", "monitoring enable", "monitoring disable"),
 }
 _NAMING = ("reference", "references", "name", "names", "target", "tags", "volume", "domain", "stack", "user", "host")
 _PARTS = ("opening", "options", "start", "spec")  # the messages in a request that may name its target
@@ -75,9 +75,11 @@ def _action(method: str, request: Any) -> str:
     service, _, name = method.rpartition(".")[2].partition("/")
     if service.endswith("Inside") and name == "Connect":
         return "exec"
+    if name in _VARIANTS and request is not None:  # a call may be refused before its request is read
+        flag, with_flag, without = _VARIANTS[name]
+        return with_flag if getattr(request, flag) else without
     if name in _ACTIONS:
-        flag, variant = _VARIANTS.get(name, ("", ""))
-        return variant if getattr(request, flag, False) else _ACTIONS[name]
+        return _ACTIONS[name]
     verb, *nouns = (word.lower() for word in re.findall("[A-Z][a-z]*", name.replace("RollBack", "Rollback")))
     noun = getattr(request, "kind", "") or "-".join(nouns) or _NOUNS.get(service, "system")
     return f"{noun} {verb}"
@@ -86,7 +88,7 @@ def _action(method: str, request: Any) -> str:
 def _target(request: Any) -> str:
     if isinstance(request, any_pb2.Any):
         with suppress(DecodeError):
-            request = unpacked(request)
+            return str(getattr(unpacked(request), "name", ""))
     if not isinstance(request, Message):
         return ""
     fields = {field.name: (field, value) for field, value in request.ListFields()}

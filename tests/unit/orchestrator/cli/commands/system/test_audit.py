@@ -13,6 +13,7 @@ from swarm.audit.queue import LONG_PAUSE, MAX_REFUSALS, AuditQueue
 from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
 from swarm.identity.authorization import ALLOWED
 from swarm.identity.peers import Role
+from swarm.packing import packed
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.console_pb2 import CreateSiteCodeRequest
@@ -134,12 +135,17 @@ def test_every_method_has_a_description_whatever_its_request() -> None:
 
 def test_calls_have_the_names_of_their_commands() -> None:
     damaged = {"type_url": "/swarm.v1.FileSpec", "value": b"\xff"}
+    nested = CreateObjectRequest()
+    for _ in range(1000):
+        nested = CreateObjectRequest(spec=packed(nested))
     for method, request, expected in (
         ("BuildHost/Solve", None, "image build|"),
         ("Control/ServiceLogs", None, "service logs|"),
         ("Users/CreateLink", None, "console open|"),
         ("Overview/SetMonitoring", SetMonitoringRequest(enabled=True), "monitoring enable|"),
         ("Overview/SetMonitoring", SetMonitoringRequest(), "monitoring disable|"),
+        ("Overview/SetMonitoring", None, "monitoring set|"),
+        ("Control/CreateObject", nested, "object create|"),
         ("SiteLogin/CreateSiteCode", CreateSiteCodeRequest(host="a.test"), "login|a.test"),
         ("Control/CreateObject", CreateObjectRequest(kind="secret", spec=damaged), "secret create|"),
     ):
