@@ -1,4 +1,4 @@
-"""`image import`: makes an image with one layer from a tar archive of a root filesystem."""
+"""Makes an image from the tar archives of a root filesystem, for `image import` and plugins. Each becomes a layer."""
 
 from __future__ import annotations
 
@@ -20,14 +20,17 @@ from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.importing import add_image
 
 
-async def import_root(storage: Storage, archive: Path, reference: str, changes: Sequence[str]) -> str:
+async def import_root(storage: Storage, archives: Sequence[Path], reference: str, changes: Sequence[str]) -> str:
     """Returns the image's id. `changes` are instructions such as `CMD ["sh"]`. Raises SwarmError."""
     names = [storage.reference(reference)] if reference else []
     config = await asyncio.to_thread(apply_changes, {}, changes)
     with storage.scratch() as scratch:
+        layers = []
         try:
-            layer = await within_room(scratch, confined.root_as_layer(archive, scratch))
-            digest = await asyncio.to_thread(_file_digest, layer)
+            for number, archive in enumerate(archives):
+                (directory := scratch / str(number)).mkdir(mode=0o700)
+                layer = await within_room(scratch, confined.root_as_layer(archive, directory))
+                layers.append((await asyncio.to_thread(_file_digest, layer), layer))
         except OSError as error:
             raise disk_error(error, scratch) from error
         created = timestamp(time.time())
@@ -35,11 +38,11 @@ async def import_root(storage: Storage, archive: Path, reference: str, changes: 
             **platforms.fields_of(platforms.native()),
             "created": created,
             "config": config,
-            "history": [{"created": created, "comment": "Imported from -"}],
-            "rootfs": {"type": "layers", "diff_ids": [digest]},
+            "history": [{"created": created, "comment": "Imported from -"}] * len(layers),
+            "rootfs": {"type": "layers", "diff_ids": [digest for digest, _ in layers]},
         }
         try:
-            return await add_image(storage, json.dumps(document).encode(), {digest: layer}, names)
+            return await add_image(storage, json.dumps(document).encode(), dict(layers), names)
         except InternalError as error:
             raise InvalidArgument(f"the root filesystem cannot be unpacked: {error}") from error
 

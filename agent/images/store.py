@@ -533,16 +533,18 @@ class BuildahImages:
 
     async def pull_plugin(self, reference: str, digest: str, changes: list[str]) -> str:
         """See `ImageStore`. Docker gives a plugin's layer a wrong diff id, so newer versions of buildah cannot pull it."""
+        from agent.images.root_archives import import_root  # most hosts never parse a Dockerfile
+
         wanted = self.storage.reference(reference).with_digest(digest)
         with self.storage.scratch() as scratch:
-            archive = scratch / "plugin"
-            await within_room(scratch, self._ask(partial(self._registries.download_plugin, archive), wanted, ""))
-            return await self.import_archive(archive, "", changes)
+            download = partial(self._registries.download_plugin, scratch)
+            archives = await within_room(scratch, self._ask(download, wanted, ""))
+            return await import_root(self.storage, archives, "", changes)
 
     async def import_archive(self, archive: Path, reference: str, changes: list[str]) -> str:
         from agent.images.root_archives import import_root  # most hosts never parse a Dockerfile
 
-        return await import_root(self.storage, archive, reference, changes)
+        return await import_root(self.storage, [archive], reference, changes)
 
     async def load(self, archive: Path) -> list[str]:
         """Loads the images of an archive from `save`, docker or podman. Returns their names, or the ids of images without a

@@ -34,7 +34,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host import disk, mounting
 from agent.images import confined
-from agent.images.interface import ImageStore
+from agent.images.interface import Image, ImageConfig, ImageStore
 from agent.images.store import BuildahImages
 from tests.cluster import registry as registries
 from tests.cluster.registry import Authority, Registry
@@ -107,6 +107,16 @@ async def test_another_build_argument_makes_another_image(base: Path, authority:
     first, other = [await build(images, directory, f"web:{value}", V=value) for value in "12"]
     assert await build(images, directory, "web:1", V="1") == first != other
     assert "V=2" in (await images.ensure("web:2")).config.environment
+
+
+async def test_a_plugin_may_have_several_layers(base: Path, authority: Authority, registry: Registry) -> None:
+    builder, node = store(base, "a", authority, registry), store(base, "b", authority, registry)
+    text = 'FROM scratch\nCOPY busybox /\nCOPY Dockerfile /old\nRUN ["/busybox", "mv", "/old", "/new"]\n'
+    await build(builder, context(base, text), "plugin:1")
+    digest = (await lines(builder.push("plugin:1")))[-1]
+    image = Image(await node.pull_plugin("plugin:1", digest, []), digest, "plugin:1", ImageConfig())
+    root = await node.mount("plugin", image)
+    assert [(root / name).exists() for name in ("busybox", "old", "new")] == [True, False, True]
 
 
 @pytest.mark.essential

@@ -35,7 +35,7 @@ from swarm.v1.types_pb2 import LoginSpec, Platform
 from agent.images.messages import untrusted
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
 from agent.images.registry.challenges import Challenge, parse_challenges
-from agent.images.registry.manifests import MANIFESTS, config_digest, only_layer, platforms_of, variants_of
+from agent.images.registry.manifests import MANIFESTS, config_digest, layer_digests, platforms_of, variants_of
 from agent.images.registry.proxies import proxy_for
 from agent.images.registry.sources import Source, certificates_of
 from agent.images.signatures.finding import Signature, find_signatures
@@ -134,9 +134,9 @@ class Registries:
         return await ask(registry)
 
     async def download_plugin(
-        self, file: Path, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
-    ) -> None:
-        """Writes the archive of a plugin's root filesystem to `file`. The sources name it by its digest."""
+        self, directory: Path, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
+    ) -> list[Path]:
+        """Writes the layers of a plugin into `directory`, and returns their files. The sources name it by its digest."""
         wanted, architecture = sources[-1].reference, architecture_of(os.uname().machine)
         async with contextlib.aclosing(http.Connections()) as connections:
             client, _ = await self._first(sources, find_login, tls, connections)
@@ -144,9 +144,12 @@ class Registries:
             for own, platform in variants_of(wanted.digest, manifest, None):
                 if platform.get("architecture") == architecture and _DIGEST.fullmatch(own):
                     manifest, _ = await client.documents(own)
-            if not _DIGEST.fullmatch(layer := only_layer(manifest)):
-                raise FailedPrecondition(f"image {wanted} is not a plugin with one layer for {architecture}")
-            await client.download(layer, file)
+            layers = layer_digests(manifest)
+            if not layers or not all(map(_DIGEST.fullmatch, layers)):
+                raise FailedPrecondition(f"image {wanted} is not a plugin for {architecture}")
+            for layer in dict.fromkeys(layers):
+                await client.download(layer, directory / layer)
+            return [directory / layer for layer in layers]
 
     async def refuses(self, source: Source, login: LoginSpec | None) -> bool:
         """Whether the registry denies these credentials the image. False if it does not answer quickly."""
@@ -322,7 +325,8 @@ class _Client:
             except (http.NotTls, Unavailable) as error:
                 if self._scheme or not self._insecure:
                     if isinstance(error, http.NotTls):
-                        raise Unavailable(f"{self._subject}: the registry does not speak TLS") from None
+                        advice = "mark it as insecure in /etc/containers/registries.conf on all hosts"
+                        raise Unavailable(f"{self._subject}: the registry does not speak TLS; {advice}") from None
                     raise
             else:
                 self._scheme = "https"

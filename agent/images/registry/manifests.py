@@ -27,12 +27,12 @@ def config_digest(manifest: Any) -> str:
     return digest if isinstance(digest, str) else ""
 
 
-def only_layer(manifest: Any) -> str:
-    """The digest of the image's layer. Empty unless it has exactly one."""
+def layer_digests(manifest: Any) -> list[str]:
+    """From the lowest layer to the top one. The registry wrote them, so check their form."""
     match manifest:
-        case {"layers": [{"digest": str(digest)}]}:
-            return digest
-    return ""
+        case {"layers": list(layers)}:
+            return [str(layer.get("digest")) if isinstance(layer, dict) else "" for layer in layers]
+    return []
 
 
 def platforms_of(manifest: Any, config: Any) -> Sequence[Platform]:

@@ -159,6 +159,12 @@ async def test_an_unknown_ca_is_reported_with_where_to_put_it(monkeypatch: pytes
         await ask("registry.test:5000/web:1")
 
 
+async def test_a_registry_without_tls_is_reported_with_where_to_allow_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    intercept(monkeypatch, "registry.test:5000", http.NotTls("plain"))
+    with pytest.raises(Unavailable, match=r"does not speak TLS; .* /etc/containers/registries\.conf "):
+        await ask("registry.test:5000/web:1")
+
+
 async def test_a_token_service_elsewhere_must_show_its_certificate(
     registry: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
