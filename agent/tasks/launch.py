@@ -11,12 +11,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from swarm.errors import InUse, SwarmError
-from swarm.names import HOST_GATEWAY, RAW_SOCKETS, STACK_LABEL
+from swarm.names import HOST_GATEWAY, OWNER_LABEL, RAW_SOCKETS, STACK_LABEL
 from swarm.specs import devices
 from swarm.specs.networks import partner_of
 from swarm.specs.ports import port_key
 from swarm.specs.templates import Values, expand_container, has_placeholders, values_of
-from swarm.specs.volumes import binds, plugin_of
+from swarm.specs.volumes import binds, is_directory, plugin_of
 from swarm.v1 import types_pb2 as types
 
 from agent.containers import settings
@@ -168,6 +168,8 @@ class TaskLaunch(Launch):
         spec = deepcopy(volume.options.spec)
         if volume.declared:
             spec.CopyFrom((await self._host.objects.get(types.Volume, volume.declared, OBJECT_TIMEOUT)).spec)
+            if is_directory(spec) and (owner := volume.options.spec.labels.get(OWNER_LABEL)):
+                spec.labels[OWNER_LABEL] = spec.labels.get(OWNER_LABEL, owner)
         spec.name = volume.name
         return spec
 

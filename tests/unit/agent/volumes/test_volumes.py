@@ -157,6 +157,22 @@ async def test_a_declared_volume_is_made_as_it_was_declared(host: FakeHost, task
     assert dict(volume.spec.labels) == {"owner": "me"}
 
 
+@pytest.mark.root
+@pytest.mark.parametrize(("labels", "owner"), [({}, 7), ({"swarm.owner": "8"}, 8)])
+async def test_a_mount_gives_its_owner_to_a_declared_volume_without_one(
+    host: FakeHost, tasks: TaskSupervisor, labels: dict[str, str], owner: int
+) -> None:
+    revision = with_volume()
+    revision.spec.task.container.mounts[0].declared.id = "v1"
+    revision.spec.task.container.mounts[0].volume.spec.labels["swarm.owner"] = "7"
+    declared = types.Volume(id="v1", spec=types.VolumeSpec(name="data", labels=labels))
+    mirror = mirror_of(revision, declared, make_task("t1"))
+    host.objects.update(mirror)
+    tasks.apply(mirror)
+    await host.sink.until("t1", RUNNING)
+    assert host.volumes.path("data").stat().st_uid == owner
+
+
 async def test_a_mount_may_say_that_a_missing_declared_volume_is_a_cache(host: FakeHost, tasks: TaskSupervisor) -> None:
     revision = with_volume()
     revision.spec.task.container.mounts[0].declared.id = "v1"
