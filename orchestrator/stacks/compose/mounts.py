@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import InvalidArgument
-from swarm.names import STACK_LABEL
+from swarm.names import OWNER_LABEL, STACK_LABEL
 
 from orchestrator.stacks.compose.builds import image_of
 from orchestrator.stacks.compose.loading import Project
@@ -59,31 +59,35 @@ class Mounts:
         fields |= {"volume-nocopy": options.get("nocopy"), "volume-subpath": options.get("subpath")}
         fields |= {f"volume-{name}": options.get(f"x-{name}") for name in ("create-subpath", "shared-as")}
         fields["volume-mode"] = options.get("x-mode", "").replace("o", "")
+        labels = options.get("labels") or {}
         if not source:
-            own = (joined({"volume-label": f"{key}={value}"}) for key, value in (options.get("labels") or {}).items())
-            return ",".join([joined(fields), *own])
+            return ",".join([joined(fields), *_pairs("volume-label", labels)])
+        return self._named_volume(mount, fields, labels)
+
+    def _named_volume(self, mount: Node, fields: dict[str, Any], labels: dict[str, str]) -> str:
+        source = mount.get("source")
         declared = self._project.model.get("volumes")[source] or {}
         driver_options = declared.get("driver_opts") or {}
         device = driver_options.get("device", "")
         is_local = not device.startswith("/") or (self._is_of_project(device) and not self._names_node())
-        if (
-            "bind" in driver_options.get("o", "").split(",")
-            and is_local
-            and declared.get("driver") in (None, "", "local")
-        ):
+        has_plugin = declared.get("driver") not in (None, "", "local")
+        if "bind" in driver_options.get("o", "").split(",") and is_local and not has_plugin:
             raise InvalidArgument(
                 f"{source} is the directory {device} of this machine, and tasks run on any node; mount it as a path, so that "
                 "the nodes get its files, or name a directory that the nodes have"
             )
+        if has_plugin or driver_options:  # no error, because each claim of a manifest has these settings
+            mode, owner = fields.pop("volume-mode"), labels.pop(OWNER_LABEL, None)
+            if mode or owner:
+                self._problems.warn(
+                    mount, f"the swarm sets no owner or mode in the storage of {source}; set them there"
+                )
         words = [joined({**fields, "source": declared["name"], "volume-driver": declared.get("driver")})]
         if not declared.get("external"):
-            labels = {
-                **(declared.get("labels") or {}),
-                **(options.get("labels") or {}),
-                STACK_LABEL: self._project.name,
-            }
-            words += [joined({"volume-label": f"{key}={value}"}) for key, value in labels.items()]
-            words += [joined({"volume-opt": f"{key}={value}"}) for key, value in driver_options.items()]
+            labels = {**(declared.get("labels") or {}), **labels, STACK_LABEL: self._project.name}
+            words += [*_pairs("volume-label", labels), *_pairs("volume-opt", driver_options)]
+        elif OWNER_LABEL in labels:
+            words += _pairs("volume-label", {OWNER_LABEL: labels[OWNER_LABEL]})
         return ",".join(words)
 
     def _is_of_project(self, source: str) -> bool:
@@ -107,3 +111,7 @@ class Mounts:
 
     def shm_size(self, node: Node) -> Iterator[tuple[str, Any]]:
         yield "mount", [joined({"type": "tmpfs", "target": "/dev/shm", "tmpfs-size": node.value, "tmpfs-mode": "1777"})]
+
+
+def _pairs(field: str, values: dict[str, str]) -> list[str]:
+    return [joined({field: f"{key}={value}"}) for key, value in values.items()]

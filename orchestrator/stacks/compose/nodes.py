@@ -5,6 +5,7 @@ Scalars stay text: what a value means depends on its key (`shapes`). So `no`, `2
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -17,6 +18,7 @@ RESET, OVERRIDE = "!reset", "!override"
 MAX_NODES = 50_000  # aliases can multiply a small text
 MAX_DEPTH = 60
 _NULL, _MERGE = "tag:yaml.org,2002:null", "tag:yaml.org,2002:merge"
+_TEMPLATE = "a value cannot begin with '{{'; put it in quotes, or render the chart with `helm template`"
 
 
 @dataclass(frozen=True)
@@ -95,8 +97,8 @@ def parse(text: str, file: str, problems: Problems) -> list[Node]:
     try:
         documents = [document for document in yaml.compose_all(text, Loader=loader) if document.tag != _NULL]
     except yaml.MarkedYAMLError as error:
-        line = error.problem_mark.line + 1 if error.problem_mark else 1
-        raise InvalidArgument(f"{file}:{line}: {_syntax_error(text, error)}") from error
+        line, problem = _syntax_error(text, error)
+        raise InvalidArgument(f"{file}:{line}: {problem}") from error
     except yaml.YAMLError as error:
         raise InvalidArgument(f"{file}: {error}") from error
     builder = _Builder(file)
@@ -108,15 +110,21 @@ def parse(text: str, file: str, problems: Problems) -> list[Node]:
     return built
 
 
-def _syntax_error(text: str, error: yaml.MarkedYAMLError) -> str:
-    """The parser's message, or a clearer one if a single character is to blame."""
-    problem = error.problem or error.context or "is not YAML"
-    if error.problem_mark and ("start any token" in problem or "tab character" in problem):
-        character = text.split("\n")[error.problem_mark.line][error.problem_mark.column :][:1]
+def _syntax_error(text: str, error: yaml.MarkedYAMLError) -> tuple[int, str]:
+    """The line and the parser's message, or a clearer one for a common mistake."""
+    problem, mark = error.problem or error.context or "is not YAML", error.problem_mark
+    if mark is None:
+        return 1, problem
+    lines, number = dict(enumerate(text.splitlines(), 1)), mark.line + 1
+    if "start any token" in problem or "tab character" in problem:
+        character = lines.get(number, "")[mark.column :][:1]
         if character == "\t":
-            return "found a tab; indent with spaces"
-        return f"a value cannot begin with {character!r}; put it in quotes"
-    return problem
+            return number, "found a tab; indent with spaces"
+        return number, f"a value cannot begin with {character!r}; put it in quotes"
+    for suspect in (number - 1, number):  # the parser may notice this one line late
+        if re.match(r"[\w -]*:?\xa0", lines.get(suspect, "")):
+            return suspect, "found a no-break space; replace it with an ordinary one"
+    return number, _TEMPLATE if re.match(r"[ -]*(\S+: +)?\{\{", lines.get(number, "")) else problem
 
 
 class _Builder:
@@ -165,7 +173,8 @@ class _Builder:
                         merged.setdefault(inherited, node)
                 continue
             if not isinstance(name, yaml.ScalarNode):
-                raise InvalidArgument(f"{self._file}:{line}: {key}: a key must be a string")
+                problem = _TEMPLATE if isinstance(name, yaml.MappingNode) else "a key must be a string"
+                raise InvalidArgument(f"{self._file}:{line}: {key}: {problem}")
             path = f"{key}.{name.value}" if key else name.value
             if name.value in own:
                 self.repeated.append(Node(None, self._file, line, path))

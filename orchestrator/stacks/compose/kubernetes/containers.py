@@ -38,7 +38,7 @@ def resources(container: Field) -> Keys:
     found = {}
     for ours, theirs in (("limits", "limits"), ("reservations", "requests")):
         amounts = container["resources"][theirs]
-        cpus, memory = amounts["cpu"].quantity(MILLI), amounts["memory"].quantity()
+        cpus, memory = amounts["cpu"].quantity(MILLI), amounts["memory"].size()
         found[ours] = {
             "cpus": amounts["cpu"].put(cpus / 1000) if cpus else None,
             "memory": amounts["memory"].put(memory) if memory else None,

@@ -124,6 +124,13 @@ class Field:
         self.refuse(f"{text[:80]!r} is not a quantity; write it as 250m, 2 or 512Mi")
         return 0
 
+    def size(self) -> int:
+        """In bytes. 0 for Docker's spelling of megabytes, which means something else here."""
+        if found := re.fullmatch("([1-9][0-9]{0,5})m", self.text()):
+            self.warn(f"ignored: m means thousandths of a byte; write {found[1]}Mi")
+            return 0
+        return self.quantity()
+
     def flag(self, *, default: bool = False) -> bool:
         text = self.text(str(default))
         if text.lower() not in TRUTHS:

@@ -52,7 +52,7 @@ def add_services(objects: Objects, pods: Sequence[Pod]) -> None:
     taken = {(80, "tcp"), (443, "tcp")} if any("x-domains" in pod.service for pod in pods) else set()
     for service, backends in services.items():
         if backends and service.spec["type"].text("ClusterIP") != "ClusterIP":
-            _publish(service.spec, first_of(backends, service.spec["type"]), taken)
+            _publish(service, first_of(backends, service.spec["type"]), taken)
     for pod in pods:
         own = [service for service, backends in services.items() if pod in backends]
         if own:
@@ -81,10 +81,14 @@ def _backends(service: Object, pods: Sequence[Pod]) -> list[Pod]:
     return found
 
 
-def _publish(spec: Field, pod: Pod, taken: set[tuple[int, str]]) -> None:
+def _publish(service: Object, pod: Pod, taken: set[tuple[int, str]]) -> None:
     """In Kubernetes, each load balancer has an address of its own. Here they share the ports of the nodes."""
-    if spec["loadBalancerSourceRanges"].texts() not in ([], ["0.0.0.0/0"]):
-        spec["loadBalancerSourceRanges"].refuse("the port would be open to all; leave this out, and use a firewall")
+    spec = service.spec
+    guards = [field for name, field in service.annotations.pairs().items() if name.endswith("source-ranges")]
+    for guard in filter(None, (spec["loadBalancerSourceRanges"], *guards)):
+        guard.accept()
+        if guard.peek() not in ("0.0.0.0/0", ["0.0.0.0/0"]):
+            guard.refuse("the port would be open to all; leave this out, and use a firewall")
     for port in (each for each in spec["ports"].entries() if target_port(each, pod)):
         field = port["port" if spec["type"].text() == "LoadBalancer" else "nodePort"]
         published, protocol = field.number(), port["protocol"].choice(PROTOCOLS)

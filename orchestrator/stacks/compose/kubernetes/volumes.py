@@ -83,7 +83,7 @@ class Mounts:
         empty = volume["emptyDir"]
         if empty["medium"].peek() == "Memory" and self._is_mounted_once(name):
             empty["medium"].accept()
-            return {"type": "tmpfs", "tmpfs": {"size": empty["sizeLimit"].quantity() or None, "x-exec": True}}
+            return {"type": "tmpfs", "tmpfs": {"size": empty["sizeLimit"].size() or None, "x-exec": True}}
         return {"type": "volume", "volume": {**self._new_directory(0o777), "x-shared-as": name}}
 
     def _is_mounted_once(self, name: str) -> bool:

@@ -139,6 +139,8 @@ MOUNT = "volumeMounts: [{name: v, mountPath: /v}]"
 WARNINGS = {
     "a.yaml:4: Pod p: containers[0].comand: ignored; do you mean command?": pod("comand: [a]"),
     "runAsNonRoot: ignored": pod("securityContext: {runAsNonRoot: true, privileged: false}"),
+    "thousandths of a byte; write 512Mi": pod("resources: {limits: {memory: 512m}}"),
+    "sizeLimit: ignored: m means": pod(MOUNT, "volumes: [{name: v, emptyDir: {medium: Memory, sizeLimit: 64m}}]"),
     "only the port is checked": pod("livenessProbe: {grpc: {port: 1}}"),
     "the swarm chooses one": MANIFESTS.replace("NodePort", "LoadBalancer"),
     "the key appears twice": pod("image: y"),
@@ -159,6 +161,12 @@ ERRORS = {
     "data.password: is not base64": MANIFESTS.replace("c2VzYW1l", "sesame!"),
     "no such volumes": pod(MOUNT, "volumes: [{name: v, csi: {driver: d}}]"),
     "'1GB' is not a quantity": pod("resources: {limits: {memory: 1GB}}"),
+    "4: a value cannot begin.*helm template": "apiVersion: v1\nkind: Pod\nspec:\n  {{- with .Values.a }}",
+    "3: spec: a value cannot begin.*helm template": "apiVersion: v1\nkind: Pod\nspec: {{ .Values.a }}",
+    "source-ranges: the port would be open": pod().replace("name: p", "name: p, labels: {a: b}")
+    + other("Service", fields="spec: {type: LoadBalancer, selector: {a: b}, ports: [{port: 1}]}").replace(
+        "name: o", "name: o, annotations: {service.beta.kubernetes.io/load-balancer-source-ranges: 10.0.0.0/8}"
+    ),
     "may be open to all": MANIFESTS.replace("whitelist-source-range", "auth-url"),
     "Deployment web.*malformed": MANIFESTS.replace("image: web", "image: A B"),
     "more than 50,000 values or 16 MiB": pod(f"env: [{DOUBLING}]"),
@@ -175,6 +183,23 @@ def test_a_field_without_its_effect_is_a_warning(message: str) -> None:
 def test_what_cannot_run_is_an_error_with_its_place(message: str) -> None:
     with pytest.raises(InvalidArgument, match=rf"^a\.yaml:.*{message}"):
         stack(ERRORS[message])
+
+
+@pytest.mark.parametrize(
+    ("volume", "owner", "mode"),
+    [
+        ("driver: rclone", None, 0),
+        ("driver_opts: {type: nfs, o: addr=nas, device: ':/a'}", None, 0),
+        ("driver: local", "1:2", 0o2775),
+        ("external: true, name: old", "1:2", 0o2775),
+    ],
+)
+def test_a_compose_file_chooses_the_storage_of_a_claim(volume: str, owner: str | None, mode: int) -> None:
+    manifest = pod(MOUNT, f"{CLAIM}, securityContext: {{runAsUser: 1, fsGroup: 2}}")
+    (spec,) = stack(f"{manifest}---\nvolumes: {{o: {{{volume}}}}}", problems := Problems()).services
+    options = spec.task.container.mounts[0].volume
+    assert (options.spec.labels.get("swarm.owner"), options.mode) == (owner, mode)
+    assert ("sets no owner or mode" in "".join(problems.warnings)) == (owner is None)
 
 
 def mappings(value: Any, key: str = "") -> Iterator[tuple[str, dict[str, Any]]]:

@@ -93,6 +93,8 @@ def test_aliases_that_multiply_are_refused() -> None:
         ("services:\n\tweb:\n", "a.yaml:2: found a tab; indent with spaces"),
         ("services:\n  web:\n    image: x\n\tuser: a\n", "a.yaml:4: found a tab; indent with spaces"),
         ("services:\n  web: {user: @a}\n", "a.yaml:2: a value cannot begin with '@'; put it in quotes"),
+        ("name:\xa0a\nservices:\n", "a.yaml:1: found a no-break space; replace it with an ordinary one"),
+        ("# a\u2028services:\n\tweb:", "a.yaml:3: found a tab; indent with spaces"),
         ("# nothing yet\n", "a.yaml is empty"),
     ],
 )
