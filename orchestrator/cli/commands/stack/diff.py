@@ -25,6 +25,9 @@ from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.stacks.model import KINDS, Kind, Present, Stack
 from orchestrator.stacks.plan import Create, Plan, Remove, Step, Update, plan, removals
 
+# `inspect --pretty` shows only a part of these fields, under these titles.
+_SHOWN_IN_PART = {"task.networks": "Networks", "task.pre_start": "Pre-start step"}
+
 
 @dataclass
 class DiffFlags(FileFlags):
@@ -96,7 +99,10 @@ def _lines(step: Step, stack: Stack, names: Mapping[str, str], *, prune: bool) -
                 if step.kind == "service"
                 else []
             )
-            yield from (f"  {line}" for line in shown or _changed_fields(step.stored.spec, step.result))
+            yield from (f"  {line}" for line in shown)
+            for field in _changed_fields(step.stored.spec, step.result):
+                if not shown or (field in _SHOWN_IN_PART and f" {_SHOWN_IN_PART[field]}: " not in "".join(shown)):
+                    yield f"  ~ {field}"
         case Remove() if not (step.kind == "service" and step.stored.removing):
             subject = f"{step.kind} {step.stored.spec.name}"
             yield f"Removed {subject}" if prune else f"Not in the files: {subject} (`stack deploy --prune` removes it)"
@@ -109,4 +115,4 @@ def _changed_fields(old: Message, new: Message, prefix: str = "") -> Iterator[st
         if before != after and isinstance(before, Message):
             yield from _changed_fields(before, after, f"{prefix}{field.name}.")
         elif before != after:
-            yield f"~ {prefix}{field.name}"
+            yield f"{prefix}{field.name}"

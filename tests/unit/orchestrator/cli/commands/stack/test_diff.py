@@ -50,6 +50,14 @@ def test_diff_shows_each_change(stack: Run, old: str, new: str, announced: list[
     assert stack("diff", text) == ["No difference"]
 
 
+def test_another_change_does_not_hide_those_of_aliases_and_steps(stack: Run) -> None:
+    text = COMPOSE.replace("image: x", "image: x, pre_start: [{command: a, per_replica: true, environment: [A=www]}]")
+    stack("deploy", text)
+    text = text.replace("image: x", "image: y")
+    image = stack("diff", text)
+    assert set(stack("diff", text.replace("www", "shop"))) - set(image) == {"  ~ task.networks", "  ~ task.pre_start"}
+
+
 def test_diff_says_that_it_does_not_compare_builds(stack: Run, tmp_path: Path) -> None:
     (tmp_path / "Dockerfile").write_text("FROM scratch\n")
     assert stack("diff", COMPOSE.replace("image: x", "image: x, build: ."))[-1].startswith("Source files were not")
