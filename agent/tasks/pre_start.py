@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 
 from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from swarm.names import RUNS_STEP
 from swarm.specs.task_parts import as_service
 from swarm.v1 import types_pb2 as types
 
@@ -63,17 +64,17 @@ class Steps:
             self.post(PrepareProgress("ready", urgent=True, state=types.TASK_STATE_READY))
             await may_start.wait()
         for number, step in enumerate(steps, 1):
-            name = f"pre-start step {number} of {len(steps)}"
+            position = f"{number} of {len(steps)}"
             try:
-                await self._run(step, name)
+                await self._run(step, position)
             except SwarmError as error:
-                raise FailedPrecondition(f"{name}: {error}") from error
+                raise FailedPrecondition(f"pre-start step {position}: {error}") from error
             await self.container.reset()
 
-    async def _run(self, step: StepLaunch, name: str) -> None:
+    async def _run(self, step: StepLaunch, position: str) -> None:
         await self.container.create(step)
         await self.before_start()
-        self.post(PrepareProgress(f"running {name}"))
+        self.post(PrepareProgress(f"{RUNS_STEP} {position}"))
         await self.container.start()
         limit = seconds_of(step.spec.container.start_timeout)
         try:

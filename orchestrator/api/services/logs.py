@@ -23,7 +23,7 @@ from swarm.errors import NotFound, SwarmError, from_rpc
 from swarm.feature_levels import level_of_node
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.log_lines import Line, Source, in_order, lines_of, records
-from swarm.names import MAX_LOG_TASKS, some_of
+from swarm.names import MAX_LOG_TASKS, RUNS_STEP, some_of
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 from swarm.rpc.streams import Pumped
@@ -62,8 +62,9 @@ class _Replaced(Exception):
 
 
 def has_log(task: types_pb2.Task) -> bool:
-    """Whether a node started the task's container, or tried to."""
-    return bool(task.node_id) and task.status.state >= types_pb2.TASK_STATE_STARTING
+    """Whether a node started the task's container or one of its steps, or tried to."""
+    has_begun = task.status.state >= types_pb2.TASK_STATE_STARTING or task.status.message.startswith(RUNS_STEP)
+    return bool(task.node_id) and has_begun
 
 
 @dataclass(eq=False)

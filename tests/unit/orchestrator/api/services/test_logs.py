@@ -227,6 +227,15 @@ async def test_one_tasks_logs_by_its_name(tmp_path: Path) -> None:
             await collect(made.stream(reference="nix"), never)
 
 
+async def test_a_step_that_still_runs_has_a_log(tmp_path: Path) -> None:
+    async with hosts(tmp_path, "w1") as made:
+        made.agents["w1"].lines = {"a": [b"waiting for db"]}
+        await made.add_task("a", 1, "w1", types_pb2.TASK_STATE_PREPARING)
+        status = types_pb2.TaskStatus(state=types_pb2.TASK_STATE_READY, message="running pre-start step 1 of 2")
+        await made.api.transactions.commit([SetTaskStatus("a", status)])
+        assert [record.line for record in await collect(made.stream(), never)] == [b"waiting for db"]
+
+
 async def test_following_takes_up_tasks_that_start_later(tmp_path: Path) -> None:
     async with hosts(tmp_path, "w1", "w2") as made:
         made.agents["w1"].lines = {"a": [b"one"]}
