@@ -79,21 +79,29 @@ def fuse_mounts(lab: TestLab) -> list[str]:
 
 
 @pytest.mark.essential
-def test_a_task_waits_for_its_plugin_and_is_replaced_after_its_crash(small: TestLab, tmp_path: Path) -> None:
-    lab, data = small, tmp_path / "data"
-    create_writer(lab, data)
-    wait_status(lab, "1 node lacks a volume plugin (rclone is not installed")
-    with by_socket(lab, "m1"):
-        first = successor(lab, "writer")
-        wait_written(data / first.id)
-    wait_status(lab, "(rclone on m1 does not answer")
-    assert any("disconnected from its plugin" in task.error for task in lab.tasks("writer"))
-    with by_socket(lab, "m1"):
-        second = successor(lab, "writer", first.id)
-        assert lab.inside(second.id, "cat", f"/data/{first.id}").strip() == first.id
-        lab.remove_services()
-        lab.swarmctl("volume", "rm", "data")
-        assert not fuse_mounts(lab)
+def test_the_example_waits_for_its_plugin_and_recovers_from_a_crash(
+    small: TestLab, tmp_path: Path, monkeypatch
+) -> None:
+    lab, address = small, "127.0.0.1:8080"
+    (data := tmp_path / "data").mkdir()
+    monkeypatch.setenv("WEBDAV_URL", f"http://{address}")
+    monkeypatch.setenv("IMAGE", "box")
+    webdav = (program("rclone"), "serve", "webdav", f"--addr={address}", data)
+    with plugins.running(lab.host("m1").namespace_path, *webdav) as server:
+        lab.swarmctl("stack", "deploy", "--detach", "-c", str(EXAMPLES / "volume-plugin/compose.yaml"), "notes")
+        wait_status(lab, "1 node lacks a volume plugin (rclone is not installed")
+        plugins.wait_listening(server, 8080)
+        with by_socket(lab, "m1"):
+            first = successor(lab, "notes_diary")
+            wait_written(data / first.id)
+        wait_status(lab, "(rclone on m1 does not answer")
+        assert any("disconnected from its plugin" in task.error for task in lab.tasks("notes_diary"))
+        with by_socket(lab, "m1"):
+            second = successor(lab, "notes_diary", first.id)
+            assert lab.inside(second.id, "cat", f"/diary/{first.id}") == "started on m1\n"
+            lab.remove_services()
+            lab.swarmctl("volume", "rm", "notes_entries")
+            assert not fuse_mounts(lab)
 
 
 @pytest.mark.parametrize("small", [1], indirect=True)
