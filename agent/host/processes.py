@@ -20,6 +20,7 @@ import os
 import signal
 import socket
 import subprocess
+import time
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -29,6 +30,8 @@ from swarm.errors import DeadlineExceeded, InternalError
 log = logging.getLogger(__name__)
 
 _PIDFD_GETFD = 438  # number of the system call on all architectures
+_LOAD_TIMEOUT, _LOAD_POLL = 10.0, 0.001  # seconds
+_VSIZE, _ENV_END = 20, 48  # fields of /proc/PID/stat, counted from the state
 
 
 class Handle:
@@ -217,11 +220,27 @@ def is_asleep(pid: int) -> bool:
 
 
 def _state(pid: int) -> bytes:
-    return _content(Path(f"/proc/{pid}/stat")).rpartition(b") ")[2][:1]
+    return _stat(pid)[0]
+
+
+def _stat(pid: int) -> list[bytes]:
+    return _content(Path(f"/proc/{pid}/stat")).rpartition(b") ")[2].split(b" ")
+
+
+def _is_loading(pid: int) -> bool:
+    """Whether the process is in the middle of `exec`. Kernel threads and exiting processes have no memory."""
+    fields = _stat(pid)
+    return len(fields) > _ENV_END and fields[_VSIZE] != b"0" and fields[_ENV_END] == b"0"
 
 
 def command_line(pid: int) -> list[str]:
-    return _content(Path(f"/proc/{pid}/cmdline")).decode(errors="replace").split("\0")
+    """Waits for the end of an `exec`, during which it is empty. Popen returns before that. Raises InternalError."""
+    path, deadline = Path(f"/proc/{pid}/cmdline"), time.monotonic() + _LOAD_TIMEOUT
+    while not (words := _content(path)) and _is_loading(pid):
+        if time.monotonic() > deadline:
+            raise InternalError(f"process {pid} cannot be inspected: it is still starting")
+        time.sleep(_LOAD_POLL)
+    return (words or _content(path)).decode(errors="replace").split("\0")
 
 
 def options_of(pid: int) -> dict[str, str]:

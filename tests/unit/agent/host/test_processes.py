@@ -117,3 +117,12 @@ def test_a_search_that_fails_keeps_no_descriptor(monkeypatch: pytest.MonkeyPatch
     with pytest.raises(InternalError):
         processes.find(os.getpid(), lambda _: True)
     assert len(os.listdir("/proc/self/fd")) == before  # noqa: PTH208
+
+
+def test_a_process_is_found_at_once_after_its_start() -> None:
+    """Popen returns before the kernel has set the command line. Many arguments make that take longer."""
+    for _ in range(30):
+        with subprocess.Popen(["sh", "-c", "read line", *["word"] * 20_000], stdin=subprocess.PIPE) as child:
+            found = processes.adopt(child.pid, "word")
+            assert found is not None
+            found.close()
