@@ -30,6 +30,7 @@ from agent.tasks import files, sidecars
 from agent.tasks.host import TaskHost
 from agent.volumes.plugins.protocol import PluginDown
 from agent.volumes.replication.generations import activate
+from agent.volumes.store import SHARED_PREFIX
 
 NETWORK_TIMEOUT = 20.0  # seconds to wait for the node's networks
 OBJECT_TIMEOUT = 20.0  # seconds to wait for an object from the managers
@@ -206,5 +207,5 @@ class TaskLaunch(Launch):
             container.hostname = self._host.node().hostname
         for mount in container.mounts:
             if key := mount.volume.shared_as:
-                mount.source = settings.anonymous_volume((self._partner or self._task).id, f"shared-{key}")
+                mount.source = settings.anonymous_volume((self._partner or self._task).id, SHARED_PREFIX + key)
         return spec

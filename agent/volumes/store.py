@@ -48,6 +48,7 @@ from agent.volumes.plugins.mounts import Kill, PluginVolumes
 from agent.volumes.subpaths import release_subpaths
 
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
+SHARED_PREFIX = "shared-"  # of the last part in the name of an anonymous volume that sidecars mount too
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
 MAX_REPORTED = 200  # volumes; a node's description has a limited size
 MAX_EXAMINED = 10_000  # files that are examined to find the last write
@@ -223,7 +224,8 @@ class VolumeStore:
         self._provided.discard(container_id)
         for volume in self._directory.glob("anonymous.*"):  # a pattern with the id would be compiled for each container
             is_own = volume.name.startswith(f"anonymous.{container_id}.")
-            if not is_own and (volume.name not in used or self.users(volume.name)):  # a sidecar uses its partner's
+            is_of_partner = volume.name in used and f".{SHARED_PREFIX}" in volume.name
+            if not (is_own or (is_of_partner and not self.users(volume.name))):
                 continue
             await self._remove_from_plugin(volume.name)
             await self._unmount(volume.name)  # before anything below it is removed
