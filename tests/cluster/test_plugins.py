@@ -209,4 +209,4 @@ def test_a_managed_plugin_serves_the_example_on_all_nodes(small: TestLab, tmp_pa
         docker("plugin", "rm", "rclone")
         lab.start("w1")
         eventually(lambda: not list(lab.layout.state_directory.glob("*/volumes/.plugins/*")))
-        assert not lab.containers()
+        eventually(lambda: not lab.containers())
