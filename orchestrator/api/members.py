@@ -29,7 +29,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 from orchestrator.api import generic
 from orchestrator.api.lookup import find
 from orchestrator.store import Kind, Store, kinds
-from orchestrator.teams.admission import check_spec, owning_team, team_specs
+from orchestrator.teams.admission import check_rights_together, check_spec, owning_team, team_specs
 from orchestrator.teams.builds import check_source, check_tag
 from orchestrator.teams.images import image_rights
 from orchestrator.teams.sight import seen_by
@@ -108,7 +108,8 @@ class _Request:
         seen = seen_by(self._snapshot, self.caller)
         request.removed[:] = [id_ for id_ in request.removed if id_ in seen.services or id_ in seen.networks]
         for spec in request.services[:1]:
-            self.name("stack", spec.labels.get(STACK_LABEL, spec.name))
+            team = owning_team(self._snapshot, self._teams, "stack", spec.labels.get(STACK_LABEL, spec.name))
+            check_rights_together(team, [*request.networks, *request.services])
         for file in request.files:
             self.spec(generic.called("CreateObject", file.kind), file.spec)
         self._specs(kinds.NETWORK, request.networks)
@@ -116,8 +117,9 @@ class _Request:
 
     def deploy_stack(self, request: control.DeployStackRequest) -> None:
         """A release has the rights of the team that owns its stack."""
-        self._teams = frozenset({owning_team(self._snapshot, self._teams, "stack", request.name).name})
-        contents = request.contents
+        team, contents = owning_team(self._snapshot, self._teams, "stack", request.name), request.contents
+        self._teams = frozenset({team.name})
+        check_rights_together(team, [*contents.networks, *contents.volumes, *contents.services])
         self._specs(kinds.NETWORK, contents.networks)
         self._specs(kinds.VOLUME, contents.volumes)
         self._specs(kinds.SECRET, (file.spec for file in contents.secrets))

@@ -8,8 +8,9 @@ All functions raise PermissionDenied.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -31,8 +32,10 @@ from orchestrator.store import Change, Kind, Snapshot, kinds
 from orchestrator.store.changes import key_of_change
 from orchestrator.store.states import is_ended
 from orchestrator.teams.images import image_rights
-from orchestrator.teams.settings import check_settings
+from orchestrator.teams.settings import check_settings, missing_allowances
 from orchestrator.teams.sight import OWNED_BY_NAME
+
+MAX_NAMED = 20  # rights in one refusal
 
 
 def team_specs(snapshot: Snapshot, names: Collection[str]) -> list[TeamSpec]:
@@ -89,6 +92,22 @@ def check_spec(snapshot: Snapshot, teams: Collection[str], kind: Kind[Any], spec
             references.check_service(spec)
         elif kind is kinds.VOLUME:
             references.check_volume(spec)
+
+
+def check_rights_together(team: TeamSpec, specs: Iterable[Any]) -> None:
+    """If several settings, ports or domains need an administrator, names them in one command. `check_spec` must follow."""
+    flags: list[str] = []
+    for spec in specs:
+        with suppress(PermissionDenied):  # `check_spec` says where
+            flags += [f"--allow-add {setting}" for setting in missing_allowances(team, spec)]
+        if isinstance(spec, types.ServiceSpec):
+            ports = (port.published_port for port in spec.ports)
+            domains = (route.domain for route in spec.routes if not owns_domain(team, route.domain))
+            flags += [f"--port-add {number}" for number in ports if number and not owns_port(team, number)]
+            flags += [f"--domain-add {shlex.quote(domain.removeprefix(WILDCARD))}" for domain in domains]
+    if len(needed := list(dict.fromkeys(flags))) > 1:
+        advice = who_can(team.name, " ".join(needed[:MAX_NAMED]))
+        raise PermissionDenied(f"team {team.name} lacks {len(needed)} rights for this stack; {advice}")
 
 
 def check_pinned(snapshot: Snapshot, teams: Collection[str], spec: types.ServiceSpec) -> None:

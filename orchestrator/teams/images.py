@@ -34,8 +34,10 @@ def image_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -
             return team
     name, has_registry = teams[0].name, parse_image_reference(reference).domain
     flags = f"--repository-add {repository_of(reference, '')}" if has_registry else "--prefix-add NAME"
+    is_ownable = has_registry or any(each in parse_image_reference(reference).path for each in SEPARATORS)
+    advice = f"or {who_can(name, flags)}" if is_ownable else f"as in {name}/app"
     raise PermissionDenied(
-        f'team {name} does not own the image name "{reference}"; begin it with {name}/ or {name}-, or {who_can(name, flags)}'
+        f'team {name} does not own the image name "{reference}"; begin it with {name}/ or {name}-, {advice}'
     )
 
 

@@ -7,7 +7,7 @@ who owns what it names. The tables go by message type, so they apply wherever th
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from google.protobuf.message import Message
@@ -127,14 +127,20 @@ def listed_fields(message_type: str) -> set[str]:
 
 def check_settings(team: TeamSpec, message: Message, path: str = "") -> None:
     """Raises PermissionDenied for the first setting in `message` that the team may not use."""
+    for setting in missing_allowances(team, message, path):
+        raise PermissionDenied(
+            f"team {team.name} may not use {setting}; {who_can(team.name, f'--allow-add {setting}')}"
+        )
+
+
+def missing_allowances(team: TeamSpec, message: Message, path: str = "") -> Iterator[str]:
+    """Each is a value of `--allow-add`. Raises PermissionDenied for a setting that no team can get."""
     if len(UnknownFieldSet(message)):  # a newer node would apply it
         raise PermissionDenied("this manager does not know one of the settings; an administrator can upgrade the swarm")
     for allowance, values in _ALLOWABLE.get(message.DESCRIPTOR.name, {}).values():
         for value in sorted(values(message)):
             if not allows(team, allowance, value):
-                setting = shlex.quote(f"{allowance}={value[:200]}".removesuffix("="))
-                advice = who_can(team.name, f"--allow-add {setting}")
-                raise PermissionDenied(f"team {team.name} may not use {setting}; {advice}")
+                yield shlex.quote(f"{allowance}={value[:200]}".removesuffix("="))
     listed = listed_fields(message.DESCRIPTOR.name)
     for field, content in message.ListFields():
         if field.name not in listed:
@@ -142,4 +148,4 @@ def check_settings(team: TeamSpec, message: Message, path: str = "") -> None:
         is_map = field.message_type is not None and field.message_type.GetOptions().map_entry
         for part in content.values() if is_map else content if field.is_repeated else (content,):
             if isinstance(part, Message):
-                check_settings(team, part, f"{path}{field.name}.")
+                yield from missing_allowances(team, part, f"{path}{field.name}.")

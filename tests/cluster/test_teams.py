@@ -88,6 +88,19 @@ def test_a_member_deploys_watches_and_rolls_back_a_stack(swarm: TestLab, tmp_pat
     assert "sesame" not in bob.run("service logs --all shop_db", fails=True)
 
 
+def test_one_refusal_names_all_rights_that_a_stack_lacks(swarm: TestLab, tmp_path: Path) -> None:
+    member = member_of(swarm, "wiki", tmp_path)
+    (file := tmp_path / "compose.yaml").write_text("""
+services:
+  web: {image: base, command: /bin/busybox, ports: ['8099:80'], x-domains: ['pages.test,port=80'], deploy: {replicas: 0}}
+  db: {image: base, command: /bin/busybox, cap_add: [SYS_NICE], deploy: {replicas: 0}}
+""")
+    refusal = member.run(f"stack deploy -c {file} wiki", fails=True)
+    swarm.swarmctl(*shlex.split(refusal.rpartition("swarmctl ")[2]))
+    member.run(f"stack deploy -c {file} wiki")
+    member.run("stack rm wiki")
+
+
 def test_builds_share_neither_images_nor_caches(swarm: TestLab, tmp_path: Path) -> None:
     members = {team: member_of(swarm, team, tmp_path) for team in ("red", "green")}
     (context := tmp_path / "context").mkdir()
@@ -99,7 +112,7 @@ def test_builds_share_neither_images_nor_caches(swarm: TestLab, tmp_path: Path) 
     once = 'FROM base\nRUN --mount=type=cache,target=/c ["/bin/busybox", "mkdir", "/c/once"]'
     assert ["CACHED" in build(team, once) for team in ("red", "red", "green")] == [False, True, False]
     (image_id,) = members["red"].run("image ls --swarm -q --no-trunc").split()
-    for source in ("red/app", f"base@{image_id}", image_id[7:11]):
+    for source in ("red/app", f"base@{image_id}", image_id[7:57]):
         assert "administrator" in build("green", f"FROM base\nCOPY --from={source} / /", fails=True)
     assert "--allow-add build-url" in build("green", "FROM base\nADD http://127.0.0.1:9/file /", fails=True)
     for team in members:
