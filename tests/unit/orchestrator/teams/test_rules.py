@@ -183,7 +183,7 @@ def test_the_builds_of_teams_share_no_cache() -> None:
     ],
 )
 def test_refused_builds(options: dict[str, Any]) -> None:
-    with pytest.raises(PermissionDenied, match="administrator|as in shop/app"):
+    with pytest.raises(PermissionDenied, match=r"administrator|as in shop/app"):
         build("shop", **options)
 
 
