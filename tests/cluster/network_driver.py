@@ -37,6 +37,8 @@ class Drift:
         self._reports: asyncio.Queue[str] = asyncio.Queue()
         self.repaired = self._reports.get
         self.close_build = self._build.aclose
+        self._repairing = asyncio.Lock()
+        self.pause, self.resume = self._repairing.acquire, self._repairing.release
 
     @functools.cached_property
     def _changes(self) -> drift.HostChanges:
@@ -46,9 +48,14 @@ class Drift:
         return self._changes.take().name
 
     def start(self) -> None:
-        keepers = [lambda: self._plane.verify(repair=True, containers=False), self._builds.repair]
+        async def repair() -> list[str]:
+            async with self._repairing:
+                return await self._plane.verify(repair=True, containers=False) + await self._builds.repair()
+
         take = functools.partial(asyncio.to_thread, self._changes.take)
-        self._watch = asyncio.create_task(drift.watch(take, lambda _: keepers, self._reports.put_nowait, SystemClock()))
+        self._watch = asyncio.create_task(
+            drift.watch(take, lambda _: [repair], self._reports.put_nowait, SystemClock())
+        )
 
     async def open_build(self) -> Path:
         self._run_dir.mkdir(exist_ok=True)

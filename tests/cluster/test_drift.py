@@ -13,7 +13,9 @@ pytestmark = pytest.mark.cluster
 
 async def healed(host: Host, command: str) -> str:
     """Runs the command on the host, and returns the report of the repair. One repair must be enough."""
+    await host.call("drift.pause")  # or a repair could begin between two steps of the command
     run("sh", "-c", command, namespace=host.namespace)
+    await host.call("drift.resume")
     report: str = await host.call("drift.repaired")
     assert await host.call("verify", repair=False) == [], command
     return report
@@ -51,7 +53,8 @@ async def test_standalone_containers_and_builds_heal_on_a_host_in_no_swarm() -> 
         await host.call("drift.start")
         build = await host.call("drift.open_build")
         report = await healed(host, "nft flush ruleset; ip link del swbuild0; sysctl -qw net.ipv4.ip_forward=0")
-        assert all(part in report for part in ("swarm_forwarding", "swarm_build_0 is gone", "ip_forward", "of a build"))
+        for part in ("swarm_forwarding", "swarm_build_0 is gone", "ip_forward", "of a build"):
+            assert part in report
         assert (await lab.ask(build, "192.0.2.200"))[0] == "outside"
         await host.call("drift.close_build")
 
