@@ -21,7 +21,7 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
 
@@ -66,6 +66,24 @@ class Handle:
         except OSError:
             os.close(taken)
             raise
+
+    def sockets(self) -> dict[int, str]:
+        """The process's sockets by descriptor, each as `socket:[INODE]`."""
+        found = {}
+        for link in Path(f"/proc/{self.pid}/fd").glob("*"):
+            with contextlib.suppress(FileNotFoundError):
+                if (name := str(link.readlink())).startswith("socket:"):
+                    found[int(link.name)] = name
+        return found
+
+    def copy_sockets(self) -> Iterator[tuple[str, socket.socket]]:
+        """Yields the name and a copy of each of `sockets`. The caller closes the copy. Raises OSError."""
+        for descriptor, name in self.sockets().items():
+            try:
+                yield name, self.copy_socket(descriptor)
+            except OSError as error:
+                if error.errno not in (errno.EBADF, errno.ENOTSOCK, errno.ESRCH):  # it was closed meanwhile
+                    raise
 
     def send(self, number: int) -> None:
         """Sends a signal, unless the process has exited."""

@@ -3,7 +3,8 @@
 * Pure: `snapshot` (what the managers assigned), `sites` (checks it, and chooses tasks and certificates),
   `configuration` (HAProxy's files) and `commands` (the difference of two configurations, for the runtime API).
 * With I/O: `directory` (the files), `process` (one HAProxy process) and `proxy`, which the agent calls.
-* `console` runs the console's process, and `logins` has the rules of the route option `login`.
+* `console` runs the console's process. `logins` has the rules of the route option `login`, and `streams` closes
+  what an ended login has open.
 * `traffic` counts and logs requests.
 
 Of the agent, it imports only `agent.network.kernel`, `agent.logs` and `agent.host`.

@@ -167,6 +167,7 @@ def configuration_of(sites: Sites, spec: ProxySpec, host: Host) -> Configuration
         _section("global", *_GLOBAL, f"uid {host.uid}", f"gid {host.gid}"),
         _section("defaults", *_DEFAULTS),
         counters.TABLES,
+        logins.TABLE,
         access_log.RING if spec.access_log else "",
         *(_section(f"frontend {scheme}", *_frontend(scheme, sites, spec, host)) for scheme in ("http", "https")),
         *(_section(f"backend next-{scheme}", *_successor(scheme)) for scheme in ("http", "https")),
@@ -320,6 +321,7 @@ def _users(site: Site) -> Iterator[str]:
 
 def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:
     route = site.route
+    yield from logins.track_streams(route)
     yield from counters.RULES
     if site.closed:
         return

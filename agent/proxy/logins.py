@@ -15,10 +15,13 @@ from swarm.errors import InvalidArgument
 from swarm.specs.console import SITE_COOKIE, SITE_LOGIN_PATH, USER_HEADER
 from swarm.specs.routes import ADMINS
 from swarm.v1.proxy_pb2 import ProxyLogin
+from swarm.v1.routes_pb2 import Route
 
 from agent.proxy.responses import answer
 
 MAP = "logins.map"
+STREAMS = "streams"
+TABLE = f"backend {STREAMS}\n  stick-table type string len 112 size 100k expire 1s\n"  # entries in use do not expire
 
 # `txn.began` is the time of the request in milliseconds (`traffic.counters`).
 _LOOK_UP = (
@@ -42,6 +45,18 @@ def entries_of(login: ProxyLogin) -> Iterator[tuple[str, str]]:
         if not re.fullmatch(r"[0-9A-F]{64}@[a-z0-9._-]+", key):
             raise InvalidArgument("a cookie has no valid digest and host")
         yield key, f"{cookie.expires_at.ToMilliseconds()}:{quote(login.user, safe='@+')}:/{teams}/"
+
+
+def track_streams(route: Route) -> Iterator[str]:
+    """Fills the table for `streams`. Must precede the rules of `traffic.counters`.
+
+    HAProxy 2.6 has three counters. If a rate limit has the free one, a stream takes the one that would count its response."""
+    if not route.login:
+        return
+    key = "%[var(txn.login),sha2,hex]/%[bc_src_port]/%[bc_dst]:%[bc_dst_port]"
+    is_stream = "{ status 101 } || { res.hdr(content-type) -i -m beg text/event-stream }"
+    yield f"http-response set-var-fmt(txn.stream) {key} if {is_stream}"
+    yield f"http-response track-sc{2 if route.rate else 0} var(txn.stream) table {STREAMS}"
 
 
 def admit(team: str) -> Iterator[str]:

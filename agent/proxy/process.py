@@ -39,6 +39,7 @@ class Process:
 
     def __init__(self, socket_path: Path) -> None:
         self.pid = int(socket_path.stem)
+        self.streams_file = socket_path.with_suffix(".streams")
         self._socket = socket_path
 
     def handle(self) -> processes.Handle | None:
@@ -110,13 +111,14 @@ def _short(path: Path) -> Iterator[Path]:
 
 
 def find(directory: Path, suffix: str) -> list[Process]:
-    """The living processes that are ACTIVE or RETIRED, the oldest first. Removes the sockets of the others."""
+    """The living processes that are ACTIVE or RETIRED, the oldest first. Removes the files of the others."""
     found = []
     for path in sorted(directory.glob(f"[0-9]*{suffix}"), key=lambda path: path.stat().st_mtime_ns):
         process = Process(path)
         if process.send(0):
             found.append(process)
         else:
+            process.streams_file.unlink(missing_ok=True)
             path.unlink()
     return found
 

@@ -8,6 +8,7 @@ state is not known. While reloads fail, the running process still gets the chang
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import logging
 import pwd
@@ -22,7 +23,7 @@ from swarm.rpc.cancellation import carried_through
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.network.kernel.listeners import find_programs
-from agent.proxy import process
+from agent.proxy import logins, process, streams
 from agent.proxy.commands import Command, commands_between
 from agent.proxy.configuration import CLOSING, Configuration, Host, Server, configuration_of
 from agent.proxy.directory import Directory, usable_pem
@@ -110,6 +111,7 @@ class Proxy:
         self._retired: dict[str, Server] = {}  # disabled servers that may still have connections
         self._pems: dict[bytes, str] = {}
         self._closing = False
+        self._has_login_routes = False
         self._error: SwarmError | None = None
         self._left_out: Sequence[str] = ()
         self.snapshot: ProxySnapshot | None = None
@@ -188,12 +190,14 @@ class Proxy:
         for problem in set(sites.problems).difference(self._left_out):
             log.warning("the proxy cannot use %s", problem)
         self._left_out = sites.problems
+        self._has_login_routes = any(site.route.login for site in sites.routes.values())
         return configuration_of(sites, snapshot.settings.spec, self._host())
 
     async def _attempt(self, *, clean_up: bool = False) -> None:
         try:
             await self._reconcile()
             if clean_up:
+                await self._close_ended_streams()
                 await self._clean_up()
                 await self._follow_upgrade()
         except (SwarmError, OSError) as failure:
@@ -274,6 +278,8 @@ class Proxy:
             await self._notify()
         self._process, self._retired = started, {}
         for one in active:
+            with contextlib.suppress(Unavailable):  # its earlier record remains
+                await streams.record(one)
             await one.retire()
         log.info("HAProxy %s (pid %d)", "was reloaded" if active else "started", started.pid)
 
@@ -296,6 +302,14 @@ class Proxy:
         if self._process is not None and self._applied is not None and _runs_deleted_program(self.pid):
             await self._reload([self._process])
             self._directory.mark_applied(self.pid, self._applied.files())
+
+    async def _close_ended_streams(self) -> None:
+        if self._process is None or self._applied is None:
+            return
+        if self._has_login_routes:
+            await streams.record(self._process)
+        for one in (self._process, *process.find(self._directory.path, process.RETIRED)):
+            await streams.close_ended(one, self._applied.maps[logins.MAP].values())
 
     async def _clean_up(self) -> None:
         for oldest in process.find(self._directory.path, process.RETIRED)[:-MAX_RETIRED]:

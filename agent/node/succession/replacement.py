@@ -13,7 +13,6 @@ Each step may be repeated if `swarmd` is killed in between.
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import os
 import signal
@@ -94,13 +93,8 @@ async def _succeed_resolver(start: tuple[str, ...], run: Path, log_path: Path, o
     resolv_conf = processes.options_of(old.pid)["--resolv-conf"]
     with ExitStack() as stack:
         listening, lasting = [], set()
-        for descriptor, name in _sockets(old.pid).items():
-            try:
-                sock = stack.enter_context(old.copy_socket(descriptor))
-            except OSError as error:
-                if error.errno in (errno.EBADF, errno.ENOTSOCK):  # its query was answered meanwhile
-                    continue
-                raise
+        for name, sock in old.copy_sockets():
+            stack.enter_context(sock)
             if _is_listening(sock):
                 listening.append(sock.fileno())
             if _is_listening(sock) or sock.family == socket.AF_UNIX:
@@ -116,7 +110,7 @@ async def _succeed_resolver(start: tuple[str, ...], run: Path, log_path: Path, o
     with suppress(TimeoutError):
         async with asyncio.timeout(DRAIN_TIMEOUT):
             # A query that waits for an upstream server has a socket of its own.
-            while set(_sockets(old.pid).values()) - lasting or not processes.is_asleep(old.pid):  # noqa: ASYNC110
+            while set(old.sockets().values()) - lasting or not processes.is_asleep(old.pid):  # noqa: ASYNC110
                 await asyncio.sleep(DRAIN_INTERVAL)
 
 
@@ -125,16 +119,6 @@ def _is_listening(sock: socket.socket) -> bool:
     if sock.family != socket.AF_INET or sock.getsockname() != (protocol.RESOLVER_ADDRESS, protocol.RESOLVER_PORT):
         return False
     return sock.type == socket.SOCK_DGRAM or bool(sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN))
-
-
-def _sockets(pid: int) -> dict[int, str]:
-    """The sockets of a process by descriptor, each as `socket:[INODE]`."""
-    found = {}
-    for link in Path(f"/proc/{pid}/fd").glob("*"):
-        with suppress(FileNotFoundError):
-            if (name := str(link.readlink())).startswith("socket:"):
-                found[int(link.name)] = name
-    return found
 
 
 def _running(run: Path) -> dict[str, dict[int, str | None]]:

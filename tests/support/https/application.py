@@ -85,7 +85,7 @@ class Application:
         status = int(argument) if action == "status" else 500 if failed else 200
         headers = [("X-Task", TASK), ("X-Version", VERSION), *([("Connection", "close")] if self.stopping else [])]
         if action == "stream":
-            send(h11.Response(status_code=status, headers=headers))
+            send(h11.Response(status_code=status, headers=[*headers, ("Content-Type", "text/event-stream")]))
             for number in range(int(argument)):
                 send(h11.Data(data=b"%d\n" % number))
                 await asyncio.sleep(0.1)

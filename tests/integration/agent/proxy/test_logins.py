@@ -1,6 +1,8 @@
 """The route option `login` in the real HAProxy, and the console's process beside it. No manager runs."""
 
 import asyncio
+import contextlib
+import http.client
 import os
 import signal
 import time
@@ -8,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import websocket
 from swarm.clock import timestamp
 from swarm.errors import DeadlineExceeded, InternalError
 from swarm.older_agents import with_logins_closed, with_logins_opened
@@ -21,7 +24,7 @@ from agent.host.unprivileged import NOBODY
 from agent.proxy.console import ConsoleProcess
 from agent.proxy.snapshot import ProxySnapshot
 from tests.integration.agent.proxy.support import Node, service, snapshot, task
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 
 pytestmark = pytest.mark.root
 
@@ -61,6 +64,46 @@ def test_only_the_teams_members_and_administrators_pass(node: Node, one: int) ->
     before = node.proxy.pid
     node.apply(guarded(one, login("bob", "shop")))
     assert (status(node, "ann"), status(node, "bob"), node.proxy.pid) == (302, 200, before)
+
+
+@pytest.mark.parametrize(("options", "reloads"), [("", False), ("", True), (",rate=100", False)])
+def test_only_the_streams_of_an_ended_login_close(node: Node, one: int, options: str, reloads: bool) -> None:
+    services = [service("a", f"shop.test,login=shop{options}"), service(CONSOLE_ID, "console.test")]
+    ann, bob, shop = login("ann", "shop"), login("bob", "shop"), node.site("shop.test")
+
+    def apply(*logins: ProxyLogin) -> None:
+        node.apply(replace(snapshot(services, [task("a", "a1", one)]), logins=logins))
+
+    def echoes(user: str) -> bool:
+        try:
+            sockets[user].send("hi")
+            return sockets[user].recv() == "hi"
+        except (OSError, websocket.WebSocketConnectionClosedException):
+            return False
+
+    apply(ann, bob)
+    with contextlib.ExitStack() as stack:
+        sockets, events = {}, {}
+        for user in ("ann", "bob"):
+            cookie, tls = f"{SITE_COOKIE}={user}", stack.enter_context(shop.connect())
+            sockets[user] = websocket.create_connection("wss://shop.test/", shop.timeout, socket=tls, cookie=cookie)
+            sockets[user].recv()
+            connection = stack.enter_context(contextlib.closing(shop.connection()))
+            connection.request("GET", "/stream/1000", headers={"Cookie": cookie})
+            events[user] = connection.getresponse()
+        if reloads:
+            services.append(service("b", "blog.test"))
+            apply(ann, bob)
+            node.stop_agent()
+            node.start_agent()
+        assert echoes("ann")
+
+        apply(bob)
+        eventually(lambda: not echoes("ann"))
+        with pytest.raises(http.client.IncompleteRead) as cut:
+            events["ann"].read()
+        assert echoes("bob")
+        assert events["bob"].read(len(cut.value.partial) + 10).startswith(cut.value.partial)
 
 
 def test_tasks_get_the_users_name_and_not_the_cookie(node: Node, one: int) -> None:
