@@ -49,6 +49,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 @pytest.fixture
+def thorough(pytestconfig: pytest.Config) -> bool:
+    """False in `./dev test`, where the longest essential tests leave out their repetitions and side cases."""
+    return not pytestconfig.getoption("--essential")
+
+
+@pytest.fixture
 def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     """A log without entries of earlier tests: asyncio logs a failed future only when the garbage collector finds it."""
     gc.collect()

@@ -61,7 +61,6 @@ def stack(lab: TestLab, command: str, manifests: str) -> subprocess.CompletedPro
     return done
 
 
-@pytest.mark.essential
 def test_the_containers_of_a_pod_share_files_and_services_lead_to_them(lab: TestLab) -> None:
     lab.import_busybox("setup", "sh", "tee")
     try:

@@ -96,7 +96,7 @@ def test_all_managers_killed_at_once_lose_nothing(lab: TestLab) -> None:
 
 
 @pytest.mark.essential
-def test_a_snapshot_is_saved_inspected_and_restored(own_lab: TestLab, tmp_path: Path) -> None:
+def test_a_snapshot_is_saved_inspected_and_restored(own_lab: TestLab, tmp_path: Path, thorough: bool) -> None:
     lab, file = own_lab, tmp_path / "state"
     lab.swarmctl("service", "create", "--name", "web", "--replicas", "3", "web")
     lab.swarmctl("swarm", "snapshot", "save", str(file))
@@ -120,6 +120,8 @@ def test_a_snapshot_is_saved_inspected_and_restored(own_lab: TestLab, tmp_path: 
     eventually(lambda: lab.containers() == {task.id for task in lab.running("web")}, timeout=60)
     first_epoch = epoch(lab, tmp_path)
     assert first_epoch > held["epoch"]
+    if not thorough:
+        return
 
     # Restore the same snapshot again. The agents must follow, although they have seen newer assignments since.
     for number in range(10):

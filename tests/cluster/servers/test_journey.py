@@ -39,7 +39,8 @@ def wait_served(site: Site) -> None:
 
     def served() -> bool:
         nodes = site.laptop.swarmctl("node", "ls", "--format", "{{.Status}} {{.ManagerStatus}}").stdout.splitlines()
-        assert sorted(nodes) == ["Ready Leader", "Ready Reachable", "Ready Reachable"]
+        others = ["Ready Reachable"] * 2 if len(site.hosts) == 3 else ["Ready"]
+        assert sorted(map(str.strip, nodes)) == sorted(["Ready Leader", *others])
         assert site.laptop.swarmctl("service", "ls", "--format", "{{.Replicas}}").stdout.strip() == "3/3"
         for host in site.hosts:
             assert "Hello from my own image" in site.laptop.run(f"curl -sSf -m 30 http://{host.name}/").stdout
@@ -49,8 +50,9 @@ def wait_served(site: Site) -> None:
 
 
 @pytest.mark.essential
-def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clean() -> None:
-    with servers(["bookworm", "trixie", "bookworm"], bare=True) as site:
+def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clean(thorough: bool) -> None:
+    count = 3 if thorough else 2  # three managers, or a manager and a worker
+    with servers(["bookworm", "trixie", "bookworm"][:count], bare=True) as site:
         laptop = site.laptop
         before = site.each(inventory)
         example = images.PROJECT / "compose-examples/first-site"
@@ -58,14 +60,15 @@ def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clea
         laptop.put("site/Dockerfile", (example / "Dockerfile").read_text().replace("FROM busybox\n", DOCKERFILE))
         laptop.run("cp /bin/busybox site")
 
-        laptop.run("swarmctl swarm init --ssh root@server1 --ssh ann@server2 --ssh root@server3", timeout=540)
+        destinations = ["--ssh root@server1", "--ssh ann@server2", "--ssh root@server3"][:count]
+        laptop.run(f"swarmctl swarm init {' '.join(destinations)}", timeout=540)
         laptop.run("swarmctl stack deploy -c site/compose.yaml site", timeout=540)
         wait_served(site)
         for host in site.hosts:  # the package brought HAProxy, and turned off Debian's service
             state = host.run("systemctl is-enabled haproxy || :; systemctl is-active haproxy", check=False)
             assert state.stdout.split() == ["disabled", "inactive"]
 
-        for host in site.hosts:
+        for host in site.hosts if thorough else site.hosts[1:]:
             with load(site, [f"http://{other.address}/" for other in site.hosts if other is not host]) as requests:
                 host.reboot()
                 wait_served(site)
@@ -74,8 +77,9 @@ def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clea
         laptop.run(LOG_OUT)
         kinds = {line.partition(":")[0] for line in inventory(site.hosts[0]) - before[0]}
         assert kinds >= {"process", "mount", "interface", "port", "rule", "file"}, "the inventory misses a running node"
-        first, second, last = site.hosts
-        first.run("apt-get purge --yes swarmctl", timeout=540)
+        if thorough:
+            site.hosts[0].run("apt-get purge --yes swarmctl", timeout=540)
+        second, last = site.hosts[1], site.hosts[2 if thorough else 0]
         assert "add --yes" in second.swarmctl("system", "uninstall", check=False).stderr
         second.swarmctl("system", "uninstall", "--force", timeout=540)
         assert "--force" in last.swarmctl("system", "uninstall", "--yes", check=False, timeout=540).stderr

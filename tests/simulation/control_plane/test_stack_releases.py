@@ -185,7 +185,7 @@ def test_services_exchange_ports_on_a_renamed_network_and_back() -> None:
     assert world.versions() == {"A"} and world.service("web").published_ports[0].published_port == 81
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_failures_do_not_push_out_the_releases_that_served(world: StackWorld) -> None:
     world.release("B")
     for number in range(12):

@@ -77,7 +77,7 @@ def faulty() -> Iterator[FaultyS3]:
         server.shutdown()
 
 
-@pytest.fixture(autouse=True, params=["debian12", "debian13"])
+@pytest.fixture(autouse=True, params=["debian12", pytest.param("debian13", marks=pytest.mark.exhaustive)])
 def version(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(program("restic", request.param).parent), prepend=":")
 
@@ -124,6 +124,7 @@ async def test_a_fault_of_s3_never_creates_a_repository(faulty: FaultyS3, status
 
 
 @pytest.mark.root
+@pytest.mark.exhaustive
 async def test_a_backup_goes_to_a_new_bucket_and_comes_back(bucket: str, content: Path, tmp_path: Path) -> None:
     with pytest.raises(FailedPrecondition, match="earlier backups is missing"):
         await restic(bucket, has_backups=True).prepare()

@@ -133,6 +133,7 @@ async def test_a_round_ends_if_an_rsync_is_killed(copying: Copying, word: str, i
     assert not (await one_round(copying)).problems
 
 
+@pytest.mark.exhaustive
 async def test_holes_are_not_sent(copying: Copying) -> None:
     with copying.write("image", "begin").open("r+b") as image:
         image.seek(100 * MB)
