@@ -39,9 +39,9 @@ def complete() -> list[Stage]:
     in_groups = ["--dist=loadgroup", "--no-loadscope-reorder"]  # see tests/cluster/conftest.py
     return [
         Stage("simulations", ["-n2", "--dist=worksteal", "-o", "faulthandler_timeout=3600", *PATIENT], background=True),
+        Stage("exclusive", ["-m", "exclusive", "tests/cluster"]),  # it leaves the simulations the most CPU time
         Stage("fast", [*workers(), "--dist=worksteal", *ignored, *FAST]),
         Stage("cluster", [*workers(), *in_groups, "-m", "not exclusive", "tests/cluster"]),
-        Stage("exclusive", ["-m", "exclusive", "tests/cluster"]),
     ]
 
 
