@@ -1,0 +1,42 @@
+"""A process exits right after its server has stopped."""
+
+import asyncio
+from pathlib import Path
+
+import grpc
+import pytest
+from swarm.rpc.servers import RpcServer
+from swarm.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
+
+
+class Lingering(ControlServicer):
+    def __init__(self, turns: int) -> None:
+        self.turns, self.called, self.has_ended = turns, asyncio.Event(), False
+
+    async def UpdateService(self, request, context):
+        self.called.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            for _ in range(self.turns):
+                await asyncio.sleep(0)
+            self.has_ended = True
+
+
+def test_cancelled_calls_end_before_the_event_loop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async def serve(service: Lingering) -> None:
+        server = RpcServer()
+        add_ControlServicer_to_server(service, server.server)
+        server.listen_unix(tmp_path / "s")
+        await server.start()
+        with grpc.insecure_channel(f"unix:{tmp_path}/s") as channel:
+            call = channel.unary_unary("/swarm.v1.Control/UpdateService").future(b"", timeout=60)
+            await asyncio.wait_for(service.called.wait(), 60)
+            await server.stop(grace=0)
+            assert call.exception()
+
+    services = [Lingering(turns) for turns in range(20)]
+    for service in services:
+        asyncio.run(serve(service))
+    assert not caplog.text
+    assert all(service.has_ended for service in services)
