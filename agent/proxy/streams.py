@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import re
 import socket
 from collections.abc import Collection, Iterable
+
+from swarm.specs.console import cookie_digest
 
 from agent.host.disk import text_or_empty
 from agent.proxy.logins import STREAMS
@@ -30,7 +31,7 @@ async def close_ended(process: Process, logins: Iterable[str]) -> None:
     keys = text_or_empty(process.streams_file).split()
     if not keys:
         return
-    valid = {hashlib.sha256(login.encode()).hexdigest().upper() for login in logins}
+    valid = {cookie_digest(login) for login in logins}
     if ended := {key for key in keys if key.partition("/")[0] not in valid}:
         await asyncio.to_thread(_shut_down, process, {key.partition("/")[2] for key in ended})
         process.streams_file.write_text(" ".join(key for key in keys if key not in ended))
