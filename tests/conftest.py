@@ -50,7 +50,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.fixture
 def thorough(pytestconfig: pytest.Config) -> bool:
-    """False in `./dev test`, where the longest essential tests leave out their repetitions and side cases."""
+    """Whether a long test runs all its steps. False if pytest runs with `--essential`, as in `./dev test`."""
     return not pytestconfig.getoption("--essential")
 
 

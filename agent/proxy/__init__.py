@@ -4,7 +4,7 @@
   `configuration` (HAProxy's files) and `commands` (the difference of two configurations, for the runtime API).
 * With I/O: `directory` (the files), `process` (one HAProxy process) and `proxy`, which the agent calls.
 * `console` runs the console's process. `logins` has the rules of the route option `login`, and `streams` closes
-  what an ended login has open.
+  the WebSockets and event streams of ended logins.
 * `traffic` counts and logs requests.
 
 Of the agent, it imports only `agent.network.kernel`, `agent.logs` and `agent.host`.

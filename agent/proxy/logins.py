@@ -50,7 +50,7 @@ def entries_of(login: ProxyLogin) -> Iterator[tuple[str, str]]:
 def track_streams(route: Route) -> Iterator[str]:
     """Fills the table for `streams`. Must precede the rules of `traffic.counters`.
 
-    HAProxy 2.6 has three counters. If a rate limit has the free one, a stream takes the one that would count its response."""
+    HAProxy 2.6 has three counters. If the route has a rate limit, none is free, so streams use that of the metrics."""
     if not route.login:
         return
     key = "%[var(txn.login),sha2,hex]/%[bc_src_port]/%[bc_dst]:%[bc_dst_port]"
