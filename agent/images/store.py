@@ -13,7 +13,6 @@ Two rules always hold:
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import re
 import secrets
@@ -24,7 +23,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.cancellation import carried_through
@@ -38,7 +37,7 @@ from agent.host.layout import Owner
 from agent.images import confined
 from agent.images.build.builder import Builder
 from agent.images.container_files import ContainerFiles
-from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, Result, StoredImage
+from agent.images.interface import Image, ImageDetails, ResolvedImage, Result, StoredImage
 from agent.images.messages import NoVariant, explain_login
 from agent.images.peers.peers import Origin, Peers
 from agent.images.peers.progress import OnProgress, progress_lines
@@ -46,23 +45,20 @@ from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_
 from agent.images.reference import Reference
 from agent.images.registry.credentials import OwnLogins, auth_of, check_auth, no_logins
 from agent.images.registry.sources import Source, restricts_images, sources_of
+from agent.images.removal import Removal
 from agent.images.signatures.finding import Signature
 from agent.images.signatures.verifier import Verifier
 from agent.images.storage import lookup, pruning
 from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
-from agent.images.storage.directory import Storage, disk_error
+from agent.images.storage.directory import Storage
 from agent.images.storage.importing import add_image
 from agent.images.storage.indexes import push_index
 from agent.images.storage.layer_archives import configuration
-from agent.images.storage.layers import KEPT, Layers, Record
-from agent.images.storage.pruning import replaceable, unneeded
-from agent.images.storage.rootfs import RootFilesystems
+from agent.images.storage.layers import Layers, Record
 from agent.images.storage.usage import disk_usage
 
 if TYPE_CHECKING:
     from agent.images.registry.client import FindLogin, Registries
-
-log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 _BARE_ID = re.compile(r"[0-9a-f]{64}")  # the last line of buildah's output
@@ -107,6 +103,9 @@ class BuildahImages:
         files = ContainerFiles(self.storage, self.mount)
         self.root_size, self.changes, self.image_of = files.root_size, files.changes, files.image_of
         self.export, self.commit = files.export, files.commit
+        self._removal = removal = Removal(self.storage, self.builder)
+        self.remove, self.remove_superseded = removal.remove, removal.remove_superseded
+        self.prune, self.evict = removal.prune, removal.evict
         self.peers = Peers(self.storage, self._tls)
         self._pulls = Pulls(self._get_outside)
         self._fetches = Pulls(lambda wanted, _auth, on_stall: self.peers.obtain(wanted, None, on_stall))
@@ -220,19 +219,7 @@ class BuildahImages:
         await (await self.storage.integrity()).remove_dropped()
         for record in layers.records():
             if record.names and not record.visible_names:
-                await self._remove_kept(layers, filesystems, record)
-
-    async def _remove_kept(self, layers: Layers, filesystems: RootFilesystems, record: Record) -> None:
-        """Deletes an image that was removed while containers used it, if no container uses it any more."""
-        async with self._in_use_lock:
-            try:
-                if filesystems.image_users().get(record.id) or layers.by_id(record.id) is None:
-                    return
-                if record.id in self.storage.holds.used:
-                    return
-                await self.storage.remove_image(record)
-            except SwarmError as error:
-                log.warning("cannot delete the layers of a removed image: %s", error)
+                await self._removal.remove_kept(layers, filesystems, record)
 
     async def mounted(self) -> set[str]:
         _, filesystems = await self.storage.open()
@@ -400,54 +387,6 @@ class BuildahImages:
             await self._buildah.run(layers.driver, ["tag", record.id, wanted.pullable], f"image {source}")
         return f"sha256:{record.id}", str(wanted)
 
-    async def remove(self, reference: str, *, force: bool) -> str:
-        """Removes a name of an image, or all its names if `reference` is an id. Returns the image's id.
-
-        Removing the last name removes the image. If containers use it, this raises InUse. With `force` it removes the
-        names, and the image itself is deleted when its last container is gone. Raises NotFound if there is no such
-        image.
-        """
-        layers, filesystems = await self.storage.open()
-        async with self._in_use_lock:
-            record, names = lookup.names_to_remove(layers, reference, self.storage.reference, force=force)
-            users = filesystems.image_users().get(record.id, set())
-            last = set(record.visible_names) <= set(names)
-            if users and last and not force:
-                if all(user in filesystems.reserved for user in users):
-                    raise InUse(
-                        f"image {reference} is in use by a build; wait for it, or use --force to remove only its name"
-                    )
-                count = "1 container" if len(users) == 1 else f"{len(users)} containers"
-                ids = ", ".join(user[:12] for user in sorted(users)[:3])
-                raise InUse(
-                    f"image {reference} is in use by {count} on this node ({ids}); "
-                    "remove the containers or their service first, or use --force to remove only its name"
-                )
-            is_held = record.id in self.storage.holds.used
-            if is_held and last and not force:
-                raise InUse(
-                    f"this node keeps the image {reference} for the swarm, because a service runs it or can roll back to it; "
-                    "remove the service first, or use --force to remove only its name"
-                )
-            if (users or is_held) and last:
-                await self._buildah.run(layers.driver, ["tag", record.id, f"{KEPT}{record.id}"], f"image {reference}")
-                last = False
-            # Remove the image if these are its last names, else only the names.
-            if last:
-                await self.storage.remove_image(record, f"image {reference}")
-            else:
-                await self._remove_names(layers, record, names)
-            return f"sha256:{record.id}"
-
-    async def _remove_names(self, layers: Layers, record: Record, names: Collection[str]) -> None:
-        if known := [name for name in names if name not in record.pins]:
-            await self._buildah.run(layers.driver, ["rmi", *known], f"image {known[0]}")
-        if len(known) < len(names):
-            try:
-                layers.set_pins(record.id, [name for name in record.pins if name not in names])
-            except OSError as error:
-                raise disk_error(error, self.directory) from error
-
     async def keep(self, *, used: Collection[str], published: Collection[str]) -> set[str]:
         """See `ImageStore`."""
         layers, _ = await self.storage.open()
@@ -467,69 +406,6 @@ class BuildahImages:
         cache = await self.builder.records()
         results = {record.id for record in await _nameless_results(layers, layers.records())}
         return disk_usage(layers.records(), layers.sizes(), filesystems.image_users(), cache, results)
-
-    async def prune(self, *, every: bool, allowed: MayPrune = lambda _created_at, _labels: True) -> Pruned:
-        """See `ImageStore`. If an image cannot be removed, it is skipped."""
-        layers, _ = await self.storage.open()
-
-        def choose(used: Collection[str]) -> list[Record]:
-            held = self.storage.holds.used if every else self.storage.holds.published
-            chosen = unneeded(layers.records(), {*used, *held}, layers.parents(), every=every)
-            return [record for record in chosen if allowed(record.created_at, layers.labels(record))]
-
-        # Shared layers return to the cache before they go. They still count for the images, as in `disk_usage`.
-        lent = {record.id for record in await self.builder.records() if record.is_lent}
-        pruned = await self._prune(choose)
-        cache = await self.builder.prune(lambda record: not record.shared and allowed(record.used_at, {}))
-        reclaimed = pruned.reclaimed_bytes + sum(record.size_bytes for record in cache if record.id in lent)
-        cache = [replace(record, size_bytes=0) if record.id in lent else record for record in cache]
-        return Pruned(pruned.images, reclaimed, tuple(cache))
-
-    async def remove_superseded(self) -> None:
-        """Removes the older ones of the images whose tags newer builds have taken. Raises InUse like `prune`."""
-        layers, filesystems = await self.storage.open()
-
-        def choose(used: Collection[str]) -> list[Record]:
-            return pruning.superseded(layers.records(), {*used, *self.storage.holds.published}, layers.superseded_at)
-
-        if choose(filesystems.image_users()):
-            await self._prune(choose)
-
-    async def evict(self, is_enough: Callable[[], bool]) -> Pruned:
-        """Removes the build cache, and then unused images that can be pulled again, each least recently used first, until
-        `is_enough()` is true.
-
-        Raises InUse if pulls, builds or pushes do not finish in time.
-        """
-        layers, _ = await self.storage.open()
-
-        def choose(used: Collection[str]) -> list[Record]:
-            kept = {*used, *self.storage.holds.published}
-            return replaceable(layers.records(), kept, layers.parents(), layers.last_used)
-
-        cache = await self.builder.prune(is_enough=is_enough)
-        return replace(await self._prune(choose, is_enough), cache=tuple(cache))
-
-    async def _prune(
-        self, choose: Callable[[Collection[str]], list[Record]], is_enough: Callable[[], bool] = lambda: False
-    ) -> Pruned:
-        """Removes the images that `choose` returns until `is_enough()`. `choose` gets the ids of used images."""
-        layers, filesystems = await self.storage.open()
-        async with self.storage.prune_lock.exclusive(), self._in_use_lock:
-            before = layers.bytes_of_layers()
-            stored = {image.id: image for image in layers.stored()}
-            chosen = choose(filesystems.image_users().keys())
-            for record in chosen:
-                if is_enough():
-                    break
-                if layers.by_id(record.id) is None:
-                    continue  # it was removed together with an image that was built on it
-                try:
-                    before -= await self.storage.remove_image(record)
-                except SwarmError as error:
-                    log.warning("cannot remove an unused image: %s", error)
-            gone = tuple(stored[f"sha256:{record.id}"] for record in chosen if layers.by_id(record.id) is None)
-            return Pruned(gone, max(0, before - layers.bytes_of_layers()))
 
     async def pull_plugin(self, reference: str, digest: str, changes: list[str]) -> str:
         """See `ImageStore`. Docker gives a plugin's layer a wrong diff id, so newer versions of buildah cannot pull it."""
