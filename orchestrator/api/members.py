@@ -13,7 +13,6 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
-from swarm.audit.calls import current_call
 from swarm.errors import NotFound
 from swarm.identity.authorization import DEPLOYING_CALLS, is_member
 from swarm.identity.peers import Peer
@@ -70,8 +69,6 @@ class _Request:
         except NotFound:
             if isinstance(request, control.RemoveRequest) and self.store.written_by(request.request_id) is not None:
                 return  # the first attempt has removed it
-            if self._snapshot.table(kind).named(request.reference) or self._snapshot.get(kind, request.reference):
-                current_call().refused(f"the {kind.name} belongs to no team of the caller")
             raise
         self.name(kind.name, found.spec.name)
         request.reference = found.id

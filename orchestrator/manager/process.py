@@ -86,6 +86,7 @@ from orchestrator.raft.config import CompactionPolicy
 from orchestrator.store import Store, Transactions, collector, features
 from orchestrator.store.events import leader_event
 from orchestrator.store.standby import may_serve_original
+from orchestrator.teams.sight import hides
 from orchestrator.web.monitoring_port import MonitoringPort
 from orchestrator.web.server import ManagerMetrics
 
@@ -253,6 +254,7 @@ class Manager:
         """The servers of the cluster port, the enrolment port and the local socket, with their services."""
         cluster = RpcServer(
             audit=self._audit.add,
+            hides=lambda peer, name: hides(self.store.snapshot(), peer, name),
             is_revoked=self._is_revoked,
             with_rights=lambda peer: with_rights(self.store.snapshot(), peer, self._clock.wall()),
             is_demoted=lambda peer: is_demoted(

@@ -34,6 +34,8 @@ OWNED_BY_NAME: Mapping[Kind[Any], Callable[[Any], str]] = {
     kinds.RELEASE_FILE: attrgetter("stack"),
 }
 
+_MIN_ID = 6  # characters; a shorter name may begin an id by chance
+
 _PUBLIC_FIELDS = {
     Cluster: """id meta feature_level ca.certificate_pem spec.name spec.default_registry spec.safe_updates
         spec.task_history_limit spec.encryption.enabled spec.proxy.constraints spec.proxy.access_log spec.acme.directory
@@ -47,6 +49,22 @@ _PUBLIC_FIELDS = {
 def seen_by(snapshot: Snapshot, caller: Peer) -> Snapshot:
     """Only for reading. Responses must pass its cluster and its nodes through `hide_private`."""
     return Sight(snapshot, caller).view() if is_member(caller) else snapshot
+
+
+def hides(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
+    """For the audit log: whether a name, a domain or the beginning of an id means something that the caller does not see."""
+    if not is_member(caller) or not reference:
+        return False
+    if (owner := snapshot.teams.owner_of(reference)) is not None:  # also for removed services, which still have logs
+        return owner.spec.name not in caller.teams
+
+    def is_in(state: Snapshot) -> bool:
+        named = (state.table(kind).named(reference) for kind in OWNED_BY_NAME)
+        by_id = (state.table(kind).with_prefix(reference) for kind in OWNED_BY_NAME if len(reference) >= _MIN_ID)
+        of_task = state.services.named(reference.rpartition(".")[0])
+        return bool(any(named) or of_task or state.services.with_domain(reference) or any(by_id))
+
+    return is_in(snapshot) and not is_in(seen_by(snapshot, caller))
 
 
 def seen_routed(snapshot: Snapshot, caller: Peer) -> Sequence[Service]:

@@ -83,9 +83,19 @@ def test_a_member_deploys_watches_and_rolls_back_a_stack(swarm: TestLab, tmp_pat
     assert not int(capabilities.split()[1], 16) & NET_RAW
 
     assert "shop" not in bob.run("route logs") + bob.run("volume ls")
+    bob.run("exec shop_web /bin/busybox true", fails=True)
+    bob.run("service logs shop_web", fails=True)
     ann.run("service rm shop_db")
     eventually(lambda: "sesame" in ann.run("service logs --all shop_db"))
     assert "sesame" not in bob.run("service logs --all shop_db", fails=True)
+
+    def is_audited() -> bool:
+        found = swarm.swarmctl("audit", "--filter", "type=refusal", "--format", "{{.User}}: {{.Action}} {{.Name}}")
+        assert "of-blog: exec shop_web" in found and "of-blog: service logs shop_web" in found, found
+        assert "of-shop" not in found, found
+        return True
+
+    eventually(is_audited)
 
 
 def test_one_refusal_names_all_rights_that_a_stack_lacks(swarm: TestLab, tmp_path: Path) -> None:

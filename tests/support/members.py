@@ -14,6 +14,7 @@ from swarm.rpc.servers import RpcServer
 
 from orchestrator.api.users.sessions import UsersService
 from orchestrator.identity.authority import Subject
+from orchestrator.teams.sight import hides
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.identity.certificates import TestAuthority
 
@@ -43,7 +44,9 @@ def served_to_members(served: ServedApi, directory: Path) -> Iterator[str]:
         TlsFiles(directory / name).write(each.key, each.certificate, each.ca)
 
     async def start() -> tuple[RpcServer, int]:
-        server = RpcServer(with_rights=with_rights, audit=served.api.audit.add)
+        server = RpcServer(
+            with_rights=with_rights, audit=served.api.audit.add, hides=lambda *asked: hides(served.api.snapshot, *asked)
+        )
         served.api.service.register(server)
         served.api.overview.register(server, served.api.forwarder)
         api = served.api

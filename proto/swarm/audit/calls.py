@@ -14,11 +14,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm.audit.methods import LOGIN, REFUSAL, describe, type_of
-from swarm.errors import PermissionDenied, Unauthenticated
+from swarm.errors import NotFound, PermissionDenied, Unauthenticated
 from swarm.identity.peers import Peer, Role
 from swarm.v1.audit_pb2 import Actor, AuditRecord
 
 Record = Callable[[AuditRecord], None]
+_MAX_TARGETS = 20  # of one request that are looked up
 
 
 @dataclass(eq=False)
@@ -30,6 +31,7 @@ class AuditedCall:
     record: Record = lambda _: None
     request: Any = None  # the first one
     names: dict[str, str] = field(default_factory=dict)  # of the ids that the handler has looked up
+    is_hidden: Callable[[str], bool] = lambda _: False  # whether "not found" for this name is really a refusal
     is_recorded: bool = False
     is_forwarded: bool = False  # to the leader, which records it
 
@@ -39,7 +41,10 @@ class AuditedCall:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, PermissionDenied | Unauthenticated):
-            self.refused(str(error))
+            self._refused(str(error))
+        elif isinstance(error, NotFound) and self.actor is not None:
+            if any(map(self.is_hidden, describe(self.method, self.request).target.split(", ", _MAX_TARGETS))):
+                self._refused("it belongs to no team of the caller")
         elif not isinstance(error, Exception):  # a call that its client cancelled may have had its effect
             self.succeeded()
         self.actor = None  # tasks that the call started inherit it, but work for the swarm
@@ -65,8 +70,7 @@ class AuditedCall:
             if record.type:
                 self.record(record)
 
-    def refused(self, reason: str) -> None:
-        """Handlers call this only if they hide a refusal behind another error."""
+    def _refused(self, reason: str) -> None:
         if self.actor is None or self.is_forwarded:
             return
         if self.actor.role != Role.LOCAL.value or type_of(self.method):  # otherwise a registry has refused a look-up

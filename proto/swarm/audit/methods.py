@@ -41,7 +41,9 @@ _VARIANTS = {  # a flag of the request, and the actions with and without it
     "SetServiceStopped": ("stopped", "service stop", "service start"),
     "SetMonitoring": ("enabled", "monitoring enable", "monitoring disable"),
 }
-_NAMING = ("reference", "references", "name", "names", "target", "tags", "volume", "domain", "stack", "user", "host")
+_NAMING = (
+    "reference", "references", "name", "names", "target", "tags", "volume", "domain", "stack", "user", "host", "service_id",
+)  # fmt: skip
 _PARTS = ("opening", "options", "start", "spec")  # the messages in a request that may name its target
 _OPENINGS = {"copy": "cp", "forward": "port-forward"}  # the others have the names of their commands
 

@@ -165,7 +165,7 @@ class RpcServer:
 
     `is_revoked` returns whether a peer with a valid certificate is no longer a member. `is_demoted` returns whether a peer
     with a manager certificate is only a worker now. `with_rights` adds a user's current rights, or raises.
-    `audit` gets the records that no transaction carries.
+    `audit` gets the records that no transaction carries. `hides` returns whether a name means a thing that a peer cannot see.
     Unary calls register with `call_priority`. `server` is for the generated `add_…Servicer_to_server` functions.
     """
 
@@ -177,6 +177,7 @@ class RpcServer:
         is_demoted: Callable[[Peer], bool] = lambda _: False,
         with_rights: Callable[[Peer], Peer] = lambda peer: peer,
         audit: Record = lambda _: None,
+        hides: Callable[[Peer, str], bool] = lambda _peer, _name: False,
         call_priority: CallPriority | None = None,
         check_period: float = REVOCATION_CHECK_PERIOD,
         handshake_timeout: float = HANDSHAKE_TIMEOUT,
@@ -188,6 +189,7 @@ class RpcServer:
             is_demoted,
             with_rights,
             audit,
+            hides,
             call_priority or CallPriority(),
             check_period,
             request_timeout,
@@ -261,6 +263,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
     is_demoted: Callable[[Peer], bool]
     with_rights: Callable[[Peer], Peer]
     audit: Record
+    hides: Callable[[Peer, str], bool]
     call_priority: CallPriority
     check_period: float
     request_timeout: float
@@ -357,8 +360,9 @@ class _Interceptor(grpc.aio.ServerInterceptor):
 
     @contextlib.contextmanager
     def _admitted(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> Iterator[tuple[Peer, ...]]:
-        with AuditedCall(method=method, record=self.audit):
+        with AuditedCall(method=method, record=self.audit) as call:
             peers = self._admit(method, context)
+            call.is_hidden = lambda name: self.hides(peers[-1], name)
             with self._slot(peers[0], context):
                 yield peers
 

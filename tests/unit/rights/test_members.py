@@ -10,6 +10,7 @@ from typing import Any
 import grpc
 import pytest
 from google.protobuf import message_factory
+from swarm.audit.methods import describe
 from swarm.identity.authorization import allowed
 from swarm.identity.peers import Peer, Role, TlsFiles
 from swarm.names import MANAGER_TLS_NAME
@@ -157,6 +158,7 @@ async def test_a_member_neither_sees_nor_changes_the_things_of_another_team(worl
             assert status == "PERMISSION_DENIED" and b"swarmctl team update" in answer, about
         elif method in paths(NOT_FOUND):
             assert status == "NOT_FOUND", about
+            assert ("refusal", describe(method, request_for(method, kind)).action) in audited, about
             assert of_viewer[method, kind][0] == "OK" or b"may view and not deploy" in seen or kind == "team", about
         else:
             answer = re.sub(rb"(?s)-----BEGIN.*-----END", b"", answer)  # noqa: PLW2901

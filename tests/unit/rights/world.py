@@ -44,6 +44,7 @@ from orchestrator.docker_api.apis import LIMITS, api_of_node
 from orchestrator.docker_api.remote import Managers, Node
 from orchestrator.docker_api.tls import TlsListener
 from orchestrator.store import Create, Update, copy_of
+from orchestrator.teams.sight import hides
 from tests.support.members import with_rights
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 from tests.unit.orchestrator.identity.certificates import MANAGER, WORKER, TestAuthority
@@ -212,7 +213,10 @@ async def running_world(directory: Path) -> AsyncIterator[World]:
         api = await Api(lambda _: to_agent).start()
         await _plant(api)
         world = World(api, directory)
-        manager, agent = RpcServer(with_rights=with_rights, audit=world.audited.append), RpcServer()
+        manager = RpcServer(
+            with_rights=with_rights, audit=world.audited.append, hides=lambda *asked: hides(world.api.snapshot, *asked)
+        )
+        agent = RpcServer()
         own = world.certificate(Role.MANAGER, "own")
         api.service.register(manager)
         api.users.register(manager, api.forwarder)
