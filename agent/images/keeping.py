@@ -14,6 +14,7 @@ from functools import partial
 from typing import NamedTuple
 
 from swarm.errors import SwarmError
+from swarm.names import UNNAMED_IMAGE
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
@@ -24,7 +25,6 @@ from agent.images.interface import ImageStore
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL = 5.0  # seconds between two checks that the images are still there
-NO_NAME = "swarm-image"  # under which an image without a name is fetched
 _BACKOFF = Backoff(first=1.0, maximum=60.0)
 
 
@@ -35,7 +35,7 @@ class _Duty(NamedTuple):
 
     @property
     def name(self) -> str:
-        return self.image.names[0].name if self.image.names else NO_NAME
+        return self.image.names[0].name if self.image.names else UNNAMED_IMAGE
 
 
 class ImageKeeper:

@@ -56,6 +56,7 @@ from agent.images.storage.indexes import push_index
 from agent.images.storage.layer_archives import configuration
 from agent.images.storage.layers import Layers, Record
 from agent.images.storage.usage import disk_usage
+from agent.images.teams.access import TeamAccess
 
 if TYPE_CHECKING:
     from agent.images.registry.client import FindLogin, Registries
@@ -107,7 +108,9 @@ class BuildahImages:
         self.remove, self.remove_superseded = removal.remove, removal.remove_superseded
         self.prune, self.evict = removal.prune, removal.evict
         self.peers = Peers(self.storage, self._tls)
-        self._pulls = Pulls(self._get_outside)
+        self.teams = TeamAccess(self.storage)
+        self._pulls = Pulls(partial(self._get_outside, for_team=False))
+        self._team_pulls = Pulls(partial(self._get_outside, for_team=True))
         self._fetches = Pulls(lambda wanted, _auth, on_stall: self.peers.obtain(wanted, None, on_stall))
         self._in_use_lock = self.storage.in_use_lock
 
@@ -121,25 +124,35 @@ class BuildahImages:
         on_stall: OnStall = lambda _: None,
         *,
         own: bool = False,
+        for_team: bool = False,
         on_progress: OnProgress = lambda _: None,
     ) -> Image:
         """See `ImageStore`. Does not ask the registry if the image is stored here."""
         wanted = self.storage.reference(reference)
         wanted = wanted.with_digest(digest) if digest else wanted
         layers = await self.storage.intact_layers()
-        record = lookup.by_reference(layers, wanted)
+        record = lookup.by_reference(layers, wanted, for_team=for_team and not own)
         if record is None:
             with self.peers.watching(wanted, on_progress):
                 if own:
                     await self._fetches.join(wanted, "", on_stall)
-                elif not digest and (named := await self.peers.own_image(reference)):
+                elif not digest and (named := await self.peers.own_image(reference, for_team=for_team)):
                     await self._fetch_by_name(reference, named.digest, on_progress)
                 else:
-                    await self._pulls.join(wanted, auth_of(await logins(), wanted.registry), on_stall)
+                    pulls = self._team_pulls if for_team else self._pulls
+                    await pulls.join(wanted, auth_of(await logins(), wanted.registry), on_stall)
             record = lookup.by_reference(layers, wanted)
         if record is None:
             raise NotFound(f"image {wanted} was pulled, but is not in the store; another command may have removed it")
         await (await self.storage.integrity()).require_genuine(record, str(wanted))
+        return layers.image(record, str(wanted), wanted.digest)
+
+    async def require(self, reference: str) -> Image:
+        """See `ImageStore`."""
+        layers, _ = await self.storage.open()
+        wanted = self.storage.reference(reference)
+        if (record := lookup.by_reference(layers, wanted)) is None:
+            raise NotFound(f"image {wanted} is not on this node; build or pull it first")
         return layers.image(record, str(wanted), wanted.digest)
 
     async def _fetch_by_name(self, reference: str, digest: str, on_progress: OnProgress) -> None:
@@ -150,17 +163,18 @@ class BuildahImages:
             if not wanted.digest:
                 await add_image(self.storage, configuration((await self.storage.open())[0], image.id), {}, [wanted])
 
-    async def _get_outside(self, wanted: Reference, auth: str, on_stall: OnStall) -> None:
+    async def _get_outside(self, wanted: Reference, auth: str, on_stall: OnStall, *, for_team: bool) -> None:
         """Peers help only with a digest, because only managers decide what a tag means."""
-        pull = partial(self._pull, wanted, auth)
+        pull = partial(self._pull, wanted, auth, for_team=for_team)
         if not wanted.digest or wanted.registry == self._buildah.default_registry or restricts_images():
             await pull(on_stall)
             self.peers.sources["registry"] += 1
         else:
-            await self.peers.obtain(wanted, Origin(pull, partial(self._allows_peers, wanted, auth)), on_stall)
+            origin = Origin(pull, partial(self._allows_peers, wanted, auth), for_team)
+            await self.peers.obtain(wanted, origin, on_stall)
 
-    async def _pull(self, wanted: Reference, auth: str, on_stall: OnStall) -> None:
-        async for step in self._pull_steps(wanted, auth):
+    async def _pull(self, wanted: Reference, auth: str, on_stall: OnStall, *, for_team: bool) -> None:
+        async for step in self._pull_steps(wanted, auth, for_team=for_team):
             if step.problem is not None:
                 on_stall(step.problem)
 
@@ -273,19 +287,19 @@ class BuildahImages:
 
     # ------------------------------------------------------------------------------------------------------- for users
 
-    async def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]:
+    async def pull(self, reference: str, auth: str = "", *, for_team: bool = False) -> AsyncIterator[str]:
         """Pulls an image even if it is stored here, and so repairs it. The last line is the image's id, `sha256:…`."""
         wanted = self.storage.reference(reference)
         layers = await self.storage.intact_layers()
         integrity, earlier = await self.storage.integrity(), set(layers.complete())  # a pull reuses these unread
         for may_repeat in (True, False):
-            if own := await self.peers.own_image(reference):
+            if own := await self.peers.own_image(reference, for_team=for_team):
                 async with aclosing(progress_lines(partial(self._fetch_by_name, reference, own.digest))) as lines:
                     async for line in lines:
                         yield line
                 yield f"Got {wanted.familiar} from the swarm"
             else:
-                async for step in self._pull_steps(wanted, auth):
+                async for step in self._pull_steps(wanted, auth, for_team=for_team):
                     if (step.line or step.problem) and not _BARE_ID.fullmatch(step.line):
                         yield step.line or str(step.problem)
             record = lookup.by_reference(layers, wanted)
@@ -297,12 +311,13 @@ class BuildahImages:
                 return
             yield f"The stored files of {wanted.familiar} were damaged; getting them again"
 
-    async def _pull_steps(self, wanted: Reference, auth: str) -> AsyncIterator[Step]:
+    async def _pull_steps(self, wanted: Reference, auth: str, *, for_team: bool) -> AsyncIterator[Step]:
         """Pulls. May try again with the host's login, and for the 32-bit architecture that this host also runs."""
         architecture, tried_host = "", False
         while True:
+            attempt = self._pull_for_team(wanted, auth) if for_team else self._pull_once(wanted, auth, architecture)
             try:
-                async with aclosing(self._pull_once(wanted, auth, architecture)) as steps:
+                async with aclosing(attempt) as steps:
                     async for step in steps:
                         yield step
                 return
@@ -325,6 +340,17 @@ class BuildahImages:
                     yield step
         await self.storage.sync()
 
+    async def _pull_for_team(self, wanted: Reference, auth: str) -> AsyncGenerator[Step, None]:
+        from agent.images.teams.pulling import TeamPull  # loads zstd
+
+        async def pull(on_progress: OnProgress) -> None:
+            async with self._registries.opened(*self._registry_access(wanted, auth)) as (client, digest):
+                await TeamPull(self.storage, wanted, auth, client, wanted.digest or digest, on_progress).run()
+
+        async with aclosing(progress_lines(pull)) as lines:
+            async for line in lines:
+                yield Step(line)
+
     @cached_property
     def _registries(self) -> Registries:
         from agent.images.registry.client import Registries  # not all nodes need it
@@ -339,9 +365,7 @@ class BuildahImages:
     async def push(self, reference: str, auth: str = "") -> AsyncIterator[str]:
         """Pushes an image. The `Result` is its digest in the registry, `sha256:…`."""
         wanted = self.storage.reference(reference)
-        layers, _ = await self.storage.open()
-        if lookup.by_reference(layers, wanted) is None:
-            raise NotFound(f"image {wanted} is not on this node; build or pull it first")
+        await self.require(reference)
         digest_file = self._buildah.temporary / f"digest-{secrets.token_hex(16)}"
         try:
             with self._buildah.auth_file(await self.logins.file(wanted.registry, auth)) as credentials:

@@ -85,13 +85,15 @@ class Builds:
             aclosing(self.images.builder.build(options, client, network)) as outputs,
         ):
             async for output in outputs:
+                if output.result.image_id and options.HasField("limits"):
+                    await self.images.teams.note_sender(options.limits.images, output.result.image_id)
                 for tag in options.tags if output.result.image_id else ():
                     self.emit("tag", output.result.image_id, tag)
                 yield output
 
     async def _push(self, tag: str, number: int, client: BuildClient, conversation: Conversation) -> str:
         """Shows the push as the step `number`. Returns the digest in the registry."""
-        reference, digest = (await self.images.ensure(tag)).reference, ""
+        reference, digest = (await self.images.require(tag)).reference, ""
         await conversation.send(BuildOutput(step=StepProgress(number=number, title=f"pushing {reference}")))
         try:
             registry = registry_of(reference)

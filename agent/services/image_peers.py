@@ -18,7 +18,7 @@ from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse, Find
 from agent.images.peers import sending
 from agent.images.peers.documents import Chain, follow
 from agent.images.peers.peers import Peers
-from agent.images.storage import layer_archives
+from agent.images.storage import layer_archives, lookup
 from agent.images.storage.layers import Layers
 
 # The leader assigns fewer. These limits hold against nodes that ignore it.
@@ -83,7 +83,9 @@ class ImagePeersService:
                 async with asyncio.timeout(UPLOAD_TIMEOUT), storage.prune_lock.shared():
                     chain, stored = _chain(layers, wanted.digest, wanted.machine), layers.sizes_by_digest()
                     sizes = {layer: stored[layer] for layer in chain.layers if layer in stored}
-                    await send(FetchImageResponse(documents=chain.documents, layer_sizes=sizes, offers_files=True))
+                    offer = FetchImageResponse(documents=chain.documents, layer_sizes=sizes, offers_files=True)
+                    offer.is_of_repository = bool(lookup.in_repository(layers, wanted.repository, wanted.digest))
+                    await send(offer)
                     chosen = await first_request(requests)
                     for layer in chosen.layers:
                         if sizes.pop(layer, None) is None:

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Collection
 from hashlib import sha256
 from pathlib import Path
 
-from swarm.errors import InvalidArgument, ResourceExhausted
+from swarm.errors import InvalidArgument, NotFound, ResourceExhausted
 from swarm.rpc.cancellation import carried_through
 from swarm.rpc.frames import decompressed
 from swarm.rpc.streams import first_of
@@ -18,20 +18,28 @@ from swarm.specs.image_uploads import parse_configuration
 from swarm.v1.image_uploads_pb2 import UploadRequest
 
 from agent.host.disk import check_room, disk_error, scratch
-from agent.images.interface import ImageStore
+from agent.images.build.interface import BuildingStore
 from agent.services.archives import MAX_ARCHIVE_BYTES, drain_on_error
 
 
 async def receive_image(
-    requests: AsyncIterator[UploadRequest], images: ImageStore, uploads: Path, max_bytes: int = MAX_ARCHIVE_BYTES
+    requests: AsyncIterator[UploadRequest], images: BuildingStore, uploads: Path, max_bytes: int = MAX_ARCHIVE_BYTES
 ) -> str:
     """Returns the image's id. Raises InvalidArgument, ResourceExhausted, and NotFound if a layer is missing."""
-    config = (await first_of(requests, "config")).config
+    first = await first_of(requests, "config")
     async with drain_on_error(requests), scratch(uploads) as directory:
-        layers = _LayerFiles(directory, parse_configuration(config).diff_ids, max_bytes)
+        diff_ids = parse_configuration(first.config).diff_ids
+        layers = _LayerFiles(directory, diff_ids, max_bytes)
         async for request in requests:
             await carried_through(asyncio.to_thread(layers.append, request.layer))
-        return await images.add(config, layers.verified())
+        archives = layers.verified()
+        if not first.HasField("rights"):
+            return await images.add(first.config, archives)
+        if missing := set(diff_ids) - archives.keys() - await images.teams.usable_layers(first.rights):
+            raise NotFound(f"the layer {min(missing)[7:19]} of the image was not sent; push the image again")
+        image_id = await images.add(first.config, archives)
+        await images.teams.note_sender(first.rights, image_id)
+        return image_id
 
 
 class _LayerFiles:

@@ -104,7 +104,7 @@ class ImagesService(ImagesServicer):
                 digest = str(line)
             else:
                 yield node.ImageProgress(line=line)
-        image = await self._images.ensure(reference)
+        image = await self._images.require(reference)
         self._emit("push", reference, reference)
         yield node.ImageProgress(
             line=f"pushed {image.reference}@{digest}", image_id=image.id, digest=digest, reference=image.reference
@@ -139,6 +139,8 @@ class ImagesService(ImagesServicer):
         return _information(image, self._containers_of(image))
 
     async def Inspect(self, request: node.InspectImageRequest, context: Any) -> node.InspectImageResponse:
+        if request.HasField("rights"):
+            await self._images.teams.require_image(request.rights, request.reference)
         details = await self._images.inspect(request.reference)
         image = self._counted(details.image)
         if details.built_here:
@@ -157,6 +159,8 @@ class ImagesService(ImagesServicer):
         )
 
     async def Tag(self, request: node.TagImageRequest, context: Any) -> node.TagImageResponse:
+        if request.HasField("rights"):
+            await self._images.teams.require_image(request.rights, request.source)
         image_id, reference = await self._images.tag(request.source, request.target)
         self._emit("tag", image_id, request.target)
         return node.TagImageResponse(image_id=image_id, reference=reference)
@@ -223,6 +227,9 @@ class ImagesService(ImagesServicer):
 
     async def FindLayers(self, request: FindLayersRequest, context: Any) -> FindLayersResponse:
         diff_ids = parse_configuration(request.config).diff_ids
+        if request.HasField("rights"):
+            usable = await self._images.teams.usable_layers(request.rights)
+            return FindLayersResponse(missing=[each for each in dict.fromkeys(diff_ids) if each not in usable])
         return FindLayersResponse(missing=await self._images.missing_layers(diff_ids))
 
     async def Upload(self, requests: AsyncIterator[UploadRequest], context: Any) -> AsyncIterator[node.ImageProgress]:

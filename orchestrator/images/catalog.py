@@ -11,6 +11,7 @@ from difflib import get_close_matches
 from typing import cast
 
 from swarm.feature_levels import level_of_node
+from swarm.images.rights import repository_of
 from swarm.specs.references import swarm_name, tagged_name
 from swarm.specs.task_parts import image_users
 from swarm.v1.types_pb2 import NODE_STATE_READY, Image, ImageVariant, Node, Service, ServiceRevision
@@ -51,6 +52,17 @@ def by_digest(snapshot: Snapshot, digest: str) -> Image | None:
     """The image with this digest, or else one with a variant that has this image id."""
     images = table(snapshot)
     return images.get(digest) or next(iter(images.with_variant(digest)), None)
+
+
+def in_repository(snapshot: Snapshot, reference: str, digest: str) -> Image | None:
+    """Like `by_digest`, but the image must have a name in the repository of `reference`, or be used under one.
+
+    Teams get images only in this way, so knowing a digest gives them nothing."""
+    images, repository = table(snapshot), repository_of(reference, "")
+    for image in filter(None, (images.get(digest), *images.with_variant(digest))):
+        if any(repository_of(name, "") == repository for name in all_names(snapshot, image)):
+            return image
+    return None
 
 
 def index_document(snapshot: Snapshot, digest: str) -> bytes:
@@ -124,12 +136,21 @@ def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
 
 def used_as(snapshot: Snapshot, image: Image) -> str:
     """The name under which a revision or a release uses the image. Empty if none does."""
+    return min((swarm_name(each) or tagged_name(each) for each in _references(snapshot, image)), default="")
+
+
+def all_names(snapshot: Snapshot, image: Image) -> list[str]:
+    """Its names, and those under which revisions and releases use it."""
+    return [*(each.name for each in image.names), *_references(snapshot, image)]
+
+
+def _references(snapshot: Snapshot, image: Image) -> list[str]:
     containers = (each for revision in revisions_of(snapshot, image) for each in image_users(revision.spec.task))
-    references = [each.image for each in containers if each.image_digest in digests_of(image)]
+    references = [each.image for each in containers if each.image_in_swarm and each.image_digest in digests_of(image)]
     for digest in digests_of(image):
         released = (each for release in snapshot.releases.with_image(digest) for each in release.images)
-        references += [each.name for each in released if each.digest == digest]
-    return min((swarm_name(each) or tagged_name(each) for each in references), default="")
+        references += [each.name for each in released if each.in_swarm and each.digest == digest]
+    return references
 
 
 def _variants(snapshot: Snapshot, digest: str) -> list[ImageVariant]:

@@ -16,12 +16,11 @@ from typing import Any
 
 from swarm.errors import PermissionDenied
 from swarm.identity.redaction import HIDDEN_PASSWORD
-from swarm.images.rights import check_digest, check_image
+from swarm.images.rights import check_image
 from swarm.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.domains import WILDCARD
-from swarm.specs.registries import PUBLIC_REGISTRY, registry_of
 from swarm.specs.routes import route_secrets
-from swarm.specs.task_parts import containers_of, image_users
+from swarm.specs.task_parts import containers_of
 from swarm.specs.teams import owns_domain, owns_name, owns_port, prefixes_of, who_can
 from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
@@ -110,14 +109,6 @@ def check_rights_together(team: TeamSpec, specs: Iterable[Any]) -> None:
         raise PermissionDenied(f"team {team.name} lacks {len(needed)} rights for this stack; {advice}")
 
 
-def check_pinned(snapshot: Snapshot, teams: Collection[str], spec: types.ServiceSpec) -> None:
-    """A member's own registry could answer with the digest of another's image. Once stored, the spec would vouch for it."""
-    team = owning_team(snapshot, teams, "service", spec.name)
-    for each in image_users(spec.task):
-        if registry_of(each.image) != PUBLIC_REGISTRY:
-            check_digest(image_rights(snapshot, [team], [each.image_digest]), each.image_digest)
-
-
 def check_opening(snapshot: Snapshot, teams: Collection[str], task: types.Task, opening: Opening) -> None:
     """A command in a task has the task's privileges, so members may enter only those that they could have started."""
     team = owning_team(snapshot, teams, "service", task.service_name)
@@ -166,6 +157,8 @@ class _References:
                 if mount.source:  # other placeholders can only follow the separator
                     self._check_name("volume", in_service(mount.source, spec.name))
                 self.check_volume(mount.volume.spec)
+            if not container.image and (container.image_digest or container.image_in_swarm):  # nothing would pin it
+                raise PermissionDenied("only administrators may give a digest without an image; name the image too")
             image = container.image or task.container.image
             digests = {container.image_digest, image.partition("@")[2]} - {""}
             check_image(image_rights(self.snapshot, [self.team], digests), image, container.image_digest)

@@ -14,13 +14,13 @@ from swarm.specs.teams import Allowance, allows
 from swarm.v1.builds_pb2 import BuildInput
 from swarm.v1.image_uploads_pb2 import FindLayersRequest, PushIndexRequest, UploadRequest
 from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest, RemoveImageRequest, TagImageRequest
-from swarm.v1.teams_pb2 import BuildLimits, TeamSpec
+from swarm.v1.teams_pb2 import BuildLimits, ImageRights, TeamSpec
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
 from orchestrator.teams.admission import team_specs
-from orchestrator.teams.images import image_owner, image_rights
+from orchestrator.teams.images import ids_of, image_owner, image_rights
 from orchestrator.teams.settings import check_settings
 
 _MOUNT_NAMESPACE = "BUILDKIT_CACHE_MOUNT_NS"
@@ -30,18 +30,30 @@ _KEPT_CONTEXT = "client:"  # before the key under which the node keeps its copy
 
 def admitted_request(snapshot: Snapshot, teams: Collection[str], node: Node, method: str, data: bytes) -> bytes:
     """The first request of a call of `BuildHost`, as the node gets it. Raises PermissionDenied, FailedPrecondition."""
+    _check_level(node)
+    message, check = _REQUESTS[method]
+    request = message.FromString(data)
+    check(snapshot, team_specs(snapshot, teams), request)
+    if "rights" in message.DESCRIPTOR.fields_by_name:
+        request.rights.CopyFrom(rights_on(snapshot, teams, node))
+    return bytes(request.SerializeToString())
+
+
+def rights_on(snapshot: Snapshot, teams: Collection[str], node: Node) -> ImageRights:
+    """With these, the node decides about its stored images and layers. Raises PermissionDenied, FailedPrecondition."""
+    _check_level(node)
+    return image_rights(snapshot, team_specs(snapshot, teams), digests=())
+
+
+def _check_level(node: Node) -> None:
     if level_of_node(node.description) < features.TEAMS:
         raise FailedPrecondition(
             f'node "{node_name(node)}" is too old to keep teams apart; an administrator can upgrade it'
         )
-    message, check = _REQUESTS[method]
-    request = message.FromString(data)
-    check(snapshot, team_specs(snapshot, teams), request)
-    return bytes(request.SerializeToString())
 
 
 def check_source(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
-    """An image that was just built or uploaded has only its id, which nobody can guess."""
+    """An image that was just built or uploaded has only its id. Its node knows who sent it."""
     if is_bare_id(digits := reference.removeprefix("sha256:")):
         check_digest(image_rights(snapshot, teams, [f"sha256:{digits}"]), f"sha256:{digits}")
     else:
@@ -58,7 +70,7 @@ def check_tag(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> 
 
 def _limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildInput) -> None:
     """The parts of an image for several platforms have no names, so all teams of the caller must allow them."""
-    options = request.options
+    options, sender = request.options, ids_of(snapshot, teams)
     for tag in options.tags:
         teams = [image_owner(snapshot, teams, tag)]
     if options.network not in ("", *PREDEFINED_NETWORKS):
@@ -66,10 +78,11 @@ def _limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildIn
     for team in teams:
         check_settings(team, options)
     limits = BuildLimits(
-        cache="+".join(each.id for team in teams for each in snapshot.teams.named(team.name)),
+        cache=ids_of(snapshot, teams),
         images=image_rights(snapshot, teams),
         urls=all(allows(team, Allowance.BUILD_URL) for team in teams),
     )
+    limits.images.sender = sender
     options.limits.CopyFrom(limits)
     options.labels[_OWNER_LABEL] = limits.cache  # or equal builds of two teams would have one id, which the first owns
     options.build_args[_MOUNT_NAMESPACE] = f"{limits.cache}/{options.build_args.get(_MOUNT_NAMESPACE, '')}"
@@ -90,7 +103,7 @@ def _check_reference(snapshot: Snapshot, teams: Sequence[TeamSpec], request: Any
 _REQUESTS: Mapping[str, tuple[Any, Callable[[Snapshot, Sequence[TeamSpec], Any], None]]] = {
     "Solve": (BuildInput, _limit_build),
     "FindLayers": (FindLayersRequest, lambda *_: None),
-    "Upload": (UploadRequest, lambda *_: None),  # it names nothing
+    "Upload": (UploadRequest, lambda *_: None),
     "Inspect": (InspectImageRequest, lambda snapshot, teams, request: check_source(snapshot, teams, request.reference)),
     "Tag": (TagImageRequest, _check_tagging),
     "Push": (ImageRequest, _check_reference),

@@ -7,13 +7,13 @@ would pull with that login, or have the image already.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from itertools import product
 
 from swarm.errors import PermissionDenied
 from swarm.images.rights import may_use_name, parse_repository, repository_of
-from swarm.names import STACK_LABEL
+from swarm.names import STACK_LABEL, UNNAMED_IMAGE
 from swarm.specs.references import parse_image_reference
 from swarm.specs.registries import PUBLIC_REGISTRY
-from swarm.specs.task_parts import image_users
 from swarm.specs.teams import SEPARATORS, Allowance, name_matcher, prefixes_of, who_can
 from swarm.v1.teams_pb2 import ImageRights, TeamSpec
 
@@ -48,16 +48,22 @@ def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collect
     names[f"{PUBLIC_REGISTRY}/library/"] = True
     names |= {name: False for team in snapshot.teams for name in _own_names(team.spec, registry)}
     names |= {f"{repository_of(name, registry)}/": False for name in _images_of_administrators(snapshot)}
+    names |= dict.fromkeys(("localhost/", f"{repository_of(UNNAMED_IMAGE, registry)}/"), False)  # the nodes' own names
     for team in teams:
         allowed = (entry.partition("=") for entry in team.allowed)
         names |= {f"{value}/": True for setting, _, value in allowed if setting == Allowance.IMAGE}
         names |= dict.fromkeys(_own_names(team, registry), True)
-    rights = ImageRights(team=teams[0].name, default_registry=registry, names=names)
+    rights = ImageRights(team=teams[0].name, default_registry=registry, names=names, sender=ids_of(snapshot, teams))
     if digests is None or digests:
         known = {(digest, name) for digest, name in _names_by_digest(snapshot) if digests is None or digest in digests}
         usable = {digest for digest, name in known if may_use_name(rights, name)}
-        rights.closed_digests.extend(sorted({digest for digest, _ in known} - usable - {""}))
+        rights.closed_digests.extend(sorted({digest for digest, _ in known} - usable))
     return rights
+
+
+def ids_of(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> str:
+    """Unlike names, ids never pass to a later team."""
+    return "+".join(sorted(each.id for team in teams for each in snapshot.teams.named(team.name)))
 
 
 def _default_registry(snapshot: Snapshot) -> str:
@@ -80,12 +86,6 @@ def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
 
 
 def _names_by_digest(snapshot: Snapshot) -> Iterator[tuple[str, str]]:
-    images = catalog.table(snapshot)
-    named = {(image.id, each.name) for image in images for each in image.names}
-    named |= {(each.digest, each.name) for release in snapshot.releases for each in release.images}
-    named |= {
-        (each.image_digest, each.image) for revision in snapshot.revisions for each in image_users(revision.spec.task)
-    }
-    for digest, name in named:
-        image = images.get(digest)
-        yield from ((each, name) for each in ({digest} if image is None else catalog.digests_of(image)))
+    """Only the swarm's own images count, because anybody can write any other digest into a spec."""
+    for image in catalog.table(snapshot):
+        yield from product(catalog.digests_of(image), catalog.all_names(snapshot, image))

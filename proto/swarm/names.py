@@ -87,6 +87,7 @@ DEFAULT_CAPABILITIES = tuple(
     )
 )
 RAW_SOCKETS = "CAP_NET_RAW"
+UNNAMED_IMAGE = "swarm-image"  # nodes store those of the swarm's images that have no name under this one
 _KERNEL_SYSCTLS = (
     "kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem", "kernel.shmall", "kernel.shmmax", "kernel.shmmni",
     "kernel.shm_rmid_forced", "kernel.domainname",

@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -63,24 +64,30 @@ def test_an_image_with_a_registrys_name_spreads_from_a_manager(small_lab: TestLa
     lab.remove_services()
 
 
+@contextmanager
+def registry_on_manager(lab: TestLab, directory: Path) -> Iterator[None]:
+    storage = f"storage: {{filesystem: {{rootdirectory: {directory / 'data'}}}}}"
+    (directory / "registry.yml").write_text(f"version: 0.1\n{storage}\nhttp: {{addr: '{REGISTRY}'}}\n")
+    log, command = directory / "registry.log", ["docker-registry", "serve", str(directory / "registry.yml")]
+    registry = hosts.spawn(command, namespace=lab.host("m1").namespace_path, log=log)
+    try:
+        eventually(lambda: "listening on" in log.read_text())
+        yield
+    finally:
+        registry.kill()
+        registry.wait()
+
+
 def create_service(lab: TestLab, directory: Path) -> None:
     """It has no tasks yet, and is created while its registry is stopped. Only the manager has its image, from a pull."""
     (directory / "Dockerfile").write_text(DOCKERFILE)
     shutil.copy(BUSYBOX, directory / "busybox")
-    storage = f"storage: {{filesystem: {{rootdirectory: {directory / 'data'}}}}}"
-    (directory / "registry.yml").write_text(f"version: 0.1\n{storage}\nhttp: {{addr: '{REGISTRY}'}}\n")
-    log, image = directory / "registry.log", f"{REGISTRY}/web"
-    command = ["docker-registry", "serve", str(directory / "registry.yml")]
-    registry = hosts.spawn(command, namespace=lab.host("m1").namespace_path, log=log)
-    try:
-        eventually(lambda: "listening on" in log.read_text())
+    image = f"{REGISTRY}/web"
+    with registry_on_manager(lab, directory):
         lab.swarmctl("image", "build", "--push", "-t", image, str(directory), node="m1")
         lab.swarmctl("image", "rm", image, node="m1")
         lab.swarmctl("image", "pull", image, node="m1")
         lab.swarmctl("service", "create", "-d", "--name=earlier", "--replicas=0", image)
-    finally:
-        registry.kill()
-        registry.wait()
     lab.swarmctl("service", "create", "-d", "--name=web", "--mode=global", "--constraint=node.labels.web==1", image)
 
 

@@ -29,7 +29,7 @@ class BaseStore(Protocol):
 
     storage: Storage
 
-    def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...
+    def pull(self, reference: str, auth: str = "", *, for_team: bool = False) -> AsyncIterator[str]: ...
 
     async def variants(self, reference: str, auth: str = "") -> list[tuple[str, dict[str, Any]]]: ...
 
@@ -68,7 +68,7 @@ class BaseImages:
         self._user = user
         self._pull = pull
         self._named = named
-        self._is_of_member = is_of_member  # who must not learn the names of stored images
+        self._is_of_member = is_of_member  # who must neither get nor learn of the images of others
         self.ids: set[str] = set()  # of the images that were resolved
 
     async def resolve(self, image: BaseImage, stages: Collection[str]) -> Snapshot:
@@ -102,6 +102,8 @@ class BaseImages:
             record, name = None, self._store.storage.reference(image.reference)
         if name is None:
             return record
+        if self._is_of_member:
+            record = lookup.by_reference(layers, name, for_team=True)
         if record is None or not platforms.matches(image.platform, layers.document(record.id)):
             digest = self._variants.get((str(name), image.platform))
             record = layers.by_digest(digest) if digest else None
@@ -120,7 +122,7 @@ class BaseImages:
             if not platforms.matches(image.platform, platforms.fields_of(platforms.native())):
                 wanted = Reference(name.registry, name.path, "", await self._variant(written, image.platform, auth))
                 written = f"{written.partition('@')[0]}@{wanted.digest}"
-            async for line in self._store.pull(written, auth):
+            async for line in self._store.pull(written, auth, for_team=self._is_of_member):
                 await report.status(line)
         except SwarmError as error:
             advice = "" if self._is_of_member else _advice(layers, image, name, stages, error)

@@ -11,6 +11,7 @@ from swarm.v1.builds_pb2 import BuildOptions, BuildOutput
 from agent.images.build.client import BuildClient
 from agent.images.build.transfer.kept import KeptContexts
 from agent.images.interface import CacheRecord, ImageStore
+from agent.images.teams.access import TeamAccess
 
 
 class ImageBuilder(Protocol):
@@ -43,3 +44,6 @@ class BuildingStore(ImageStore, Protocol):
 
     @property
     def builder(self) -> ImageBuilder: ...
+
+    @property
+    def teams(self) -> TeamAccess: ...

@@ -32,8 +32,7 @@ def replaced_layers(layers: Layers, repository: str, diff_ids: Collection[str]) 
 
     The last used image is often older, because an update stops the old task after it has started the new one.
     Other repositories do not count, because a peer learns which of its files this node has."""
-    prefixes = (f"{repository}:", f"{repository}@")
-    versions = [record for record in layers.records() if any(name.startswith(prefixes) for name in record.names)]
+    versions = [record for record in layers.records() if record.is_of(repository)]
     if not versions:
         return []
     replaced = {layer.id for layer in layers.complete() if layer.diff_id not in diff_ids}

@@ -43,6 +43,7 @@ class Origin:
 
     pull: Callable[[OnStall], Awaitable[None]]
     allows_peers: Callable[[], Awaitable[bool]]
+    for_team: bool = False  # then only a peer that has the image from the same repository may send it
 
 
 class Peers:
@@ -73,14 +74,14 @@ class Peers:
             raise Unavailable("this host is in no swarm")
         return self._tracker
 
-    async def own_image(self, reference: str) -> ResolveImageNameResponse | None:
+    async def own_image(self, reference: str, *, for_team: bool = False) -> ResolveImageNameResponse | None:
         """The swarm's own image that the reference means. None if there is none, or if no manager answers.
 
         Raises PermissionDenied if this node may not have the image."""
         if self.storage.buildah.default_registry or not swarm_name(reference):
             return None
         try:
-            found = await self.tracker.resolve(reference)
+            found = await self.tracker.resolve(reference, for_team=for_team)
         except SwarmError as error:
             if isinstance(error, PermissionDenied) and not isinstance(error, ManagerDemoted):
                 raise
@@ -139,10 +140,14 @@ class _Sources:
         self._own: OwnImage | None = None
         self._download: Download | None = None
         self._documents: tuple[bytes, ...] = ()
+        self._for_team = origin is not None and origin.for_team
         self.report = peers.report
 
     async def locate(self, request: LocateImageRequest, wait: float) -> ImageAdvice:
-        return await self._peers.tracker.locate(request, wait)
+        advice = await self._peers.tracker.locate(request, wait)
+        if self._for_team and advice.HasField("own"):
+            raise RegistryOnly(f"image {self._wanted} must come from its registry")
+        return advice
 
     async def adopt(self, own: OwnImage) -> bool:
         self._own = own
@@ -183,5 +188,12 @@ class _Sources:
         progress = Progress(partial(self._peers.emit_progress, self._wanted), asyncio.get_running_loop().time)
         digest, repository = self._wanted.digest, self._wanted.name
         return Download(
-            digest, directory, layers, repository, known=known, size_bytes=own.size_bytes, progress=progress
+            digest,
+            directory,
+            layers,
+            repository,
+            known=known,
+            size_bytes=own.size_bytes,
+            progress=progress,
+            for_team=self._for_team,
         )

@@ -33,8 +33,8 @@ class TrackerClient:
         advice: messages.ImageAdvice = await self._call("Locate", request, wait + CALL_TIMEOUT)
         return advice
 
-    async def resolve(self, reference: str) -> messages.ResolveImageNameResponse:
-        request = messages.ResolveImageNameRequest(reference=reference)
+    async def resolve(self, reference: str, *, for_team: bool = False) -> messages.ResolveImageNameResponse:
+        request = messages.ResolveImageNameRequest(reference=reference, for_team=for_team)
         response: messages.ResolveImageNameResponse = await self._call("ResolveName", request)
         return response
 

@@ -44,6 +44,7 @@ MAX_BODY = 4 << 20  # bytes; registries have the same limit for manifests
 MAX_REDIRECTS = 5
 MAX_CONCURRENT = 8  # requests; each may hold a body and the host's CAs in memory
 MAX_CACHED = 2 << 20  # bytes of manifests and configurations; about a hundred images
+DOWNLOAD_IDLE_TIMEOUT = 120.0  # seconds; a caching registry may first fetch the whole layer itself
 PLUGIN_CONFIG = "application/vnd.docker.plugin.v1+json"
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
@@ -90,8 +91,7 @@ class Registries:
         `tls` is the node's certificate, for a registry that uses the cluster's CA. Raises NotFound, PermissionDenied,
         Unavailable and other SwarmErrors.
         """
-        async with contextlib.aclosing(http.Connections()) as connections:
-            client, digest = await self._first(sources, find_login, tls, connections)
+        async with self.opened(sources, find_login, tls) as (client, digest):
             config = None
             if with_config:
                 async with self._within(self._timeouts.digest, sources[-1]):
@@ -105,10 +105,11 @@ class Registries:
         self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
     ) -> list[tuple[str, dict[str, Any]]]:
         """Like `look_up`, but returns the manifest's digest and the platform of each variant of the image."""
-        async with contextlib.aclosing(http.Connections()) as connections:
-            client, digest = await self._first(sources, find_login, tls, connections)
-            async with self._within(self._timeouts.digest, sources[-1]):
-                return variants_of(digest, *await client.documents(digest))
+        async with (
+            self.opened(sources, find_login, tls) as (client, digest),
+            self._within(self._timeouts.digest, sources[-1]),
+        ):
+            return variants_of(digest, *await client.documents(digest))
 
     async def signatures(
         self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
@@ -121,7 +122,7 @@ class Registries:
                 contextlib.aclosing(http.Connections()) as connections,
                 self._within(self._timeouts.signatures, source),
             ):
-                client = _Client(source, login, tls, self._timeouts.idle, self._documents, connections=connections)
+                client = Client(source, login, tls, self._timeouts.idle, self._documents, connections=connections)
                 digest = source.reference.digest or await client.digest()
                 return digest, await find_signatures(client.read, digest)
 
@@ -133,13 +134,20 @@ class Registries:
                     return digest, found
         return await ask(registry)
 
+    @contextlib.asynccontextmanager
+    async def opened(
+        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
+    ) -> AsyncIterator[tuple[Client, str]]:
+        """Yields a client for the first source that has the image, and the image's digest."""
+        async with contextlib.aclosing(http.Connections()) as connections:
+            yield await self._first(sources, find_login, tls, connections)
+
     async def download_plugin(
         self, directory: Path, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
     ) -> list[Path]:
         """Writes the layers of a plugin into `directory`, and returns their files. The sources name it by its digest."""
         wanted, architecture = sources[-1].reference, architecture_of(os.uname().machine)
-        async with contextlib.aclosing(http.Connections()) as connections:
-            client, _ = await self._first(sources, find_login, tls, connections)
+        async with self.opened(sources, find_login, tls) as (client, _):
             manifest, _ = await client.documents(wanted.digest)
             for own, platform in variants_of(wanted.digest, manifest, None):
                 if platform.get("architecture") == architecture and _DIGEST.fullmatch(own):
@@ -155,19 +163,19 @@ class Registries:
         """Whether the registry denies these credentials the image. False if it does not answer quickly."""
         try:
             async with self._within(self._timeouts.access, source):
-                await _Client(source, login, None, self._timeouts.idle, self._documents).digest()
+                await Client(source, login, None, self._timeouts.idle, self._documents).digest()
         except SwarmError as error:
             return isinstance(error, PermissionDenied)
         return False
 
     async def _first(
         self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None, connections: http.Connections
-    ) -> tuple[_Client, str]:
+    ) -> tuple[Client, str]:
         """Returns a client for the first source that has the image, and the image's digest."""
 
-        async def ask(source: Source, timeout: float) -> tuple[_Client, str]:
+        async def ask(source: Source, timeout: float) -> tuple[Client, str]:
             login = await find_login(source.reference.registry)
-            client = _Client(source, login, tls, self._timeouts.idle, self._documents, connections=connections)
+            client = Client(source, login, tls, self._timeouts.idle, self._documents, connections=connections)
             async with self._within(timeout, source):
                 return client, await client.digest()
 
@@ -201,7 +209,7 @@ class _Documents:
             del self._bodies[next(iter(self._bodies))]
 
 
-class _Client:
+class Client:
     """Asks one registry about one image. Only the registry itself and its token service get the credentials."""
 
     def __init__(
@@ -372,7 +380,7 @@ class _Client:
                 body,
                 max_body=MAX_BODY,
                 file=file,
-                idle_timeout=self._idle_timeout,
+                idle_timeout=DOWNLOAD_IDLE_TIMEOUT if file else self._idle_timeout,
                 tls=tls,
                 proxy=proxy,
                 connections=self._connections,

@@ -69,6 +69,10 @@ class Buildah:
             self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
         return self._temporary
 
+    def with_store(self, directory: Path) -> Buildah:
+        """One that keeps all its files in `directory`."""
+        return Buildah(directory / "images", directory / "run", self._tls)
+
     def registry_options(self, reference: Reference) -> list[str]:
         """Returns the TLS options for the registry of a reference."""
         if reference.registry == self.default_registry and self._tls.exists():
@@ -98,9 +102,9 @@ class Buildah:
                         link.symlink_to(target)
         return directory
 
-    def policy_options(self) -> list[str]:
+    def policy_options(self, *, meets_policy: bool = False) -> list[str]:
         """Returns the option for image signatures. Without a policy on the host, unsigned images are accepted."""
-        if (HOST_CONFIGURATION / "policy.json").exists():
+        if not meets_policy and (HOST_CONFIGURATION / "policy.json").exists():
             return []
         path = self._configuration / "policy.json"
         _write_once(path, json.dumps({"default": [{"type": "insecureAcceptAnything"}]}))

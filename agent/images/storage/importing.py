@@ -33,12 +33,15 @@ async def add_image(
     documents: Sequence[bytes] = (),
     *,
     on_top: Sequence[UnpackedLayer] = (),
+    meets_policy: bool = False,
 ) -> str:
     """Returns the image's id, `sha256:…`. `archives` has tar files or unpacked layers by their digests (diff ids).
 
     `on_top` gives the image's last layers in their order instead, so two of them may have the same digest.
 
     A name may have a digest. `documents` are the index and the manifest that lead from it to the configuration.
+
+    `meets_policy`: the caller has applied the host's policy.json, which may reject all images from files.
 
     Hold the prune lock from choosing the archives until this returns. Raises NotFound if a layer is neither stored nor given.
     """
@@ -47,7 +50,8 @@ async def add_image(
         layers = await storage.intact_layers()
         try:
             if is_new := layers.by_id(image_id) is None:
-                await _store(storage, config, archives, on_top, f"image {names[0] if names else image_id[:12]}")
+                subject = f"image {names[0] if names else image_id[:12]}"
+                await _store(storage, config, archives, on_top, subject, meets_policy=meets_policy)
             await storage.sync()
             await _name(layers, image_id, names, documents, is_new=is_new)
         except OSError as error:
@@ -61,6 +65,8 @@ async def _store(
     given: Mapping[str, Path | UnpackedLayer],
     on_top: Sequence[UnpackedLayer],
     subject: str,
+    *,
+    meets_policy: bool,
 ) -> None:
     layers = await storage.intact_layers()
     digests: list[str] = json.loads(config)["rootfs"].get("diff_ids") or []
@@ -79,7 +85,7 @@ async def _store(
                 await carried_through(asyncio.to_thread(_write_archive, each, archive))
         layout = Path(NAMELESS, secrets.token_hex(16))  # buildah names the image after this path
         _write_layout(scratch / layout, config, archives, stored)
-        words = ["pull", "--quiet", *storage.buildah.policy_options(), f"oci:{layout}"]
+        words = ["pull", "--quiet", *storage.buildah.policy_options(meets_policy=meets_policy), f"oci:{layout}"]
         async for _ in storage.stream(words, subject, PULL_TIMEOUT, directory=scratch):
             pass
 

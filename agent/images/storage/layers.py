@@ -54,6 +54,10 @@ class Record:
         """The names that users gave the image."""
         return tuple(name for name in self.names if not name.startswith(KEPT))
 
+    def is_of(self, repository: str) -> bool:
+        """Whether it has a name in REGISTRY/PATH."""
+        return any(name.startswith((f"{repository}:", f"{repository}@")) for name in self.visible_names)
+
     def has_digest(self, digest: str) -> bool:
         """Whether the digest is that of an index, a manifest or the configuration of this image."""
         own = digest in self.digests or digest == f"sha256:{self.id}"
@@ -255,6 +259,12 @@ class Layers:
         """Returns the size of each layer's uncompressed archive, by the digest of that archive (the diff id)."""
         entries = self._layer_entries()
         return {entry["diff-digest"]: int(entry.get("diff-size", 0)) for entry in entries if "diff-digest" in entry}
+
+    def diff_ids(self, records: Iterable[Record]) -> set[str]:
+        """Returns the diff ids of the images' stored layers."""
+        sizes = self.sizes()
+        ids = {layer for record in records for layer in chain(record.layer, sizes)}
+        return {layer.diff_id for layer in self.complete() if layer.id in ids}
 
     def with_diff_id(self, diff_id: str) -> str:
         """Returns the id of a complete layer that was made from this archive, or ""."""

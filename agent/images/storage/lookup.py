@@ -19,11 +19,17 @@ _SHORT_ID = re.compile(r"(?:sha256:)?([0-9a-f]{3,11})")  # two digits would make
 Parse = Callable[[str], Reference]
 
 
-def by_reference(layers: Layers, wanted: Reference) -> Record | None:
-    """Returns the image with this digest, or else with this name."""
+def by_reference(layers: Layers, wanted: Reference, *, for_team: bool = False) -> Record | None:
+    """Returns the image with this digest, or else with this name. For a team, a digest counts only in its repository."""
+    if wanted.digest and for_team:
+        return in_repository(layers, wanted.name, wanted.digest)
     if wanted.digest:
         return layers.by_digest(wanted.digest)
     return layers.by_name(wanted.pullable)
+
+
+def in_repository(layers: Layers, repository: str, digest: str) -> Record | None:
+    return next((each for each in layers.records() if each.has_digest(digest) and each.is_of(repository)), None)
 
 
 def by_text(layers: Layers, text: str, parse: Parse) -> Record:
@@ -88,8 +94,12 @@ def _by_id(layers: Layers, text: str) -> Record | None:
     if record is not None and (record.visible_names or not record.names):
         return record
     if prefix and (text != prefix or len(prefix) == _ID_LENGTH):
-        raise NotFound(f"no image on this node has the id {text}; `swarmctl image ls` lists the images")
+        raise unknown_id(text)
     return None
+
+
+def unknown_id(text: str) -> NotFound:
+    return NotFound(f"no image on this node has the id {text}; `swarmctl image ls` lists the images")
 
 
 def _unknown(wanted: Reference) -> NotFound:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from swarm.errors import InvalidArgument
+from swarm.identity.authorization import is_member
 from swarm.rpc.servers import current_peer
 from swarm.specs.references import swarm_name
 from swarm.v1 import control_pb2, types_pb2
@@ -20,6 +21,7 @@ from orchestrator.images import catalog, publishing
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread
+from orchestrator.teams.builds import rights_on
 from orchestrator.teams.sight import seen_by
 
 _IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
@@ -42,7 +44,9 @@ class ImageCalls(Calls):
         for source in request.sources:
             if not _IMAGE_ID.fullmatch(source.image_id):
                 raise InvalidArgument(f"image_id: {source.image_id[:80]!r} is not `sha256:` and 64 hexadecimal digits")
-            variant = await on_nodes.variant_on(find_node(snapshot, source.node), source.image_id, self.agent_channel)
+            node, caller = find_node(snapshot, source.node), current_peer()
+            rights = rights_on(snapshot, caller.deploys, node) if is_member(caller) else None
+            variant = await on_nodes.variant_on(node, source.image_id, self.agent_channel, rights)
             variant.image_id = source.image_id  # the caller decides what the names mean, and never a node
             variants.append(variant)
         offered = publishing.image_of(variants)

@@ -12,6 +12,7 @@ from swarm.specs.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest, InspectImageResponse, RemoveImageRequest
 from swarm.v1.node_pb2_grpc import ImagesStub
+from swarm.v1.teams_pb2 import ImageRights
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents
 from orchestrator.images import catalog
@@ -31,11 +32,13 @@ class Named(NamedTuple):
     silent: Sequence[str]  # a sentence for each host that did not answer
 
 
-async def variant_on(node: types.Node, image_id: str, channel: AgentChannel) -> types.ImageVariant:
+async def variant_on(
+    node: types.Node, image_id: str, channel: AgentChannel, rights: ImageRights | None = None
+) -> types.ImageVariant:
     """Describes an image of the node, which is its holder. Raises NotFound, FailedPrecondition."""
     if level_of_node(node.description) < features.IMAGES:
         raise FailedPrecondition(f'node "{node_name(node)}" cannot send images to other nodes; update its swarmd')
-    return _variant(node, await call_agent(node, lambda node: _inspect(node, image_id, channel, CALL_TIMEOUT)))
+    return _variant(node, await call_agent(node, lambda node: _inspect(node, image_id, channel, CALL_TIMEOUT, rights)))
 
 
 async def newest_named(snapshot: Snapshot, name: str, channel: AgentChannel, *, pulled: bool = False) -> Named:
@@ -80,8 +83,10 @@ async def remove_name(snapshot: Snapshot, image: types.Image, name: str, channel
     await call_agents(filter(None, map(snapshot.nodes.get, sorted(ids))), remove)
 
 
-async def _inspect(node: types.Node, reference: str, channel: AgentChannel, timeout: float) -> InspectImageResponse:
-    request = InspectImageRequest(reference=reference)
+async def _inspect(
+    node: types.Node, reference: str, channel: AgentChannel, timeout: float, rights: ImageRights | None = None
+) -> InspectImageResponse:
+    request = InspectImageRequest(reference=reference, rights=rights)
     response: InspectImageResponse = await ImagesStub(channel(node)).Inspect(request, timeout=timeout)
     return response
 

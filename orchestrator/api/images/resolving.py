@@ -38,14 +38,14 @@ class OwnImage:
 
 
 async def find_own(
-    snapshot: Snapshot, reference: str, digest: str, channel: AgentChannel, now: float
+    snapshot: Snapshot, reference: str, digest: str, channel: AgentChannel, now: float, *, for_team: bool = False
 ) -> OwnImage | None:
     """`digest` is empty unless the caller has chosen one. `now` is the wall-clock time. Raises InvalidArgument."""
     name = swarm_name(reference)
     found = await _by_name(snapshot, name, channel, now) if name else None
     if not digest or (found is not None and found.digest == digest):
         return found
-    image = catalog.by_digest(snapshot, digest)
+    image = catalog.in_repository(snapshot, reference, digest) if for_team else catalog.by_digest(snapshot, digest)
     return None if image is None else OwnImage(image, digest)
 
 

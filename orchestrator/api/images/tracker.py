@@ -190,6 +190,8 @@ class TrackerService(ImageTrackerServicer):
             return messages.ResolveImageNameResponse()
         digest = parse_image_reference(request.reference).digest
         image = catalog.by_digest(snapshot, digest) if digest else catalog.by_name(snapshot, request.reference)
+        if digest and request.for_team:
+            image = catalog.in_repository(snapshot, request.reference, digest)
         if image is None:
             return messages.ResolveImageNameResponse()
         if not self._may_have(node, digest or image.id):

@@ -54,7 +54,6 @@ from orchestrator.images.publishing import publish
 from orchestrator.images.trust import added_to
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.threads import in_thread
-from orchestrator.teams.admission import check_pinned
 from orchestrator.teams.sight import seen_by, seen_service_ids
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
@@ -85,7 +84,8 @@ class ServiceCalls(TrustCalls):
     async def CheckImages(
         self, request: control_pb2.CheckImagesRequest, context: Context
     ) -> control_pb2.CheckImagesResponse:
-        default, own = require_cluster(self.store.snapshot()).spec.default_registry, self._own_resolver([])
+        default = require_cluster(self.store.snapshot()).spec.default_registry
+        own = self._own_resolver([], for_team=is_member(current_peer()))
         response = await check_images(
             request.images,
             lambda image: self.resolve(image, ""),
@@ -328,15 +328,13 @@ class ServiceCalls(TrustCalls):
             pin_image,
             resolve=asked,
             default_registry=default,
-            own=self._own_resolver(found),
+            own=self._own_resolver(found, for_team=snapshot.teams.owner_of(request.spec.name) is not None),
             similar=self._similar,
             services=self._seen().services,
             hosts=Hosts(snapshot, self.agent_channel, found),
         )
         warnings = await pin(task, current.spec.task if current else None, has_digest=has_digest)
         warnings += await pin_steps(task, before.spec.task, partial(pin, has_digest=True))
-        if is_member(current_peer()):
-            check_pinned(snapshot, current_peer().deploys, request.spec)
         warnings += await self._admit_images(added_to(current, task), request.login, silent)
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)
@@ -363,11 +361,12 @@ class ServiceCalls(TrustCalls):
     def _similar(self, image: str) -> str:
         return similar_name(self._seen(), image)
 
-    def _own_resolver(self, found: list[OwnImage]) -> OwnResolver | None:
+    def _own_resolver(self, found: list[OwnImage], *, for_team: bool) -> OwnResolver | None:
         """None if the swarm takes no images of its own. The resolver adds what it finds to `found`."""
 
         async def resolve(image: str, digest: str) -> ResolveImageResponse | None:
-            own = await find_own(self.store.snapshot(), image, digest, self.agent_channel, self.clock.wall())
+            snapshot = self.store.snapshot()
+            own = await find_own(snapshot, image, digest, self.agent_channel, self.clock.wall(), for_team=for_team)
             if own is None:
                 return None
             found.append(own)

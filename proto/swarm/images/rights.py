@@ -56,7 +56,7 @@ def check_image(rights: ImageRights, reference: str, digest: str = "") -> None:
 
 
 def check_digest(rights: ImageRights, digest: str) -> None:
-    """Nodes find an image by its digest under any name. Raises PermissionDenied."""
+    """Raises PermissionDenied if the swarm knows that the image is another's. Nodes decide the rest."""
     if digest in rights.closed_digests:
         flags = f"--allow-add {Allowance.IMAGE}=REPOSITORY"
         raise PermissionDenied(f"the image {digest[:19]} belongs to others; {who_can(rights.team, flags)}")

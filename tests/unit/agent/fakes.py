@@ -201,6 +201,7 @@ class FakeImages:
         on_stall: Callable[[str], None] = lambda _: None,
         *,
         own: bool = False,
+        for_team: bool = False,
         on_progress: Callable[[str], None] = lambda _: None,
     ) -> Image:
         self.calls.append(f"ensure {reference} {digest}".strip())
@@ -290,6 +291,9 @@ class FakeImages:
     async def import_archive(self, archive: Path, reference: str, changes: list[str]) -> str:
         self.calls.append(f"import {reference} {archive.read_bytes()!r} {changes}")
         return self.image.id
+
+    async def require(self, reference: str) -> Image:
+        return await self.ensure(reference)
 
     async def inspect(self, reference: str) -> ImageDetails:
         stored = StoredImage(self.image.id, (reference,), self.image.digest, 5, 1.0)

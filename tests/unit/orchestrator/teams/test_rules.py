@@ -6,15 +6,17 @@ from typing import Any
 
 import pytest
 from swarm.errors import FailedPrecondition, PermissionDenied
-from swarm.images.rights import check_image
+from swarm.images.rights import check_image, may_use_name
 from swarm.names import STACK_LABEL
 from swarm.specs.networks import attachment_to
 from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions
+from swarm.v1.image_uploads_pb2 import FindLayersRequest, UploadRequest
 from swarm.v1.inside_pb2 import Opening
-from swarm.v1.node_pb2 import TagImageRequest
+from swarm.v1.node_pb2 import InspectImageRequest, TagImageRequest
 from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 
+from orchestrator.images import catalog
 from orchestrator.store import Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.teams.admission import check_opening, check_spec
 from orchestrator.teams.builds import admitted_request
@@ -27,6 +29,7 @@ SHOP = TeamSpec(
     name="shop", repositories=["ghcr.io/acme/shop"], allowed=["image=ghcr.io/acme/base"], networks=["default"]
 )
 OF_BLOG, OF_REGISTRY = f"sha256:{'1' * 64}", f"sha256:{'2' * 64}"
+UNLISTED = f"sha256:{'4' * 64}"
 NODE = types.Node(description=types.NodeDescription(feature_level=features.TEAMS))
 
 
@@ -74,6 +77,7 @@ def test_a_field_of_a_newer_client_is_forbidden() -> None:
         {"capabilities_add": ["SYS_ADMIN"]},
         {"image": "blog_web"},
         {"image_digest": OF_BLOG},
+        {"image_digest": UNLISTED, "image_in_swarm": True},
         {"image": "nginx", "image_digest": OF_BLOG},
         {"secrets": [{"name": "blog-key"}]},
         {"secret_variables": [{"name": "blog-key"}]},
@@ -152,12 +156,17 @@ def test_usable_images(image: str) -> None:
     [
         *("billing_web", "blog_web", "blog/web", "library/blog_web", "index.docker.io/library/blog_web:2"),
         *("ghcr.io/acme/billing", "GHCR.io:443/acme/billing", "ghcr.io/acme/shopping"),
-        *(f"nginx@{OF_BLOG}", f"shop_web@{OF_REGISTRY}", OF_BLOG, "111", "library/sha256:111"),
+        *(f"nginx@{OF_BLOG}", OF_BLOG, "111", "library/sha256:111"),
+        *(f"swarm-image@{UNLISTED}", f"localhost/swarm-kept/{UNLISTED[7:]}"),
     ],
 )
 def test_closed_images(image: str) -> None:
     with pytest.raises(PermissionDenied, match="administrator"):
         check_image(image_rights(state(), [SHOP]), image)
+
+
+def test_a_digest_in_a_spec_closes_no_image() -> None:
+    check_image(image_rights(state(), [SHOP]), f"ghcr.io/acme/shop@{OF_REGISTRY}")
 
 
 def build(team: str, node: types.Node = NODE, **options: Any) -> BuildOptions:
@@ -192,6 +201,29 @@ def test_the_image_of_another_team_gets_no_new_name(source: str) -> None:
     request = TagImageRequest(source=source, target="shop/web").SerializeToString()
     with pytest.raises(PermissionDenied):
         admitted_request(state(), {"shop"}, NODE, "Tag", request)
+
+
+@pytest.mark.parametrize(
+    ("method", "sent"),
+    [
+        ("FindLayers", FindLayersRequest()),
+        ("Upload", UploadRequest()),
+        ("Inspect", InspectImageRequest(reference=UNLISTED)),
+        ("Tag", TagImageRequest(source=UNLISTED, target="shop/web")),
+    ],
+)
+def test_a_node_gets_the_rights_from_the_manager(method: str, sent: Any) -> None:
+    sent.rights.sender, sent.rights.names["docker.io/blog/web"] = "t2", True
+    rights = sent.FromString(admitted_request(state(), {"shop"}, NODE, method, sent.SerializeToString())).rights
+    assert rights.sender == "t1" and not may_use_name(rights, "blog/web")
+
+
+def test_a_digest_that_was_pinned_before_its_image_was_published_gives_no_right() -> None:
+    spec = web("shop-web", image="shop/web")
+    spec.task.container.image_digest = OF_BLOG
+    snapshot = state().with_changes([Create(types.ServiceRevision(id="r2", spec=spec))])
+    assert catalog.in_repository(snapshot, "blog_web:old", OF_BLOG)
+    assert not catalog.in_repository(snapshot, "shop/web", OF_BLOG)
 
 
 async def test_the_store_keeps_a_quota_but_lets_failed_updates_roll_back() -> None:

@@ -69,7 +69,7 @@ class Builder:
             if output.step.error:
                 raise FailedPrecondition(output.step.error)
 
-    async def ensure(self, reference: str) -> Any:
+    async def require(self, reference: str) -> Any:
         return SimpleNamespace(reference=reference)
 
     async def push(self, reference: str, auth: str) -> AsyncIterator[node.ImageProgress]:

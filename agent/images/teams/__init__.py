@@ -1,0 +1,7 @@
+"""Keeps the images of teams apart, although a node stores all layers together and finds them by their digests.
+
+Knowing a digest gives a team nothing. It gets a stored layer only through an image whose name it may use, or by delivering
+the layer's bytes. So no member can put a name on the files of others, and the managers need to judge only names.
+
+`access` applies this to uploads and image ids, and `pulling` to registries.
+"""

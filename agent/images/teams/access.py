@@ -1,0 +1,55 @@
+"""Which stored images and layers a member may use: those with a name that is open to them, and those that they sent."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from swarm.errors import InvalidArgument
+from swarm.images.rights import may_use_name
+from swarm.v1.teams_pb2 import ImageRights
+
+from agent.host.disk import text_or_empty
+from agent.images.storage import lookup
+from agent.images.storage.directory import Storage, disk_error
+from agent.images.storage.layers import Layers, Record
+
+
+class TeamAccess:
+    def __init__(self, storage: Storage) -> None:
+        self._storage = storage
+
+    async def require_image(self, rights: ImageRights, reference: str) -> None:
+        """Raises NotFound, in the same words for the id of another's image as for an unknown id."""
+        layers, _ = await self._storage.open()
+        if not _is_usable(layers, lookup.by_text(layers, reference, self._storage.reference), rights):
+            raise lookup.unknown_id(reference)
+
+    async def usable_layers(self, rights: ImageRights) -> set[str]:
+        """Returns their diff ids."""
+        layers = await self._storage.intact_layers()
+        return layers.diff_ids(record for record in layers.records() if _is_usable(layers, record, rights))
+
+    async def note_sender(self, rights: ImageRights, image_id: str) -> None:
+        """Lets the member use a new image until it has a name. The note is not synced, because naming is the next step."""
+        layers, _ = await self._storage.open()
+        path = _senders(layers, image_id.removeprefix("sha256:"))
+        try:
+            path.write_text("\n".join({*text_or_empty(path).split(), rights.sender}))
+        except OSError as error:
+            raise disk_error(error, self._storage.directory) from error
+
+
+def _senders(layers: Layers, image_id: str) -> Path:
+    return layers.directory_of(image_id) / "senders"
+
+
+def _is_usable(layers: Layers, record: Record, rights: ImageRights) -> bool:
+    has_open_name = any(_is_open(name, rights) for name in record.visible_names)
+    return has_open_name or rights.sender in text_or_empty(_senders(layers, record.id)).split()
+
+
+def _is_open(name: str, rights: ImageRights) -> bool:
+    try:
+        return may_use_name(rights, name)
+    except InvalidArgument:  # a loaded archive can bring any name
+        return False

@@ -1,0 +1,140 @@
+"""Pulls an image for a team. The registry must deliver each layer that no stored image of the same repository has.
+
+buildah would take any stored layer whose digest a manifest lists, and a member may run the registry that writes the manifest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import json
+import os
+import sys
+import zlib
+from dataclasses import dataclass, replace
+from hashlib import sha256
+from io import BufferedIOBase
+from pathlib import Path
+
+from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.rpc.cancellation import carried_through
+
+from agent.host.disk import disk_error, scratch, within_room
+from agent.images.peers.documents import MAX_DEPTH, Chain, follow
+from agent.images.peers.progress import OnProgress
+from agent.images.reference import Reference, parse_digest
+from agent.images.registry.client import Client
+from agent.images.registry.manifests import config_digest, layer_digests
+from agent.images.registry.sources import restricts_images
+from agent.images.storage.buildah import PULL_TIMEOUT
+from agent.images.storage.directory import Storage
+from agent.images.storage.importing import add_image
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+_PIECE_BYTES = 4 << 20
+_GZIP, _ZSTD = b"\x1f\x8b", b"\x28\xb5\x2f\xfd"
+
+
+@dataclass(frozen=True)
+class TeamPull:
+    """`client` talks to the repository of `wanted`, in which the image has `digest`. `auth` is for buildah."""
+
+    storage: Storage
+    wanted: Reference
+    auth: str
+    client: Client
+    digest: str
+    on_progress: OnProgress
+
+    async def run(self) -> None:
+        """Stores the image under its name and its digest. Raises SwarmError."""
+        storage, pinned = self.storage, replace(self.wanted, digest=self.digest)
+        try:
+            async with (
+                asyncio.timeout(PULL_TIMEOUT),
+                storage.prune_lock.shared(),
+                scratch(storage.buildah.temporary) as directory,
+            ):
+                if restricts_images():
+                    await self._apply_policy(pinned)
+                chain = await self._documents()
+                archives = await within_room(directory, self._layers(chain, directory))
+                *documents, config = chain.documents
+                names = [self.wanted, pinned]
+                await carried_through(add_image(storage, config, archives, names, documents, meets_policy=True))
+        except TimeoutError:
+            raise DeadlineExceeded(f"image {self.wanted} did not arrive within {PULL_TIMEOUT:g} s") from None
+
+    async def _apply_policy(self, pinned: Reference) -> None:
+        """Only a pull by buildah applies the host's policy.json. It pulls into an empty store, which is thrown away."""
+        layers, _ = await self.storage.open()
+        buildah, logins = self.storage.buildah, await self.storage.logins.file(pinned.registry, self.auth)
+        async with scratch(buildah.temporary) as directory:
+            with buildah.auth_file(logins) as credentials:
+                words = ["pull", *buildah.registry_options(pinned), *credentials, pinned.pullable]
+                await buildah.with_store(directory).run(layers.driver, words, f"image {pinned}", timeout=PULL_TIMEOUT)
+
+    async def _documents(self) -> Chain:
+        chain, kind = Chain((), self.digest), "manifests"
+        for _ in range(MAX_DEPTH):
+            document = await self.client.read(f"{kind}/{chain.missing}")
+            try:
+                chain = follow(self.digest, [*chain.documents, document], os.uname().machine)
+            except FailedPrecondition as error:
+                raise type(error)(f"image {self.wanted}: {error}") from error
+            if not chain.missing and kind == "blobs":
+                return chain
+            if not chain.missing or not chain.documents:
+                break
+            kind = "blobs" if config_digest(json.loads(document)) else "manifests"
+        raise self._unusable("it has no manifest with a SHA-256 digest")
+
+    async def _layers(self, chain: Chain, directory: Path) -> dict[str, Path]:
+        """Returns the uncompressed archives by their diff ids."""
+        blobs = layer_digests(json.loads(chain.documents[-2]))
+        if len(blobs) != len(chain.layers):
+            raise self._unusable("its layers do not match its configuration")
+        layers = await self.storage.intact_layers()
+        known = layers.diff_ids(record for record in layers.records() if record.is_of(self.wanted.name))
+        needed = {diff_id: blob for diff_id, blob in zip(chain.layers, blobs, strict=True) if diff_id not in known}
+        for diff_id, blob in needed.items():
+            self.on_progress(f"Copying blob {parse_digest(blob)}")
+            await self.client.download(blob, directory / "blob")
+            try:
+                found = await _decompress(directory / "blob", directory / diff_id)
+            except (EOFError, gzip.BadGzipFile, zlib.error, zstd.ZstdError) as error:
+                raise self._unusable(f"its layer {blob[7:19]} is damaged") from error
+            except OSError as error:
+                raise disk_error(error, directory) from error
+            if found != diff_id:
+                raise self._unusable("its layers do not match its configuration")
+        return {diff_id: directory / diff_id for diff_id in needed}
+
+    def _unusable(self, reason: str) -> FailedPrecondition:
+        return FailedPrecondition(f"image {self.wanted} cannot be used, because {reason}; build and push it again")
+
+
+async def _decompress(blob: Path, archive: Path) -> str:
+    """Returns the digest of the archive. Works in pieces, so that it can be cancelled."""
+    checksum = sha256()
+    with _opened(blob) as source, archive.open("wb") as target:
+
+        def copy_piece() -> int:
+            checksum.update(piece := source.read(_PIECE_BYTES))
+            return target.write(piece)
+
+        while await carried_through(asyncio.to_thread(copy_piece)):
+            pass
+    return f"sha256:{checksum.hexdigest()}"
+
+
+def _opened(blob: Path) -> BufferedIOBase:
+    with blob.open("rb") as file:
+        start = file.read(len(_ZSTD))
+    if start.startswith(_GZIP):
+        return gzip.GzipFile(blob)
+    return zstd.ZstdFile(blob) if start == _ZSTD else blob.open("rb")
