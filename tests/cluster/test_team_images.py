@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import grpc
 import pytest
+from swarm.identity.peers import TlsFiles
+from swarm.names import MANAGER_TLS_NAME
+from swarm.rpc.channels import open_channel
+from swarm.v1.control_pb2_grpc import ControlStub
+from swarm.v1.image_catalog_pb2 import PublishImageRequest
 
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.test_image_spreading import REGISTRY, registry_on_manager
@@ -78,6 +85,15 @@ def test_a_build_gets_no_image_by_its_digest(swarm: TestLab, shop: Member, diges
 def test_an_image_gets_no_name_by_its_id(swarm: TestLab, shop: Member) -> None:
     id_ = swarm.swarmctl("image", "inspect", "--format", "{{.Id}}", f"{REGISTRY}/blog/unused", node="m1").strip()
     assert "no image on this node" in on_manager(swarm, shop, f"image tag {id_} shop/copy", fails=True)
+
+    async def publish() -> None:
+        tls = TlsFiles(next(shop.home.rglob("ca.pem")).parent).read()
+        async with open_channel(f"{swarm.host('m1').address}:2378", tls, MANAGER_TLS_NAME) as channel:
+            request = PublishImageRequest(names=["shop/copy"], sources=[{"node": "m1", "image_id": id_}])
+            await ControlStub(channel).PublishImage(request, timeout=60)
+
+    with pytest.raises(grpc.RpcError, match="no image on this node"):
+        asyncio.run(publish())
 
 
 def test_a_digest_that_was_pinned_early_gives_no_right(

@@ -5,16 +5,20 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
+from swarm.identity.peers import Peer, Role
 from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.stacks.progression import advance
 from orchestrator.cli import main
-from orchestrator.store import Update, copy_of
-from tests.support.members import served_to_members
-from tests.unit.orchestrator.api.support import ServedApi
+from orchestrator.store import Create, Update, copy_of
+from orchestrator.teams.sight import hides
+from tests.support.members import served_to_members, with_rights
+from tests.unit.orchestrator.api.support import DIGEST, ServedApi
 
 pytestmark = pytest.mark.slow
 BIND = "type=bind,src=/srv,dst=/srv"
@@ -152,9 +156,16 @@ def test_a_stack_uses_a_shared_network_and_a_volume_that_was_declared_for_it(swa
 
 
 def test_a_registry_cannot_pin_the_image_of_another_team(swarm: Swarm) -> None:
-    swarm.run("bob", "service create -d --name blog-web blog/web")  # all images have the same digest here
+    swarm.served.commit([Create(types.Image(id=DIGEST, names=[types.ImageName(name="blog/web:latest")]))])
     assert "belongs to others" in swarm.refused("ann", "service create -d --name shop-web registry.test/web")
-    swarm.run("ann", "service create -d --name shop-web nginx")
+
+
+def test_the_id_of_another_service_is_hidden_but_a_typo_is_not(swarm: Swarm) -> None:
+    id_ = swarm.run("admin", "service create -d --name billing nginx").split()[0]
+    own = swarm.run("ann", "service create -d --name shop-web nginx").split()[0]
+    is_hidden = partial(hides, swarm.served.api.snapshot, with_rights(Peer("ann", Role.USER, "c")))
+    assert all(map(is_hidden, ("billing", "billing.1", id_, id_[:12], "blog_removed")))
+    assert not any(map(is_hidden, ("", "biling", "shop-wbe", own, id_[0])))
 
 
 def test_quotas_refuse_only_growth(swarm: Swarm) -> None:
