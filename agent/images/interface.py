@@ -140,7 +140,7 @@ class ImageStore(Protocol):
         on_stall: Callable[[str], None] = lambda _: None,
         *,
         own: bool = False,
-        for_team: bool = False,
+        team: str = "",
         on_progress: Callable[[str], None] = lambda _: None,
     ) -> Image:
         """Returns the image and pulls it if it is missing. Concurrent calls share one pull.
@@ -150,7 +150,9 @@ class ImageStore(Protocol):
         continues. `on_progress` gets the bytes of a transfer from another node, in words.
 
         An image with a digest may come from another node. An `own` image of the swarm is never asked of a registry. Neither is
-        a name without a digest, if the leader says that it is the swarm's. `agent.images.teams` explains `for_team`.
+        a name without a digest, if the leader says that it is the swarm's.
+
+        `agent.images.teams` explains what the id of a `team` changes.
         """
         ...
 

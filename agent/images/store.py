@@ -17,9 +17,9 @@ import os
 import re
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, nullcontext
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -109,8 +109,7 @@ class BuildahImages:
         self.prune, self.evict = removal.prune, removal.evict
         self.peers = Peers(self.storage, self._tls)
         self.teams = TeamAccess(self.storage)
-        self._pulls = Pulls(partial(self._get_outside, for_team=False))
-        self._team_pulls = Pulls(partial(self._get_outside, for_team=True))
+        self._pulls_of = cache(lambda team: Pulls(partial(self._get_outside, team=team)))
         self._fetches = Pulls(lambda wanted, _auth, on_stall: self.peers.obtain(wanted, None, on_stall))
         self._in_use_lock = self.storage.in_use_lock
 
@@ -124,23 +123,22 @@ class BuildahImages:
         on_stall: OnStall = lambda _: None,
         *,
         own: bool = False,
-        for_team: bool = False,
+        team: str = "",
         on_progress: OnProgress = lambda _: None,
     ) -> Image:
         """See `ImageStore`. Does not ask the registry if the image is stored here."""
         wanted = self.storage.reference(reference)
         wanted = wanted.with_digest(digest) if digest else wanted
         layers = await self.storage.intact_layers()
-        record = lookup.by_reference(layers, wanted, for_team=for_team and not own)
+        record = self.teams.find(layers, wanted, team) if team and not own else lookup.by_reference(layers, wanted)
         if record is None:
             with self.peers.watching(wanted, on_progress):
                 if own:
                     await self._fetches.join(wanted, "", on_stall)
-                elif not digest and (named := await self.peers.own_image(reference, for_team=for_team)):
+                elif not digest and (named := await self.peers.own_image(reference, for_team=bool(team))):
                     await self._fetch_by_name(reference, named.digest, on_progress)
                 else:
-                    pulls = self._team_pulls if for_team else self._pulls
-                    await pulls.join(wanted, auth_of(await logins(), wanted.registry), on_stall)
+                    await self._pulls_of(team).join(wanted, auth_of(await logins(), wanted.registry), on_stall)
             record = lookup.by_reference(layers, wanted)
         if record is None:
             raise NotFound(f"image {wanted} was pulled, but is not in the store; another command may have removed it")
@@ -163,18 +161,19 @@ class BuildahImages:
             if not wanted.digest:
                 await add_image(self.storage, configuration((await self.storage.open())[0], image.id), {}, [wanted])
 
-    async def _get_outside(self, wanted: Reference, auth: str, on_stall: OnStall, *, for_team: bool) -> None:
+    async def _get_outside(self, wanted: Reference, auth: str, on_stall: OnStall, *, team: str) -> None:
         """Peers help only with a digest, because only managers decide what a tag means."""
-        pull = partial(self._pull, wanted, auth, for_team=for_team)
+        pull = partial(self._pull, wanted, auth, team=team)
         if not wanted.digest or wanted.registry == self._buildah.default_registry or restricts_images():
             await pull(on_stall)
             self.peers.sources["registry"] += 1
         else:
-            origin = Origin(pull, partial(self._allows_peers, wanted, auth), for_team)
-            await self.peers.obtain(wanted, origin, on_stall)
+            origin = Origin(pull, partial(self._allows_peers, wanted, auth), bool(team), team if auth else "")
+            async with self.teams.getting(wanted, auth, team) if team else nullcontext():
+                await self.peers.obtain(wanted, origin, on_stall)
 
-    async def _pull(self, wanted: Reference, auth: str, on_stall: OnStall, *, for_team: bool) -> None:
-        async for step in self._pull_steps(wanted, auth, for_team=for_team):
+    async def _pull(self, wanted: Reference, auth: str, on_stall: OnStall, *, team: str) -> None:
+        async for step in self._pull_steps(wanted, auth, team=team):
             if step.problem is not None:
                 on_stall(step.problem)
 
@@ -287,19 +286,19 @@ class BuildahImages:
 
     # ------------------------------------------------------------------------------------------------------- for users
 
-    async def pull(self, reference: str, auth: str = "", *, for_team: bool = False) -> AsyncIterator[str]:
+    async def pull(self, reference: str, auth: str = "", *, team: str = "") -> AsyncIterator[str]:
         """Pulls an image even if it is stored here, and so repairs it. The last line is the image's id, `sha256:…`."""
         wanted = self.storage.reference(reference)
         layers = await self.storage.intact_layers()
         integrity, earlier = await self.storage.integrity(), set(layers.complete())  # a pull reuses these unread
         for may_repeat in (True, False):
-            if own := await self.peers.own_image(reference, for_team=for_team):
+            if own := await self.peers.own_image(reference, for_team=bool(team)):
                 async with aclosing(progress_lines(partial(self._fetch_by_name, reference, own.digest))) as lines:
                     async for line in lines:
                         yield line
                 yield f"Got {wanted.familiar} from the swarm"
             else:
-                async for step in self._pull_steps(wanted, auth, for_team=for_team):
+                async for step in self._pull_steps(wanted, auth, team=team):
                     if (step.line or step.problem) and not _BARE_ID.fullmatch(step.line):
                         yield step.line or str(step.problem)
             record = lookup.by_reference(layers, wanted)
@@ -311,11 +310,11 @@ class BuildahImages:
                 return
             yield f"The stored files of {wanted.familiar} were damaged; getting them again"
 
-    async def _pull_steps(self, wanted: Reference, auth: str, *, for_team: bool) -> AsyncIterator[Step]:
+    async def _pull_steps(self, wanted: Reference, auth: str, *, team: str) -> AsyncIterator[Step]:
         """Pulls. May try again with the host's login, and for the 32-bit architecture that this host also runs."""
         architecture, tried_host = "", False
         while True:
-            attempt = self._pull_for_team(wanted, auth) if for_team else self._pull_once(wanted, auth, architecture)
+            attempt = self._pull_for_team(wanted, auth, team) if team else self._pull_once(wanted, auth, architecture)
             try:
                 async with aclosing(attempt) as steps:
                     async for step in steps:
@@ -340,11 +339,14 @@ class BuildahImages:
                     yield step
         await self.storage.sync()
 
-    async def _pull_for_team(self, wanted: Reference, auth: str) -> AsyncGenerator[Step, None]:
+    async def _pull_for_team(self, wanted: Reference, auth: str, team: str) -> AsyncGenerator[Step, None]:
         from agent.images.teams.pulling import TeamPull  # loads zstd
 
         async def pull(on_progress: OnProgress) -> None:
-            async with self._registries.opened(*self._registry_access(wanted, auth)) as (client, digest):
+            async with (
+                self._registries.opened(*self._registry_access(wanted, auth)) as (client, digest),
+                self.teams.getting(wanted, auth, team),
+            ):
                 await TeamPull(self.storage, wanted, auth, client, wanted.digest or digest, on_progress).run()
 
         async with aclosing(progress_lines(pull)) as lines:

@@ -84,7 +84,8 @@ class ImagePeersService:
                     chain, stored = _chain(layers, wanted.digest, wanted.machine), layers.sizes_by_digest()
                     sizes = {layer: stored[layer] for layer in chain.layers if layer in stored}
                     offer = FetchImageResponse(documents=chain.documents, layer_sizes=sizes, offers_files=True)
-                    offer.is_of_repository = bool(lookup.in_repository(layers, wanted.repository, wanted.digest))
+                    if storage.private.admits(wanted.repository, wanted.team):
+                        offer.is_for_team = bool(lookup.in_repository(layers, wanted.repository, wanted.digest))
                     await send(offer)
                     chosen = await first_request(requests)
                     for layer in chosen.layers:

@@ -77,7 +77,7 @@ class TaskLaunch(Launch):
                     credentials,
                     lambda delay: self._progress(message, delay),
                     own=container.image_in_swarm,
-                    for_team=self._task.of_team,
+                    team=self._task.team_id,
                     on_progress=lambda text: self._progress(f"{message}: {text}", ""),
                 )
             except SwarmError:
@@ -138,7 +138,7 @@ class TaskLaunch(Launch):
         }
         environment = (*common.environment, *devices.environment(task.resources))
         stdin = self.spec.one_off.stdin
-        if task.of_team:
+        if task.team_id:
             common = replace(common, capabilities_drop=(*common.capabilities_drop, RAW_SOCKETS))
         return replace(common, environment=environment, labels=common.labels | labels, stdin=stdin, stdin_once=stdin)
 

@@ -221,7 +221,8 @@ class _Allocation:
         allocated = copy_of(task)
         if needs_old_address(task) and not _predecessors(self.snapshot, task):
             allocated.stop_first_reason = task.status.message.removesuffix(TAKES_OLD_ADDRESS)
-        allocated.of_team = self.snapshot.teams.owner_of(task.service_name) is not None
+        team = self.snapshot.teams.owner_of(task.service_name)
+        allocated.team_id = team.id if team else ""
         if attachments:
             allocated.attachments.extend(attachments)
         if host_ports:

@@ -7,7 +7,9 @@ from typing import Any
 
 from swarm.errors import FailedPrecondition, PermissionDenied
 from swarm.feature_levels import level_of_node
-from swarm.images.rights import check_digest
+from swarm.identity.authorization import is_member
+from swarm.identity.peers import Peer
+from swarm.images.rights import check_digest, check_image
 from swarm.names import PREDEFINED_NETWORKS
 from swarm.specs.references import is_bare_id
 from swarm.specs.teams import Allowance, allows
@@ -45,6 +47,11 @@ def rights_on(snapshot: Snapshot, teams: Collection[str], node: Node) -> ImageRi
     return image_rights(snapshot, team_specs(snapshot, teams), digests=())
 
 
+def rights_of(snapshot: Snapshot, caller: Peer) -> ImageRights | None:
+    """Like `rights_on`, for a search on many nodes. None unless the caller is a member."""
+    return image_rights(snapshot, team_specs(snapshot, caller.deploys), digests=()) if is_member(caller) else None
+
+
 def _check_level(node: Node) -> None:
     if level_of_node(node.description) < features.TEAMS:
         raise FailedPrecondition(
@@ -57,15 +64,20 @@ def check_source(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) 
     if is_bare_id(digits := reference.removeprefix("sha256:")):
         check_digest(image_rights(snapshot, teams, [f"sha256:{digits}"]), f"sha256:{digits}")
     else:
-        check_tag(snapshot, teams, reference)
+        _refuse_digest(reference)
+        check_image(image_rights(snapshot, teams, digests=()), reference)
 
 
 def check_tag(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
+    _refuse_digest(reference)
+    image_owner(snapshot, teams, reference)
+
+
+def _refuse_digest(reference: str) -> None:
     if "@" in reference:  # a node would ignore the name
         raise PermissionDenied(
             f'only administrators may name an image by its digest here; write "{reference}" as NAME:TAG'
         )
-    image_owner(snapshot, teams, reference)
 
 
 def _limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildInput) -> None:

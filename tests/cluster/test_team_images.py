@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -121,3 +123,22 @@ def test_a_team_gets_its_images_from_the_registry_and_from_peers(swarm: TestLab,
         blog.run(f"{ONCE} --name blog-{node} --constraint node.hostname=={node} {name}")
         assert outcome(blog, f"blog-{node}") == "Running"
         assert blog.run(f"exec blog-{node} /bin/busybox cat /www/version") == "own"
+
+
+def test_a_peer_keeps_an_image_for_the_team_whose_credentials_got_it(
+    swarm: TestLab, shop: Member, blog: Member, tmp_path: Path
+) -> None:
+    name = f"{REGISTRY}/vendor/app"
+    swarm.swarmctl("image", "build", "--push", "-t", name, str(project(tmp_path, "licensed")), node="m1")
+    swarm.swarmctl("image", "rm", name, node="m1")
+    auths = {REGISTRY: {"auth": base64.b64encode(b"user:password").decode()}}
+    for member, service, node, expected in (
+        (blog, "blog-first", "m1", "Running"),
+        (shop, "shop-unchecked", "w1", "Rejected"),
+        (blog, "blog-second", "w1", "Running"),
+        (shop, "shop-still-unchecked", "w1", "Rejected"),
+        (shop, "shop-accepted", "m1", "Running"),
+    ):
+        (member.home / "config.json").write_text(json.dumps({"auths": auths}))
+        member.run(f"{ONCE} --with-registry-auth --name {service} --constraint node.hostname=={node} {name}")
+        assert outcome(member, service) == expected, service

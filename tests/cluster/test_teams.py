@@ -43,7 +43,12 @@ class Member:
 
     def run(self, line: str, *, fails: bool = False) -> str:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
-        environment |= {"XDG_CONFIG_HOME": str(self.home), "NO_COLOR": "1", "COLUMNS": "250"}
+        environment |= {
+            "XDG_CONFIG_HOME": str(self.home),
+            "DOCKER_CONFIG": str(self.home),
+            "NO_COLOR": "1",
+            "COLUMNS": "250",
+        }
         done = commands.swarmctl(shlex.split(line), environment, "", 300)
         assert bool(done.returncode) == fails, done
         return done.stdout + done.stderr
@@ -127,4 +132,5 @@ def test_builds_share_neither_images_nor_caches(swarm: TestLab, tmp_path: Path) 
     assert "--allow-add build-url" in build("green", "FROM base\nADD http://127.0.0.1:9/file /", fails=True)
     for team in members:
         build(team, "FROM base")
+    members["red"].run("image tag base red/base")
     members["red"].run("image rm red/app")

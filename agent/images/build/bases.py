@@ -22,14 +22,16 @@ from agent.images.registry.credentials import auth_of
 from agent.images.storage import lookup
 from agent.images.storage.directory import Storage
 from agent.images.storage.layers import Layers, Record
+from agent.images.teams.access import TeamAccess
 
 
 class BaseStore(Protocol):
     """What builds need of the image store."""
 
     storage: Storage
+    teams: TeamAccess
 
-    def pull(self, reference: str, auth: str = "", *, for_team: bool = False) -> AsyncIterator[str]: ...
+    def pull(self, reference: str, auth: str = "", *, team: str = "") -> AsyncIterator[str]: ...
 
     async def variants(self, reference: str, auth: str = "") -> list[tuple[str, dict[str, Any]]]: ...
 
@@ -54,12 +56,12 @@ class BaseImages:
         store: BaseStore,
         client: BuildClient,
         progress: Progress,
-        variants: dict[tuple[str, str], str],
+        variants: dict[tuple[str, str, str], str],
         *,
         user: str,
         pull: bool,
         named: Collection[str],
-        is_of_member: bool,
+        team: str,
     ) -> None:
         self._store = store
         self._client = client
@@ -68,7 +70,7 @@ class BaseImages:
         self._user = user
         self._pull = pull
         self._named = named
-        self._is_of_member = is_of_member  # who must neither get nor learn of the images of others
+        self._team = team  # its id, in a member's build; that must neither get nor learn of the images of others
         self.ids: set[str] = set()  # of the images that were resolved
 
     async def resolve(self, image: BaseImage, stages: Collection[str]) -> Snapshot:
@@ -102,10 +104,10 @@ class BaseImages:
             record, name = None, self._store.storage.reference(image.reference)
         if name is None:
             return record
-        if self._is_of_member:
-            record = lookup.by_reference(layers, name, for_team=True)
+        if self._team:
+            record = self._store.teams.find(layers, name, self._team)
         if record is None or not platforms.matches(image.platform, layers.document(record.id)):
-            digest = self._variants.get((str(name), image.platform))
+            digest = self._variants.get((self._team, str(name), image.platform))
             record = layers.by_digest(digest) if digest else None
         if record is not None and self._pull and not name.digest:
             return record if image.reference in self._named and layers.details(record).built_here else None
@@ -122,14 +124,14 @@ class BaseImages:
             if not platforms.matches(image.platform, platforms.fields_of(platforms.native())):
                 wanted = Reference(name.registry, name.path, "", await self._variant(written, image.platform, auth))
                 written = f"{written.partition('@')[0]}@{wanted.digest}"
-            async for line in self._store.pull(written, auth, for_team=self._is_of_member):
+            async for line in self._store.pull(written, auth, team=self._team):
                 await report.status(line)
         except SwarmError as error:
-            advice = "" if self._is_of_member else _advice(layers, image, name, stages, error)
+            advice = "" if self._team else _advice(layers, image, name, stages, error)
             raise kind_named(error.kind)(f"{error}{advice}") from error
         record = lookup.by_reference(layers, wanted)
         if record is not None and (wanted != name or not platforms.matches(image.platform, layers.document(record.id))):
-            self._variants[str(name), image.platform] = f"sha256:{record.id}"
+            self._variants[self._team, str(name), image.platform] = f"sha256:{record.id}"
         return record
 
     async def _variant(self, name: str, platform: str, auth: str) -> str:

@@ -46,7 +46,7 @@ class Solver:
     containers: StepContainers
     networks: BuildNetworks
     digests: SourceDigests = field(default_factory=SourceDigests)
-    variants: dict[tuple[str, str], str] = field(default_factory=dict)
+    variants: dict[tuple[str, str, str], str] = field(default_factory=dict)
 
     async def solve(
         self,
@@ -74,7 +74,7 @@ class Solver:
             user=user,
             pull=options.pull,
             named=named,
-            is_of_member=options.HasField("limits"),
+            team=options.limits.cache,
         )
 
         dockerfile = await _dockerfile(options, sources)

@@ -44,6 +44,7 @@ class Origin:
     pull: Callable[[OnStall], Awaitable[None]]
     allows_peers: Callable[[], Awaitable[bool]]
     for_team: bool = False  # then only a peer that has the image from the same repository may send it
+    team: str = ""  # its id, if the credentials are its own
 
 
 class Peers:
@@ -196,4 +197,5 @@ class _Sources:
             size_bytes=own.size_bytes,
             progress=progress,
             for_team=self._for_team,
+            team=self._origin.team if self._origin else "",
         )

@@ -27,7 +27,7 @@ from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse
 from swarm.v1.image_peers_pb2_grpc import ImagePeersStub
 
 from agent.host.disk import check_room, disk_error, remove_tree
-from agent.images.peers.acquisition import RegistryOnly, TooSlow
+from agent.images.peers.acquisition import TooSlow
 from agent.images.peers.assembly import Assembly, Mismatch
 from agent.images.peers.documents import Chain, follow
 from agent.images.peers.earlier import EarlierFiles, replaced_layers
@@ -69,7 +69,8 @@ class Download:
     known: tuple[bytes, ...] = ()  # documents from the leader
     size_bytes: int = 0  # of all layers, if the leader knows it
     progress: Progress = field(default_factory=lambda: Progress(lambda _: None, time.monotonic))
-    for_team: bool = False  # as in `Origin`
+    for_team: bool = False  # this and the next are as in `Origin`
+    team: str = ""
     layers: dict[str, Path | UnpackedLayer] = field(default_factory=dict)
 
     async def run(self, channel: grpc.aio.Channel, *, patient: bool) -> Chain:
@@ -102,10 +103,11 @@ class Download:
         limits = PATIENT if patient else self.usual
         async with asyncio.timeout(limits.silence):
             wanted = follow(self.digest, self.known, self.machine).missing
-            await _write(call, FetchImageRequest(digest=wanted, machine=self.machine, repository=self.repository))
+            request = FetchImageRequest(digest=wanted, machine=self.machine, repository=self.repository, team=self.team)
+            await _write(call, request)
             offer = await _read(call)
-            if self.for_team and not offer.is_of_repository:
-                raise RegistryOnly(f"it did not get the image from {self.repository}")
+            if self.for_team and not offer.is_for_team:
+                raise Unavailable("it got the image from another repository, or with the credentials of another team")
             chain = follow(self.digest, [*self.known, *offer.documents], self.machine)
             if chain.missing:
                 raise Unavailable("its documents do not match the digest")

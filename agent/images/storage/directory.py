@@ -22,7 +22,7 @@ from agent.images.storage import dropping, loans
 from agent.images.storage.buildah import Buildah
 from agent.images.storage.integrity import Integrity
 from agent.images.storage.layers import Layers, Record, chain
-from agent.images.storage.marks import GivenNames, Holds
+from agent.images.storage.marks import GivenNames, Holds, PrivateRepositories
 from agent.images.storage.pruning import PruneLock
 from agent.images.storage.rootfs import RootFilesystems, choose_driver
 
@@ -48,6 +48,7 @@ class Storage:
         # Held while an image is chosen and mounted for a container, so that it is not removed in between.
         self.in_use_lock = asyncio.Lock()
         self.holds = Holds(state_dir / "images-held")
+        self.private = PrivateRepositories(state_dir / "images-private")
         self._given_names = GivenNames(state_dir / "images-named")
         self._rootfs_directory = state_dir / "rootfs"
         self._standalone_directory = state_dir / "engine" / "rootfs"

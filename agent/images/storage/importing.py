@@ -52,6 +52,8 @@ async def add_image(
             if is_new := layers.by_id(image_id) is None:
                 subject = f"image {names[0] if names else image_id[:12]}"
                 await _store(storage, config, archives, on_top, subject, meets_policy=meets_policy)
+            if (record := layers.by_id(image_id)) is not None:  # buildah takes a diff id for the id of any stored layer
+                await (await storage.integrity()).require_genuine(record, str(names[0]) if names else image_id[:12])
             await storage.sync()
             await _name(layers, image_id, names, documents, is_new=is_new)
         except OSError as error:

@@ -19,10 +19,8 @@ _SHORT_ID = re.compile(r"(?:sha256:)?([0-9a-f]{3,11})")  # two digits would make
 Parse = Callable[[str], Reference]
 
 
-def by_reference(layers: Layers, wanted: Reference, *, for_team: bool = False) -> Record | None:
-    """Returns the image with this digest, or else with this name. For a team, a digest counts only in its repository."""
-    if wanted.digest and for_team:
-        return in_repository(layers, wanted.name, wanted.digest)
+def by_reference(layers: Layers, wanted: Reference) -> Record | None:
+    """Returns the image with this digest, or else with this name."""
     if wanted.digest:
         return layers.by_digest(wanted.digest)
     return layers.by_name(wanted.pullable)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Collection, Iterable
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -55,6 +57,38 @@ class GivenNames:
         """The `at` of `note`, or 0 if no user gave this name to this image."""
         noted, at = _read(self._path).get(name, ("", 0.0))
         return float(at) if noted == image_id else 0.0
+
+
+class PrivateRepositories:
+    """The repositories whose images came here with a team's own credentials, and the teams that their registries accepted.
+
+    Other teams must ask the registry before they get a stored image. The team "" stands for all."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._teams: dict[str, list[str]] = _read(path)
+        self._arriving = Counter[str]()
+
+    def admits(self, repository: str, team: str) -> bool:
+        if repository in self._teams:
+            return not {"", team}.isdisjoint(self._teams[repository])
+        return not self._arriving[repository]
+
+    @contextmanager
+    def getting(self, repository: str, team: str, is_stored: Callable[[str], bool]) -> Iterator[None]:
+        """Surrounds a pull or a transfer. `team` is "" if it brings no credentials. A stored, open repository stays open."""
+        is_private = bool(team) and not (is_stored(repository) and self.admits(repository, ""))
+        accepted = []
+        self._arriving += Counter({repository: int(is_private)})
+        try:
+            yield
+            accepted = [team]
+        finally:
+            if not self.admits(repository, ""):  # a cancelled pull may have stored its image too
+                teams = self._teams | {repository: sorted({*self._teams.get(repository, ()), *accepted})}
+                self._teams = {name: ids for name, ids in teams.items() if is_stored(name)}
+                _write(self._path, self._teams)
+            self._arriving -= Counter({repository: int(is_private)})
 
 
 def _read(path: Path) -> dict[str, Any]:

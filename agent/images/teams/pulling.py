@@ -9,15 +9,18 @@ import asyncio
 import gzip
 import json
 import os
+import random
 import sys
 import zlib
 from dataclasses import dataclass, replace
+from functools import partial
 from hashlib import sha256
 from io import BufferedIOBase
 from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition
 from swarm.rpc.cancellation import carried_through
+from swarm.rpc.retry import Backoff, retry
 
 from agent.host.disk import disk_error, scratch, within_room
 from agent.images.peers.documents import MAX_DEPTH, Chain, follow
@@ -35,6 +38,7 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
+_RETRIES = Backoff(first=0.5, attempts=3)  # as for buildah
 _PIECE_BYTES = 4 << 20
 _GZIP, _ZSTD = b"\x1f\x8b", b"\x28\xb5\x2f\xfd"
 
@@ -103,7 +107,7 @@ class TeamPull:
         needed = {diff_id: blob for diff_id, blob in zip(chain.layers, blobs, strict=True) if diff_id not in known}
         for diff_id, blob in needed.items():
             self.on_progress(f"Copying blob {parse_digest(blob)}")
-            await self.client.download(blob, directory / "blob")
+            await retry(partial(self.client.download, blob, directory / "blob"), backoff=_RETRIES, rng=random.Random())
             try:
                 found = await _decompress(directory / "blob", directory / diff_id)
             except (EOFError, gzip.BadGzipFile, zlib.error, zstd.ZstdError) as error:

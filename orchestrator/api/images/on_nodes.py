@@ -41,11 +41,13 @@ async def variant_on(
     return _variant(node, await call_agent(node, lambda node: _inspect(node, image_id, channel, CALL_TIMEOUT, rights)))
 
 
-async def newest_named(snapshot: Snapshot, name: str, channel: AgentChannel, *, pulled: bool = False) -> Named:
+async def newest_named(
+    snapshot: Snapshot, name: str, channel: AgentChannel, *, pulled: bool = False, rights: ImageRights | None = None
+) -> Named:
     """Asks the managers' hosts for an image to which a user gave this name. Users there are administrators; on workers they
     are not, so workers are never asked. With `pulled`, an image that got the name from its registry comes last."""
     managers = [node for node in snapshot.nodes.managers() if catalog.can_send(node)]
-    responses, silent = await call_agents(managers, lambda node: _inspect(node, name, channel, SEARCH_TIMEOUT))
+    responses, silent = await call_agents(managers, lambda node: _inspect(node, name, channel, SEARCH_TIMEOUT, rights))
     found = [
         Named(_variant(node, response), response.named_ago if response.HasField("named_ago") else math.inf, silent)
         for node, response in responses
@@ -55,7 +57,9 @@ async def newest_named(snapshot: Snapshot, name: str, channel: AgentChannel, *, 
     return min(found, key=lambda each: each.ago, default=Named(None, math.inf, silent))
 
 
-async def nodes_that_can_run(snapshot: Snapshot, reference: str, channel: AgentChannel, *, by_pull: bool) -> list[str]:
+async def nodes_that_can_run(
+    snapshot: Snapshot, reference: str, channel: AgentChannel, *, by_pull: bool, rights: ImageRights | None = None
+) -> list[str]:
     """The names of some nodes that have the image. `by_pull`: also of those whose own credentials its registry accepts."""
     nodes = [snapshot.nodes[id_] for id_ in sorted(snapshot.nodes.ids_in(types.NODE_STATE_READY))[:MAX_ASKED]]
 
@@ -63,7 +67,7 @@ async def nodes_that_can_run(snapshot: Snapshot, reference: str, channel: AgentC
         responses, _ = await call_agents(nodes, ask)
         return [node_name(node) for node, response in responses if not isinstance(response, SwarmError)]
 
-    names = await succeeding(lambda node: _inspect(node, reference, channel, SEARCH_TIMEOUT))
+    names = await succeeding(lambda node: _inspect(node, reference, channel, SEARCH_TIMEOUT, rights))
     if names or not by_pull:
         return names
     request = ImageRequest(reference=reference)

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from swarm.clock import seconds_of
 from swarm.specs.references import swarm_name
 from swarm.v1.node_pb2 import ResolveImageResponse
+from swarm.v1.teams_pb2 import ImageRights
 from swarm.v1.types_pb2 import Image
 
 from orchestrator.api.images.on_nodes import newest_named, nodes_that_can_run
@@ -74,6 +75,7 @@ class Hosts:
     snapshot: Snapshot
     channel: AgentChannel
     found: list[OwnImage]
+    rights: ImageRights | None = None  # if the caller is a member
 
     async def substitute(self, reference: str, *, refused: bool) -> ResolveImageResponse | None:
         """An image on a manager's host. It gets no name in the swarm, so the registry decides again when it is back.
@@ -81,11 +83,13 @@ class Hosts:
         If the registry `refused` access, an image that was pulled with other credentials does not count."""
         if not catalog.takes_names(self.snapshot):
             return None
-        variant, _, _ = await newest_named(self.snapshot, reference, self.channel, pulled=not refused)
+        variant, _, _ = await newest_named(
+            self.snapshot, reference, self.channel, pulled=not refused, rights=self.rights
+        )
         if variant is None:
             return None
         self.found.append(own := OwnImage(publishing.image_of([variant]), variant.image_id, publish_as=()))
         return own.resolved
 
     async def able_to_run(self, reference: str, *, refused: bool) -> list[str]:
-        return await nodes_that_can_run(self.snapshot, reference, self.channel, by_pull=refused)
+        return await nodes_that_can_run(self.snapshot, reference, self.channel, by_pull=refused, rights=self.rights)

@@ -54,6 +54,7 @@ from orchestrator.images.publishing import publish
 from orchestrator.images.trust import added_to
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.threads import in_thread
+from orchestrator.teams.builds import rights_of
 from orchestrator.teams.sight import seen_by, seen_service_ids
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
@@ -331,7 +332,7 @@ class ServiceCalls(TrustCalls):
             own=self._own_resolver(found, for_team=snapshot.teams.owner_of(request.spec.name) is not None),
             similar=self._similar,
             services=self._seen().services,
-            hosts=Hosts(snapshot, self.agent_channel, found),
+            hosts=Hosts(snapshot, self.agent_channel, found, rights_of(snapshot, current_peer())),
         )
         warnings = await pin(task, current.spec.task if current else None, has_digest=has_digest)
         warnings += await pin_steps(task, before.spec.task, partial(pin, has_digest=True))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from swarm.errors import SwarmError
-from swarm.identity.authorization import is_member
 from swarm.rpc.servers import current_peer
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest
@@ -13,8 +12,7 @@ from orchestrator.api.images.on_nodes import MAX_ASKED, SEARCH_TIMEOUT
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
 from orchestrator.images import catalog
 from orchestrator.store import Snapshot
-from orchestrator.teams.admission import team_specs
-from orchestrator.teams.images import image_rights
+from orchestrator.teams.builds import rights_of
 
 REGISTRY_TIMEOUT = 12.0  # seconds; Docker Hub takes about 13 round trips
 
@@ -63,9 +61,8 @@ async def _from_nodes(
             reference, likely = variant.image_id, [*(holder.node_id for holder in variant.holders), *likely]
     ready = snapshot.nodes.ids_in(types.NODE_STATE_READY)
     asked = [id_ for id_ in dict.fromkeys([*likely, *ready]) if id_ in snapshot.nodes][:MAX_ASKED]
-    request = InspectImageRequest(reference=reference)
-    if is_member(caller := current_peer()) and not container.image_in_swarm:
-        request.rights.CopyFrom(image_rights(snapshot, team_specs(snapshot, caller.deploys), digests=()))
+    rights = None if container.image_in_swarm else rights_of(snapshot, current_peer())
+    request = InspectImageRequest(reference=reference, rights=rights)
     responses, _ = await call_agents(
         (snapshot.nodes[id_] for id_ in asked),
         lambda node: ImagesStub(channel(node)).Inspect(request, timeout=SEARCH_TIMEOUT),

@@ -233,6 +233,8 @@ _MEMBERS_DEPLOY = frozenset((
 _INSTEAD = {
     "/swarm.v1.BuildHost/List": "; `swarmctl image ls --swarm` lists your images",
     "/swarm.v1.Containers/List": "; `swarmctl service ls` lists your services",
+    "/swarm.v1.Containers/Get": "; `swarmctl service inspect` shows a service",
+    "/swarm.v1.BuildHost/Load": "; build the image with `swarmctl image build`, or push it to a registry",
 }
 _KINDS_OF_TEAMS = ("secret", "config", "volume")
 

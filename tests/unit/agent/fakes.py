@@ -201,7 +201,7 @@ class FakeImages:
         on_stall: Callable[[str], None] = lambda _: None,
         *,
         own: bool = False,
-        for_team: bool = False,
+        team: str = "",
         on_progress: Callable[[str], None] = lambda _: None,
     ) -> Image:
         self.calls.append(f"ensure {reference} {digest}".strip())
