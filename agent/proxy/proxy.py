@@ -83,6 +83,12 @@ def _runs_deleted_program(pid: int) -> bool:
         return False
 
 
+def _stop_surplus(retired: Sequence[process.Process]) -> None:
+    for oldest in retired[:-MAX_RETIRED]:
+        log.warning("too many replaced HAProxy processes still have connections; stopping pid %d", oldest.pid)
+        oldest.send(signal.SIGTERM)
+
+
 async def _none_published() -> Mapping[int, str]:
     return {}
 
@@ -195,10 +201,15 @@ class Proxy:
 
     async def _attempt(self, *, clean_up: bool = False) -> None:
         try:
-            await self._reconcile()
+            try:
+                await self._reconcile()
+            finally:
+                if clean_up:
+                    retired = process.find(self._directory.path, process.RETIRED)
+                    _stop_surplus(retired)
+                    await self._close_ended_streams(retired)
             if clean_up:
-                await self._close_ended_streams()
-                await self._clean_up()
+                await self._delete_retired_servers()
                 await self._follow_upgrade()
         except (SwarmError, OSError) as failure:
             error = failure if isinstance(failure, SwarmError) else InternalError(str(failure))
@@ -303,18 +314,17 @@ class Proxy:
             await self._reload([self._process])
             self._directory.mark_applied(self.pid, self._applied.files())
 
-    async def _close_ended_streams(self) -> None:
-        if self._process is None or self._applied is None:
+    async def _close_ended_streams(self, retired: Sequence[process.Process]) -> None:
+        if self._wanted is None:
             return
-        if self._has_login_routes:
-            await streams.record(self._process)
-        for one in (self._process, *process.find(self._directory.path, process.RETIRED)):
-            await streams.close_ended(one, self._applied.maps[logins.MAP].values())
+        active = [self._process] if self._process else []
+        # After a failed reload, the process may still have routes with `login` that are no longer wanted.
+        if active and (self._has_login_routes or self._applied is not self._wanted):
+            await streams.record(active[0])
+        for one in (*active, *retired):
+            await streams.close_ended(one, self._wanted.maps[logins.MAP].values())
 
-    async def _clean_up(self) -> None:
-        for oldest in process.find(self._directory.path, process.RETIRED)[:-MAX_RETIRED]:
-            log.warning("too many replaced HAProxy processes still have connections; stopping pid %d", oldest.pid)
-            oldest.send(signal.SIGTERM)
+    async def _delete_retired_servers(self) -> None:
         if self._retired:
             await self._notify()
         for path in list(self._retired):

@@ -5,9 +5,13 @@ import contextlib
 import http.client
 import os
 import signal
+import socket
+import subprocess
 import time
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import websocket
@@ -21,6 +25,7 @@ from swarm.v1.proxy_pb2 import ProxyLogin
 from swarm.v1.users_pb2 import SiteCookie
 
 from agent.host.unprivileged import NOBODY
+from agent.proxy import process
 from agent.proxy.console import ConsoleProcess
 from agent.proxy.snapshot import ProxySnapshot
 from tests.integration.agent.proxy.support import Node, service, snapshot, task
@@ -104,6 +109,66 @@ def test_only_the_streams_of_an_ended_login_close(node: Node, one: int, options:
             events["ann"].read()
         assert echoes("bob")
         assert events["bob"].read(len(cut.value.partial) + 10).startswith(cut.value.partial)
+
+
+@pytest.mark.parametrize("route", ["shop.test,login=shop,rate=1", "shop.test,rate=1"])
+@pytest.mark.parametrize("new_agent", [False, True])
+def test_streams_close_while_reloads_fail(
+    node: Node, one: int, route: str, new_agent: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def apply(route: str, *logins: ProxyLogin) -> None:
+        services = [service("a", route), service(CONSOLE_ID, "console.test")]
+        node.apply(replace(snapshot(services, [task("a", "a1", one)]), logins=logins))
+
+    ann = login("ann", "shop")
+    apply("shop.test,login=shop", ann)
+    monkeypatch.setattr(process, "start", AsyncMock(side_effect=InternalError("no memory")))
+    with pytest.raises(InternalError, match="no memory"):
+        apply(route, ann)
+    with contextlib.closing(node.site("shop.test").connection()) as connection:
+        connection.request("GET", "/stream/300", headers={"Cookie": f"{SITE_COOKIE}=ann"})
+        events = connection.getresponse()
+        if new_agent:
+            node.stop_agent()
+            node.start_agent()
+        with pytest.raises(InternalError, match="no memory"):
+            apply(route)
+        with pytest.raises(http.client.IncompleteRead):
+            events.read()
+    assert "no memory" in node.problems()
+
+
+@pytest.fixture
+def h2c(one: int, tmp_path: Path) -> Iterator[int]:
+    """The port at which `one` speaks h2c."""
+    lines = "global", "maxconn 50", "listen task", "mode http", "bind fd@0 proto h2", f"server one 127.0.0.1:{one}"
+    (tmp_path / "h2c.cfg").write_text("\n".join(lines) + "\n")
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        subprocess.Popen(["haproxy", "-f", tmp_path / "h2c.cfg"], stdin=listener) as running,
+    ):
+        yield listener.getsockname()[1]
+        running.kill()
+
+
+def test_closing_a_stream_of_an_h2c_task_spares_other_clients(node: Node, h2c: int) -> None:
+    services = [service("a", "shop.test,login=shop,protocol=h2c"), service(CONSOLE_ID, "console.test")]
+    routed, users = snapshot(services, [task("a", "a1", h2c)]), [login(name, "shop") for name in ("ann", "bob", "cy")]
+    node.apply(replace(routed, logins=users))
+    with contextlib.ExitStack() as stack:
+        events = []
+        for each in users:
+            connection = stack.enter_context(contextlib.closing(node.site("shop.test").connection()))
+            cookie = {"Cookie": f"{SITE_COOKIE}={each.user}"}
+            connection.request("GET", "/", headers=cookie)  # HAProxy reuses no connection for a client's first request
+            connection.getresponse().read()
+            connection.request("GET", "/stream/1000", headers=cookie)
+            events.append(connection.getresponse())
+        node.apply(replace(routed, logins=users[1:]))
+        with pytest.raises(http.client.IncompleteRead) as cut:
+            events[0].read()
+        for other in events[1:]:
+            assert other.read(len(cut.value.partial) + 10).startswith(cut.value.partial)
 
 
 def test_tasks_get_the_users_name_and_not_the_cookie(node: Node, one: int) -> None:
