@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 import grpc
 from swarm.http.messages import Stream
 from swarm.rpc.cancellation import cancelled
+from swarm.rpc.open_calls import OpenCalls
 
 CONNECT_TIMEOUT = 10.0  # seconds until both ends are connected
 PIECE = 256 << 10
@@ -27,7 +28,8 @@ _OPTIONS: list[tuple[str, int | str]] = [
 
 async def serve(stream: Stream, add_services: Callable[[grpc.aio.Server], None]) -> None:
     """Serves the gRPC calls that arrive on `stream`, until it closes."""
-    server = grpc.aio.server(options=_OPTIONS)
+    calls = OpenCalls()
+    server = grpc.aio.server(interceptors=[calls], options=_OPTIONS)
     add_services(server)
     try:
         with TemporaryDirectory(prefix="buildkit-") as directory:
@@ -38,6 +40,7 @@ async def serve(stream: Stream, add_services: Callable[[grpc.aio.Server], None])
         await _carry(stream, reader, writer)
     finally:
         await asyncio.shield(server.stop(None))
+        await calls.ended()
 
 
 @asynccontextmanager

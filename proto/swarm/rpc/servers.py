@@ -31,7 +31,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
-from weakref import WeakSet
 
 import grpc
 
@@ -65,6 +64,7 @@ from swarm.rpc.certificates import ServerCertificates
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rpc.keepalive import probe_callers
 from swarm.rpc.limits import Slots
+from swarm.rpc.open_calls import OpenCalls
 from swarm.rpc.streams import Pumped
 
 log = logging.getLogger(__name__)
@@ -80,7 +80,6 @@ FORWARDED_ORIGIN_KEY = "swarm-forwarded-origin"  # for the audit log
 
 HANDSHAKE_TIMEOUT = 20.0  # seconds for TLS
 REQUEST_TIMEOUT = 20.0  # seconds for the one request of a call to arrive
-CLEAN_UP_TIMEOUT = 1.0  # seconds for cancelled calls when the server stops
 MAX_CALLS_PER_PEER = 64  # concurrent calls from one worker or one anonymous address
 MAX_CALLS_PER_USER = 512  # concurrent calls with certificates of one name; a team or its CI may share one
 MAX_ANONYMOUS_CALLS = 512  # concurrent calls from all anonymous addresses together
@@ -196,7 +195,8 @@ class RpcServer:
         )
         options = dict(_ANONYMOUS_OPTIONS if anonymous else _OPTIONS)
         options["grpc.server_handshake_timeout_ms"] = round(1000 * handshake_timeout)
-        self.server = grpc.aio.server(interceptors=[self._interceptor], options=list(options.items()))
+        self._calls = OpenCalls()
+        self.server = grpc.aio.server(interceptors=[self._calls, self._interceptor], options=list(options.items()))
         self._sockets: list[Path] = []
 
     def listen_tls(self, address: str, source: Callable[[], TlsMaterial]) -> int:
@@ -246,10 +246,9 @@ class RpcServer:
                 shutil.chown(path, group=SOCKET_GROUP)
 
     async def stop(self, grace: float = 0.5) -> None:
-        """Cancels the calls that need longer than `grace`, and waits for their clean-up, which gRPC does not."""
+        """Cancels the calls that need longer than `grace`, and waits for their clean-up."""
         await self.server.stop(grace)
-        if calls := set(self._interceptor.calls):
-            await asyncio.wait(calls, timeout=CLEAN_UP_TIMEOUT)
+        await self._calls.ended()
         for path in self._sockets:
             path.unlink(missing_ok=True)
 
@@ -271,15 +270,12 @@ class _Interceptor(grpc.aio.ServerInterceptor):
     def __post_init__(self) -> None:
         self._slots = Slots(MAX_CALLS_PER_PEER, MAX_ANONYMOUS_CALLS if self.anonymous else float("inf"))
         self._user_slots = Slots(MAX_CALLS_PER_USER)
-        self.calls: WeakSet[asyncio.Task[Any]] = WeakSet()
 
     async def intercept_service(
         self,
         continuation: Callable[[grpc.HandlerCallDetails], Awaitable[grpc.RpcMethodHandler[Any, Any] | None]],
         handler_call_details: grpc.HandlerCallDetails,
     ) -> grpc.RpcMethodHandler[Any, Any] | None:
-        if task := asyncio.current_task():
-            self.calls.add(task)
         handler = await continuation(handler_call_details)
         if handler is None:
             return handler
