@@ -82,7 +82,7 @@ class Handle:
             try:
                 yield name, self.copy_socket(descriptor)
             except OSError as error:
-                if error.errno not in (errno.EBADF, errno.ENOTSOCK, errno.ESRCH):  # it was closed meanwhile
+                if error.errno not in (errno.EBADF, errno.ENOTSOCK, errno.ESRCH):  # closed, or the process exited
                     raise
 
     def send(self, number: int) -> None:

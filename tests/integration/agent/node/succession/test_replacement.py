@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import select
 import signal
 import socket
 import subprocess
@@ -118,6 +119,27 @@ async def test_no_query_is_refused_while_the_resolver_is_upgraded_and_taken_back
             done.set()
         assert await asking == {"10.0.16.2"}
     assert len(set(pids)) == 3
+
+
+@pytest.mark.root
+@pytest.mark.exhaustive
+async def test_a_resolver_that_dies_during_the_handover_gets_a_successor(
+    run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copy_socket = processes.Handle.copy_socket
+
+    def copy_from_dead(old: processes.Handle, descriptor: int) -> socket.socket:
+        old.send(signal.SIGKILL)
+        select.select([old.descriptor], [], [], TIMEOUT)
+        return copy_socket(old, descriptor)
+
+    with client_of_container(run) as client:
+        first = await start(run, sys.executable, "-m", RESOLVER, "--run-dir", str(run), "--resolv-conf", os.devnull)
+        monkeypatch.setenv(MARK, "new")
+        monkeypatch.setattr(processes.Handle, "copy_socket", copy_from_dead)
+        await replace_outdated(run, tmp_path)
+        assert processes_of(run) == {processes.read_pid(run / PID)} != {first}
+        assert ask(client) == "10.0.16.2"
 
 
 async def test_a_guard_stays_until_its_successor_runs(
