@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from typing import Protocol
 
 from swarm.audit.queue import LAST_SEND_TIMEOUT, AuditQueue
 from swarm.clock import Clock
@@ -46,6 +47,7 @@ from agent.host.layout import Directories, Owner
 from agent.images.build.interface import BuildingStore
 from agent.images.interface import StoredImage
 from agent.images.peers.peers import Peers
+from agent.images.storage.eviction import EvictingStore, evict_when_full
 from agent.logs.archive import LogArchive
 from agent.metrics import AgentMetrics
 from agent.network import drift
@@ -92,6 +94,10 @@ _TEMPORARY = ("uploads", "images-temporary", f"volumes/{SCRATCH}")
 _NAMING, _WITH_REGISTRY = ("tag", "load", "import"), ("pull", "push")
 
 
+class _Images(BuildingStore, EvictingStore, Protocol):
+    pass
+
+
 class Daemon:
     """Connects the parts of a node. `run` runs until `stop` is called or a signal arrives."""
 
@@ -99,7 +105,7 @@ class Daemon:
         self,
         options: Options,
         runtime: Runtime,
-        images: BuildingStore,
+        images: _Images,
         data_plane: LinuxDataPlane,
         *,
         clock: Clock,
@@ -113,6 +119,7 @@ class Daemon:
         self._supervisor = supervisor
         self._data_plane = data_plane
         self._repair_builds = images.builder.repair_networks
+        self._evict = partial(evict_when_full, images, options.image_high_threshold, options.image_low_threshold)
         self._image_peers = ImagePeersService(peers) if peers else None
         directories = Directories(options.state, options.run)
         volumes = VolumeStore(
@@ -239,6 +246,7 @@ class Daemon:
             "orphan reaper": partial(self._reap, abandoned),
             "Docker's socket": DockerSocket(self._options).run,
             "network repair": partial(drift.watch_host, self._keepers, self._repaired, self._engine.backends.clock),
+            "image eviction": self._evict,
             "audit log": self._audit.run,
             "IPv6 relay": self._data_plane.watch_ipv6,
             "version checks": self._versions.watch,

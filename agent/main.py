@@ -9,7 +9,6 @@ import random
 import sys
 from collections.abc import Sequence
 from contextlib import nullcontext
-from functools import partial
 
 from swarm.host import footprint, logs
 
@@ -67,7 +66,6 @@ async def _run(options: Options) -> bool:
 
     from agent.daemon import Daemon
     from agent.host.layout import Directories
-    from agent.images.storage.eviction import evict_when_full
     from agent.images.store import BuildahImages
     from agent.network.plane import LinuxDataPlane
     from agent.node.succession.replacement import MARK, THIS_CODE, replace_outdated
@@ -102,13 +100,8 @@ async def _run(options: Options) -> bool:
         supervisor=supervisor,
         peers=images.peers,
     )
-    evict = partial(evict_when_full, images, options.image_high_threshold, options.image_low_threshold)
-    room = asyncio.create_task(supervisor.supervise("image eviction", evict))
-    try:
-        with stalls.reported(asyncio.get_running_loop()):
-            return await daemon.run()
-    finally:
-        room.cancel()
+    with stalls.reported(asyncio.get_running_loop()):
+        return await daemon.run()
 
 
 if __name__ == "__main__":

@@ -50,6 +50,7 @@ class DockerSocket:
     def __init__(self, options: Options, program: Sequence[str] = python("-m", "orchestrator.docker_api")) -> None:
         self._options = options
         self._program = tuple(program)
+        self._was_on = False
 
     async def run(self) -> None:
         path = self._options.docker_socket
@@ -58,8 +59,11 @@ class DockerSocket:
         try:
             listening = self._inherit(path) or self._inherit_from_server(path) or self._open(path)
         except (SwarmError, OSError) as error:
+            if self._was_on:  # the kept socket still takes clients, which would wait forever
+                raise
             log.warning("Docker's API is off: %s", error)
             return
+        self._was_on = True
         with suppress(LookupError, OSError):  # also for a kept socket, which may be older than the group
             shutil.chown(path, group=GROUP)
         log.info("Docker's clients find this host at %s", path)

@@ -240,13 +240,13 @@ class Member:
     async def _report_failed_loops(self) -> None:
         """Apart from the host checks, which may be the loop that fails."""
         while True:
-            await self._parts.supervisor.changed.wait()
             self.session.describe()
+            await self._parts.supervisor.changed.wait()
 
     async def _report_drivers(self) -> None:
         while True:
-            await self.volumes.plugins.drivers.changed.wait()
             self.session.describe()
+            await self.volumes.plugins.drivers.changed.wait()
 
     async def _retry_step(self, step: Callable[[], Awaitable[None]], *errors: type[Exception]) -> None:
         """Repeats a step of the start until it succeeds. Meanwhile the node's state shows the problem."""

@@ -147,4 +147,6 @@ class PathProbes:
         try:
             await self._echo.serve()
         except OSError as error:
+            if error.errno not in (errno.EPERM, errno.EACCES, errno.EAFNOSUPPORT):  # no restart helps with these
+                raise
             log.warning("this node cannot answer the probes of its tunnels: %s", error)

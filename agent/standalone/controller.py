@@ -94,7 +94,8 @@ class StandaloneController:
         except ResourceExhausted as error:
             if self._saving is None or self._saving.done():
                 log.warning("%s; trying again", error)
-                self._saving = asyncio.create_task(self._save_later())
+                saving = self.backends.loops.supervise(f"record of {self.container}", self._save_later)
+                self._saving = asyncio.create_task(saving)
         self.container.publish(record)
 
     async def _save_later(self) -> None:
@@ -272,8 +273,8 @@ class StandaloneController:
         if check is not None:
             if self.record.health.state != types.HEALTH_STATE_HEALTHY:
                 self.save(health=containers.LocalHealth(state=types.HEALTH_STATE_STARTING))
-            name, loop = f"health check of {self.container}", partial(self._record_health, check)
-            self._health = asyncio.create_task(self.backends.loops.supervise(name, loop))
+            loop = partial(self._record_health, check)
+            self._health = asyncio.create_task(self.backends.loops.supervise(f"health check of {self.container}", loop))
 
     async def _record_health(self, check: settings.HealthCheck) -> None:
         """An unhealthy standalone container keeps running. Users and proxies see its state."""

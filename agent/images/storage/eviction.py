@@ -22,13 +22,13 @@ PERIOD = 60.0  # seconds between two checks of the disk
 log = logging.getLogger(__name__)
 
 
-class _Images(Protocol):
+class EvictingStore(Protocol):
     directory: Path
 
     async def evict(self, is_enough: Callable[[], bool]) -> Pruned: ...
 
 
-async def evict_when_full(images: _Images, high: int, low: int) -> None:
+async def evict_when_full(images: EvictingStore, high: int, low: int) -> None:
     """Checks the disk with the images until cancelled.
 
     If `high` percent are in use, removes images until at most `low` percent are."""
@@ -37,7 +37,7 @@ async def evict_when_full(images: _Images, high: int, low: int) -> None:
         await asyncio.sleep(PERIOD)
 
 
-async def evict_once(images: _Images, used: Callable[[], float], high: int, low: int) -> None:
+async def evict_once(images: EvictingStore, used: Callable[[], float], high: int, low: int) -> None:
     before = used()
     if before < high:
         return

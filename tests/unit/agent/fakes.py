@@ -179,6 +179,7 @@ class FakeRuntime:
 class FakeImages:
     def __init__(self) -> None:
         self.builder = self
+        self.directory = Path("/nonexistent/images")  # so its disk is never full
         self.image = IMAGE
         self.error: SwarmError | None = None
         self.troubles: list[str] = []  # what `ensure` reports

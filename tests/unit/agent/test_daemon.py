@@ -23,10 +23,10 @@ from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost
 
 
-def daemon_of(tmp_path: Path, supervisor: Supervisor | None = None) -> Daemon:
+def daemon_of(tmp_path: Path, supervisor: Supervisor | None = None, docker_socket: Path | None = None) -> Daemon:
     host = FakeHost(tmp_path)
     return Daemon(
-        Options(state=tmp_path / "state", run=tmp_path / "run", metrics=""),
+        Options(state=tmp_path / "state", run=tmp_path / "run", metrics="", docker_socket=docker_socket),
         host.runtime,
         host.images,
         host.data_plane,  # type: ignore[arg-type]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import sys
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -13,14 +14,22 @@ from swarm.errors import FailedPrecondition, InternalError
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Network
 
+from agent.node.docker_socket import KEEPER, DockerSocket
 from agent.node.member import Member
+from agent.node.options import Options
+from agent.node.paths import PathProbes
 from agent.node.record import NodeFile, NodeRecord
 from tests.support.supervision import FaultySupervisor
 from tests.support.waiting import TIMEOUT, until
 from tests.unit.agent.fakes import assignments, make_revision, make_task, mirror_of
+from tests.unit.agent.node.test_docker_socket import PROGRAM, answer, options
 from tests.unit.agent.nodes import Node
 from tests.unit.agent.test_daemon import daemon_of
 from tests.unit.orchestrator.identity.certificates import MANAGER
+
+__all__ = ["options"]
+
+NO_DESCRIPTORS = OSError(errno.EMFILE, "Too many open files")
 
 
 def reported(member: Member) -> str:
@@ -28,42 +37,87 @@ def reported(member: Member) -> str:
 
 
 @pytest.mark.slow
-async def test_each_loop_of_a_member_restarts_alone(tmp_path: Path) -> None:
-    supervisor = FaultySupervisor("swarmd")
-    node = Node(tmp_path, supervisor=supervisor)
+async def test_each_loop_of_a_member_restarts_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.node.paths.TunnelEcho.serve", lambda _: asyncio.Event().wait())
+    supervisor = FaultySupervisor("swarmd", brief={"leftovers of tasks"})
+    node = Node(tmp_path, supervisor=supervisor, probes=PathProbes(list))
     node.certify(MANAGER)
     member, _ = await node.running("t1")
     try:
         pid = await until(lambda: member.role.manager and member.role.manager.pid)
-        names = sorted(supervisor.running)
-        assert {"session", "host checks", "manager process", "volume leases"} < set(names)
-        for name in names:
-            assert await supervisor.fail(name) - {"manager process"} <= {name}  # "role" runs that one
-        assert f'the loop "{names[0]}" and' in reported(member)
+        await until(lambda: "leftovers of tasks" in supervisor.returned)
+        names = set(supervisor.running)
+        for name in sorted(names):
+            await supervisor.fail(name, inner={"manager process"} if name == "role" else ())
+            assert f'the loop "{name}"' in reported(member)
         assert await until(lambda: member.role.manager.pid) == pid
         member.tasks.apply(mirror_of(make_revision(), make_task("t1"), make_task("t2")))
         await until(lambda: member.tasks.by_state()["running"] == 2)
-        await until(lambda: supervisor.running.keys() >= set(names))
+        assert supervisor.running.keys() >= names
     finally:
         await node.close()
+    supervisor.assert_failed_all_of("agent/node/member.py")
+    supervisor.assert_failed_all_of("agent/node/role.py")
+    supervisor.assert_failed_all_of("agent/tasks/supervisor.py")
 
 
 @pytest.mark.slow
-async def test_each_loop_of_the_daemon_restarts_alone(tmp_path: Path) -> None:
-    (tmp_path / "run").mkdir()
-    supervisor = FaultySupervisor("swarmd")
-    daemon = daemon_of(tmp_path, supervisor)
+async def test_each_loop_of_the_daemon_restarts_alone(tmp_path: Path, options: Options) -> None:
+    supervisor = FaultySupervisor("swarmd", brief={"container adoption"})
+    daemon = daemon_of(tmp_path, supervisor, options.docker_socket)
     running = asyncio.create_task(daemon.run())
     try:
-        await until(lambda: "orphan reaper" in supervisor.running)
-        for name in list(supervisor.running):
-            if name in supervisor.running:  # else it had nothing to do on this host
-                assert name in await supervisor.fail(name)
-        assert supervisor.starts["orphan reaper"] == supervisor.starts["access log"] == 2
-        assert "Input/output error" in supervisor.problems()[0].problem
+        await until(lambda: "orphan reaper" in supervisor.running and "container adoption" in supervisor.returned)
+        names = set(supervisor.running)
+        for name in sorted(names):
+            await supervisor.fail(name)
+        assert supervisor.running.keys() == names
     finally:
         daemon.stop()
         await running
+    supervisor.assert_failed_all_of("agent/daemon.py")
+
+
+async def test_dockers_socket_is_served_again_after_a_shortage(
+    options: Options, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    supervisor, docker = FaultySupervisor("swarmd"), DockerSocket(options, (sys.executable, "-c", PROGRAM))
+    running = asyncio.create_task(supervisor.supervise("socket", docker.run))
+    try:
+        await until((options.run / KEEPER).exists)
+        with monkeypatch.context() as short:
+            short.setattr(os, "pidfd_open", Mock(side_effect=NO_DESCRIPTORS))
+            supervisor.running["socket"].set_exception(NO_DESCRIPTORS)
+            await until(lambda: running.done() or supervisor.starts["socket"] > 2)
+        assert supervisor.problems()
+        assert (await asyncio.wait_for(answer(options), TIMEOUT)).isdigit()
+    finally:
+        await cancelled(running)
+
+
+async def test_probes_are_answered_again_after_a_shortage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    serve = AsyncMock(side_effect=[NO_DESCRIPTORS, None])
+    monkeypatch.setattr("agent.node.paths.TunnelEcho.serve", serve)
+    node = Node(tmp_path, probes=PathProbes(list))
+    member, _ = await node.running()
+    await until(lambda: serve.await_count == 2)
+    assert 'the loop "path probes"' in reported(member)
+    await node.close()
+
+
+@pytest.mark.parametrize("name", ["failure reports", "driver reports"])
+async def test_a_restarted_loop_reports_what_it_missed(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    supervisor = FaultySupervisor("swarmd")
+    node = Node(tmp_path, supervisor=supervisor)
+    _, session = await node.running()
+    starts: list[int] = []
+    monkeypatch.setattr(session, "describe", lambda: starts.append(supervisor.starts[name]))
+    await until(lambda: "leftovers of tasks" in supervisor.returned)
+    await supervisor.fail(name)
+    await until(lambda: 2 in starts)
+    await node.close()
 
 
 async def test_the_host_checks_cannot_hide_their_own_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
+from itertools import dropwhile
 
 import pytest
 from swarm.rpc.cancellation import cancelled
@@ -30,7 +31,8 @@ async def test_each_loop_restarts_alone_and_is_reported(
     hosts: Callable[[str], Host], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(collector, "exempt_store", lambda: None)  # it would outlast the test
-    host, supervisor = hosts("m1"), FaultySupervisor("manager")
+    brief = {"bootstrap", "leader event", "feature level"}
+    host, supervisor = hosts("m1"), FaultySupervisor("manager", brief)
     host.init()
     host.run.mkdir(parents=True, exist_ok=True)
     ports = f"--enrolment-port={host.enrolment}", f"--metrics=127.0.0.1:{free_port()}"
@@ -40,13 +42,13 @@ async def test_each_loop_restarts_alone_and_is_reported(
     seen_by_agent = ManagerProcess(Options(state=host.state, run=host.run), list, random.Random(1), program=())
     running = asyncio.create_task(manager.run())
     try:
-        await until(lambda: "backups" in supervisor.running and "leader event" not in supervisor.running)
-        names = set(supervisor.running) - {"leadership", "feature level"}
-        assert {"scheduling", "site certificates", "assignments", "metrics"} < names
-        for name in sorted(names):
-            assert await supervisor.fail(name) == {name}
-        await supervisor.fail("leadership")  # it runs the leader's loops
-        await until(lambda: supervisor.running.keys() > names)
+        await until(lambda: supervisor.returned >= brief)
+        names = set(supervisor.running)
+        for name in sorted(names - {"leadership"}):
+            await supervisor.fail(name)
+        of_leader = dropwhile(lambda name: name != "bootstrap", supervisor.starts)
+        await supervisor.fail("leadership", inner=set(of_leader))
+        await until(lambda: supervisor.running.keys() == names)
 
         async with open_local(options.paths.control_socket) as channel:
             status = await OverviewStub(channel).GetStatus(GetStatusRequest(), timeout=TIMEOUT)
@@ -59,3 +61,6 @@ async def test_each_loop_restarts_alone_and_is_reported(
     finally:
         await cancelled(running, grace_period=TIMEOUT)
     assert not seen_by_agent.failed_loops()
+    supervisor.assert_failed_all_of("orchestrator/dispatcher/dispatcher.py")
+    supervisor.assert_failed_all_of("orchestrator/manager/leadership.py")
+    supervisor.assert_failed_all_of("orchestrator/manager/process.py")

@@ -1,0 +1,38 @@
+"""The loop that watches the resolver fails once, and then continues its work."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from agent.host import processes
+from agent.host.processes import read_pid
+from agent.network.dns.protocol import PID
+from agent.network.plane import LinuxDataPlane
+from tests.support.supervision import FaultySupervisor
+from tests.support.waiting import TIMEOUT, until
+
+
+@pytest.mark.slow
+@pytest.mark.root
+async def test_the_restarted_loop_replaces_a_dead_resolver(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Both would change this machine's network.
+    monkeypatch.setattr("agent.network.plane.Forwarding.enable", Mock())
+    monkeypatch.setattr("agent.network.plane.devices.unfilter_our_bridges", Mock())
+    supervisor = FaultySupervisor("swarmd")
+    plane = LinuxDataPlane(tmp_path, tmp_path, resolv_conf_path=Path(os.devnull), supervisor=supervisor)
+    await plane.start()
+    try:
+        first = await until(lambda: read_pid(tmp_path / PID))
+        await supervisor.fail("resolver")
+        assert read_pid(tmp_path / PID) == first
+        os.kill(first, signal.SIGKILL)
+        await until(lambda: (read_pid(tmp_path / PID) or first) != first)
+    finally:
+        await plane.stop()
+        await processes.stop(processes.adopt(read_pid(tmp_path / PID), tmp_path), TIMEOUT)
+    supervisor.assert_failed_all_of("agent/network/plane.py")
