@@ -92,3 +92,14 @@ async def test_a_loop_that_fails_while_it_is_cancelled_stays_stopped(supervisor:
     running.cancel()
     await asyncio.wait({running}, timeout=1)
     assert running.cancelled()
+
+
+async def test_the_problem_names_the_first_loop_and_counts_the_others() -> None:
+    async def broken() -> None:
+        raise KeyError("a defect")
+
+    supervisor = Supervisor("swarmd", ManualClock(), random.Random(1))
+    running = asyncio.create_task(supervisor.run({"first": broken, "second": broken}))
+    await supervisor.changed.wait()
+    assert 'the loop "first" and 1 more' in supervisor.problems()[0].problem
+    await cancelled(running)
