@@ -11,12 +11,14 @@ import secrets
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 from swarm.host import durable
 from swarm.identity.peers import TlsFiles
 
+from agent.volumes.history import History
 from orchestrator.lab import hosts
 from orchestrator.lab.disks import Disk
 from orchestrator.servers.installation import installing, layout
@@ -74,8 +76,14 @@ class Write:
         assert (self.state / "volumes" / self.name / "rows").read_text() == self.rows
         eventually(lambda: self.name in self.lab.swarmctl("volume", "ls", "--quiet").split())
 
-    def check_service(self) -> None:
+    def branches(self) -> set[int]:
+        """Of the volume's version, by which the managers compare it with copies and backups."""
+        about = History(self.state / "volumes").read(self.name)
+        return {branch.id for branch in about.version.branches} if about else set()
+
+    def check_service(self, branches: set[int]) -> None:
         self.check_volume()
+        assert branches and branches <= self.branches(), "the volume has lost its version"
         eventually(lambda: self.lab.swarmctl("exec", self.name, "cat", "/data/rows") == self.rows)
         self.lab.remove_services()
 
@@ -165,7 +173,7 @@ def move(write: Write) -> Check:
     write.restore("m1")
     write.serve()
     write.lab.swarmctl("service", "move", write.name, "w1")
-    return write.check_service
+    return partial(write.check_service, write.branches())
 
 
 def volume_promotion(write: Write) -> Check:
@@ -177,7 +185,7 @@ def volume_promotion(write: Write) -> Check:
     lab.cut("w1")
     eventually(lambda: lab.swarmctl("volume", "promote", "--force", "--node=m1", write.name))
     eventually(lambda: lab.running(write.name)[0].node == "m1")
-    return write.check_service
+    return partial(write.check_service, write.branches())
 
 
 def node_promotion(write: Write) -> Check:
