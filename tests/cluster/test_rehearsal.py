@@ -23,13 +23,13 @@ def test_a_restored_swarm_does_not_stop_the_original(
 ) -> None:
     target, state = tmp_path / "vault", str(tmp_path / "state")
     target.mkdir()
-    with temporary_lab(1, 1) as lab:
+    with temporary_lab(1, 2) as lab:
         provide_web_image(lab)
         lab.swarmctl("swarm", "leave", node="w1")
         assert lab.run("secret", "create", "vault", "-", stdin="RESTIC_PASSWORD=x").returncode == 0
         lab.swarmctl("volume", "create", "--backup-to", str(target), "--backup-secret", "vault", "db")
         lab.swarmctl("node", "rm", "--force", "w1")
-        create_database(lab, "--stop-signal=KILL", "web")
+        create_database(lab, "--stop-signal=KILL", "--constraint=node.role==manager", "web")
         lab.swarmctl("volume", "backups", "--now", "db", timeout=180)
         lab.swarmctl("swarm", "snapshot", "save", state)
         (task,) = lab.running("db")
@@ -42,6 +42,9 @@ def test_a_restored_swarm_does_not_stop_the_original(
         assert eventually(lambda: spare("exec", "db", "cat", "/data/rows"), timeout=90) == "monday\n"
         assert "standby" in lab.refused("volume", "backups", "--now", "db", node="w1")[1]
         assert "standby" in lab.run("status", node="w1").stdout
+        # If the call reached the original's worker, that would answer with a refusal.
+        _, said = lab.refused("rm", "--node=w2", "anything", node="w1")
+        assert 'node "w2" cannot be reached' in said
 
         spare("swarm", "resume")  # by mistake
         spare("volume", "backups", "--now", "db")
