@@ -88,7 +88,9 @@ def containers(site: Site) -> list[str]:
 def check_snapshot(host: Host, path: str) -> None:
     """It is encrypted, and the old release reads it after the advised command."""
     key = host.swarmctl("swarm", "unlock-key", "--quiet").stdout
-    advised = host.swarmctl("swarm", "snapshot", "inspect", path, check=False).stderr.splitlines()[-1]
+    inspected = host.swarmctl("swarm", "snapshot", "inspect", path, check=False)
+    assert inspected.returncode, f"{path} is readable without the unlock key"
+    advised = inspected.stderr.splitlines()[-1]
     host.run(advised.replace(" -d ", " -d -pass stdin "), stdin=key)
     host.run(f"{RELEASE}bin/swarmctl swarm snapshot inspect /run/swarm.snapshot")
 
