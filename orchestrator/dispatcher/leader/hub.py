@@ -15,6 +15,7 @@ import logging
 from collections.abc import Sequence
 from functools import partial
 from typing import Protocol
+from weakref import WeakValueDictionary
 
 from swarm.errors import Conflict, SwarmError
 from swarm.names import NODE_LEFT
@@ -86,6 +87,8 @@ class LeaderSide:
         self._expected: dict[str, float] = {}  # node → time until which the watermark waits for its first session
         self._statuses_waiting = asyncio.Event()
         self._intents_waiting = asyncio.Event()
+        self._intents_written = asyncio.Event()  # set after the attempt to write those that wait now
+        self._descriptions_written = WeakValueDictionary[str, asyncio.Event]()  # by node id
         self._watermark_stale = asyncio.Event()
         self._expect_nodes(now)
 
@@ -195,6 +198,7 @@ class LeaderSide:
         if holder is not None and holder.session_id == session_id and node_id not in self._leaving:
             self.heard(node_id, holder.via)
             self._intend(node_id, Ready(holder.boot_id, description))
+            self._descriptions_written[node_id] = self._intents_written
 
     def request_lease(self, node_id: str, session_id: str, request: int, reply: Reply) -> None:
         """The node requested leases in this session. A host that only has a copy of its state directory gets none."""
@@ -336,12 +340,19 @@ class LeaderSide:
                 next_write_at = now() + STATUS_BATCH_DELAY
                 committed = False
                 try:
+                    await self._wait_for_descriptions(batch)
                     committed = await self._commit(status_changes(self._hub.snapshot, batch))
                 finally:  # also if the leadership ends meanwhile
                     if not committed:
                         queue.requeue(batch)
                 if committed:
                     self._acknowledge(batch)
+
+    async def _wait_for_descriptions(self, batch: StatusBatch) -> None:
+        """A description may say why a task failed, such as a dead plugin. The scheduler needs it to place the successor."""
+        nodes = {node_id for node_id, status in batch.statuses.values() if status.state > types.TASK_STATE_RUNNING}
+        for written in set(filter(None, map(self._descriptions_written.get, nodes))):
+            await written.wait()
 
     async def _commit(self, changes: Sequence[Change]) -> bool:
         """Whether all changes were written. Writing a status twice does no harm."""
@@ -367,6 +378,7 @@ class LeaderSide:
             self._intents_waiting.clear()
             await asyncio.sleep(max(NODE_BATCH_DELAY, next_write_at - now()))
             intents = self._intents.take()
+            written, self._intents_written = self._intents_written, asyncio.Event()
             changes = intents.changes(self._hub.store_snapshot(), self._hub.clock.wall())
             next_write_at = now() + min(MAX_NODE_BATCH_DELAY, NODE_BATCH_DELAY * len(changes))
             try:
@@ -377,6 +389,7 @@ class LeaderSide:
                 if not isinstance(error, Conflict):  # on a conflict, decide again at once
                     log.warning("cannot write the state of nodes, retrying: %s", error)
                     await asyncio.sleep(COMMIT_RETRY_DELAY)
+            written.set()
 
 
 def relay_reporter(relay: RelayedManager) -> str:

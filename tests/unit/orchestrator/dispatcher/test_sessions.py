@@ -472,6 +472,26 @@ async def test_a_shutdown_is_confirmed_and_lasts_until_the_next_session(manager:
             assert not swarm.store.snapshot().nodes["n1"].description.shutting_down
 
 
+@pytest.mark.parametrize("manager", ["m1", "m2"])
+async def test_the_failure_of_a_task_does_not_overtake_the_description_of_its_node(
+    manager: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orchestrator.dispatcher.leader.hub.NODE_BATCH_DELAY", 0.2)
+    world = await initialized()
+    async with (
+        swarm_of(world.store, "m1", "m2") as swarm,
+        Agent(swarm, "n1").connected(swarm.managers[manager]) as agent,
+    ):
+        await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
+        await swarm.transactions.commit([Create(task("t1", "n1", BACK, state=types.TASK_STATE_RUNNING))])
+        await until(lambda: agent.mirror.names(TASK) == {"t1"})
+        dead = types.VolumeDriver(name="rclone", error="does not answer")
+        agent.say(dispatcher.AgentMessage(description=types.NodeDescription(hostname="n1", volume_drivers=[dead])))
+        agent.report(1, t1=types.TASK_STATE_FAILED)
+        await until(lambda: task_state(swarm, "t1") == types.TASK_STATE_FAILED)
+        assert swarm.store.snapshot().nodes["n1"].description.volume_drivers == [dead]
+
+
 async def test_a_session_that_just_ends_leaves_its_node_the_time_to_come_back() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
