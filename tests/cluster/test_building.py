@@ -637,7 +637,7 @@ async def test_an_image_that_survives_pruning_is_rebuilt_from_the_cache(node: No
 async def test_a_missing_source_gets_a_hint(
     node: Node, monkeypatch: pytest.MonkeyPatch, line: str, sentence: str
 ) -> None:
-    def pull(*_: str) -> None:
+    def pull(*_: str, team: str) -> None:
         raise NotFound("no such image")
 
     monkeypatch.setattr(node.images, "pull", pull)
