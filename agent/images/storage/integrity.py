@@ -21,7 +21,7 @@ from swarm.rpc.cancellation import carried_through
 
 from agent.host.disk import disk_error, remove_tree, text_or_empty
 from agent.images.storage import damage, dropping
-from agent.images.storage.layers import Layer, Layers, Record, chain
+from agent.images.storage.layers import Layer, Layers, Record
 from agent.images.storage.rootfs import RootFilesystems
 
 log = logging.getLogger(__name__)
@@ -53,12 +53,14 @@ class Integrity:
     async def check_held(self, image_ids: Collection[str]) -> None:
         """Compares the sizes of these images' files, once in each process. A repair of the file system may have lost some."""
         held = [record for record in self._layers.records() if record.id in image_ids]
-        if unchecked := [layer for layer in self._layers_of(held) if layer.key not in self._intact]:
+        if unchecked := [layer for layer in self._layers.of_images(held) if layer.key not in self._intact]:
             await self._drop_damaged([], unchecked, thorough=False)
 
     async def check_image(self, record: Record, among: Collection[Layer]) -> bool:
         """Reads those of the image's layers that are `among` these. If it is damaged, drops it and returns False."""
-        await self._drop_damaged([record], [one for one in self._layers_of([record]) if one in among], thorough=True)
+        await self._drop_damaged(
+            [record], [one for one in self._layers.of_images([record]) if one in among], thorough=True
+        )
         return self._layers.by_id(record.id) is not None
 
     async def require_genuine(self, record: Record, name: str) -> None:
@@ -97,11 +99,6 @@ class Integrity:
             async with self._in_use_lock:
                 if not any(map(self._filesystems.is_in_use, text_or_empty(aside / _USERS).split())):
                     await remove_tree(aside)
-
-    def _layers_of(self, records: Iterable[Record]) -> list[Layer]:
-        sizes = self._layers.sizes()
-        ids = {layer for record in records for layer in chain(record.layer, sizes)}
-        return [layer for layer in self._layers.complete() if layer.id in ids]
 
     async def _note_synced(self, keys: set[str]) -> None:
         self._synced = keys

@@ -260,11 +260,14 @@ class Layers:
         entries = self._layer_entries()
         return {entry["diff-digest"]: int(entry.get("diff-size", 0)) for entry in entries if "diff-digest" in entry}
 
-    def diff_ids(self, records: Iterable[Record]) -> set[str]:
-        """Returns the diff ids of the images' stored layers."""
+    def of_images(self, records: Iterable[Record]) -> list[Layer]:
+        """Returns their complete layers."""
         sizes = self.sizes()
         ids = {layer for record in records for layer in chain(record.layer, sizes)}
-        return {layer.diff_id for layer in self.complete() if layer.id in ids}
+        return [layer for layer in self.complete() if layer.id in ids]
+
+    def diff_ids(self, records: Iterable[Record]) -> set[str]:
+        return {layer.diff_id for layer in self.of_images(records)}
 
     def with_diff_id(self, diff_id: str) -> str:
         """Returns the id of a complete layer that was made from this archive, or ""."""
