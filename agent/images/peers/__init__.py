@@ -13,4 +13,5 @@ Peers do not send images of the default registry: its operator put it near the n
 A registry's refusal stops a transfer from a peer, and its silence does not. Otherwise either a wrong password would work
 wherever another service has the image, or an outage would stop tasks. During an outage, a service can thus get a private
 image without valid credentials. Its creator could as well place it on a node that stores the image.
+`agent.images.teams` has stricter rules for the services of teams.
 """
