@@ -6,13 +6,14 @@ import json
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from swarm.errors import SwarmError
 from swarm.host import durable
 
-from agent.host.disk import text_or_empty
+from agent.host.disk import disk_error, text_or_empty
 
 log = logging.getLogger(__name__)
 
@@ -70,25 +71,37 @@ class PrivateRepositories:
         self._arriving = Counter[str]()
 
     def admits(self, repository: str, team: str) -> bool:
-        if repository in self._teams:
-            return not {"", team}.isdisjoint(self._teams[repository])
-        return not self._arriving[repository]
+        return not {"", team}.isdisjoint(self._teams.get(repository, [""]))
 
     @contextmanager
     def getting(self, repository: str, team: str, is_stored: Callable[[str], bool]) -> Iterator[None]:
-        """Surrounds a pull or a transfer. `team` is "" if it brings no credentials. A stored, open repository stays open."""
-        is_private = bool(team) and not (is_stored(repository) and self.admits(repository, ""))
-        accepted = []
-        self._arriving += Counter({repository: int(is_private)})
+        """Surrounds a pull or a transfer. `team` is "" if it brings no credentials. A stored, open repository stays open.
+
+        The mark is on the disk before the image, so a crash opens nothing. Raises SwarmError if it cannot be written."""
+        teams = self._current(is_stored)
+        if team and not is_stored(repository):
+            teams.setdefault(repository, [])
+        self._save(teams)
+        self._arriving[repository] += 1
         try:
             yield
-            accepted = [team]
+            if not self.admits(repository, team):
+                self._save(self._teams | {repository: [*self._teams[repository], team]})
         finally:
-            if not self.admits(repository, ""):  # a cancelled pull may have stored its image too
-                teams = self._teams | {repository: sorted({*self._teams.get(repository, ()), *accepted})}
-                self._teams = {name: ids for name, ids in teams.items() if is_stored(name)}
-                _write(self._path, self._teams)
-            self._arriving -= Counter({repository: int(is_private)})
+            self._arriving -= Counter([repository])
+            with suppress(SwarmError):  # a mark without an image is harmless
+                self._save(self._current(is_stored))
+
+    def _current(self, is_stored: Callable[[str], bool]) -> dict[str, list[str]]:
+        return {name: ids for name, ids in self._teams.items() if self._arriving[name] or is_stored(name)}
+
+    def _save(self, teams: dict[str, list[str]]) -> None:
+        if teams != self._teams:
+            try:
+                durable.write_atomically(self._path, json.dumps(teams).encode())
+            except OSError as error:
+                raise disk_error(error, self._path) from error
+            self._teams = teams
 
 
 def _read(path: Path) -> dict[str, Any]:
