@@ -41,7 +41,7 @@ def commands_between(old: Configuration, new: Configuration, retired: Mapping[st
             for path, server in sorted(changed.items(), key=lambda item: -item[1].weight)
             for one in _serve(path, present.get(path), server)
         ),
-        *(one for name, entries in new.maps.items() for one in _update_map(name, old.maps[name], entries)),
+        *(one for name, entries in new.maps.items() for one in update_map(name, old.maps[name], entries)),
         *(Command(f"disable server {path}") for path in leaving),
     ]
 
@@ -70,7 +70,7 @@ def _serve(path: str, old: Server | None, new: Server) -> Iterator[Command]:
         yield Command(f"enable server {path}")
 
 
-def _update_map(name: str, old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[Command]:
+def update_map(name: str, old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[Command]:
     for key, value in new.items():
         if old.get(key) != value:
             yield Command(f"{'set' if key in old else 'add'} map {name} {key} {value}")

@@ -47,6 +47,11 @@ def entries_of(login: ProxyLogin) -> Iterator[tuple[str, str]]:
         yield key, f"{cookie.expires_at.ToMilliseconds()}:{quote(login.user, safe='@+')}:/{teams}/"
 
 
+def parse_map(shown: str) -> dict[str, str]:
+    """The entries in HAProxy's answer to `show map`."""
+    return dict(re.findall(r"^0x\w+ (\S+) (\S+)$", shown, re.MULTILINE))
+
+
 def track_streams(route: Route) -> Iterator[str]:
     """Fills the table for `streams`. Must precede the rules of `traffic.counters`.
 

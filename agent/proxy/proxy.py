@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import HostProblem
 
 from agent.network.kernel.listeners import find_programs
 from agent.proxy import logins, process, streams
-from agent.proxy.commands import Command, commands_between
+from agent.proxy.commands import Command, commands_between, update_map
 from agent.proxy.configuration import CLOSING, Configuration, Host, Server, configuration_of
 from agent.proxy.directory import Directory, usable_pem
 from agent.proxy.sites import sites_of
@@ -204,6 +204,7 @@ class Proxy:
             try:
                 await self._reconcile()
             finally:
+                await self._update_logins()
                 if clean_up:
                     retired = process.find(self._directory.path, process.RETIRED)
                     _stop_surplus(retired)
@@ -313,6 +314,14 @@ class Proxy:
         if self._process is not None and self._applied is not None and _runs_deleted_program(self.pid):
             await self._reload([self._process])
             self._directory.mark_applied(self.pid, self._applied.files())
+
+    async def _update_logins(self) -> None:
+        """Logins must end even in a process whose state is unknown, and that cannot be reloaded."""
+        if self._applied is None and self._wanted is not None:
+            with contextlib.suppress(Unavailable):
+                present = logins.parse_map(await self.ask(f"show map {logins.MAP}"))
+                for command in update_map(logins.MAP, present, self._wanted.maps[logins.MAP]):
+                    await self.ask(command.text)
 
     async def _close_ended_streams(self, retired: Sequence[process.Process]) -> None:
         if self._wanted is None:

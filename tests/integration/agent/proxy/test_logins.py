@@ -113,18 +113,18 @@ def test_only_the_streams_of_an_ended_login_close(node: Node, one: int, options:
 
 @pytest.mark.parametrize("route", ["shop.test,login=shop,rate=1", "shop.test,rate=1"])
 @pytest.mark.parametrize("new_agent", [False, True])
-def test_streams_close_while_reloads_fail(
+def test_a_login_ends_while_reloads_fail(
     node: Node, one: int, route: str, new_agent: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def apply(route: str, *logins: ProxyLogin) -> None:
         services = [service("a", route), service(CONSOLE_ID, "console.test")]
         node.apply(replace(snapshot(services, [task("a", "a1", one)]), logins=logins))
 
-    ann = login("ann", "shop")
-    apply("shop.test,login=shop", ann)
+    ann, bob, cy = (login(name, "shop") for name in ("ann", "bob", "cy"))
+    apply("shop.test,login=shop", ann, bob, cy)
     monkeypatch.setattr(process, "start", AsyncMock(side_effect=InternalError("no memory")))
     with pytest.raises(InternalError, match="no memory"):
-        apply(route, ann)
+        apply(route, ann, bob, cy)
     with contextlib.closing(node.site("shop.test").connection()) as connection:
         connection.request("GET", "/stream/300", headers={"Cookie": f"{SITE_COOKIE}=ann"})
         events = connection.getresponse()
@@ -132,9 +132,10 @@ def test_streams_close_while_reloads_fail(
             node.stop_agent()
             node.start_agent()
         with pytest.raises(InternalError, match="no memory"):
-            apply(route)
+            apply(route, bob, login("cy", "blog"))
         with pytest.raises(http.client.IncompleteRead):
             events.read()
+    assert [status(node, user) for user in ("ann", "bob", "cy")] == [302, 200, 403]
     assert "no memory" in node.problems()
 
 
