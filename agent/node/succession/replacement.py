@@ -90,7 +90,9 @@ async def _succeed_guard(start: tuple[str, ...], run: Path, log_path: Path, _: p
 
 async def _succeed_resolver(start: tuple[str, ...], run: Path, log_path: Path, old: processes.Handle) -> None:
     """Returns when the successor answers, and the predecessor has no open query."""
-    resolv_conf = processes.options_of(old.pid)["--resolv-conf"]
+    resolv_conf = processes.options_of(old.pid).get("--resolv-conf")
+    if resolv_conf is None:  # it has just exited, and the agent starts a new one
+        return
     with ExitStack() as stack:
         listening, lasting = [], set()
         for name, sock in old.copy_sockets():

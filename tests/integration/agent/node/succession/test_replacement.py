@@ -24,6 +24,7 @@ from agent.network.kernel import namespaces
 from agent.node.succession.replacement import API, GUARD, MANAGER, MARK, RESOLVER, replace_outdated
 from agent.volumes import guard
 from tests.support.releases import RELEASES, unpack
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 TIMEOUT = 60.0  # seconds until a test gives up
@@ -170,3 +171,18 @@ async def test_the_manager_and_the_api_are_stopped_and_other_processes_stay(
     assert len(processes_of(run)) == 3
     await replace_outdated(run, tmp_path)
     assert processes_of(run) == {recovery}
+
+
+async def test_a_resolver_may_exit_just_before_it_is_replaced(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def find_and_kill(*arguments):
+        found = find(*arguments)
+        os.kill(pid, signal.SIGKILL)
+        eventually(lambda: not processes_of(run))
+        return found
+
+    find = processes.find
+    pid = await start(run, sys.executable, "-m", RESOLVER, "--run-dir", str(run), "--resolv-conf", os.devnull)
+    monkeypatch.setenv(MARK, "new")
+    monkeypatch.setattr(processes, "find", find_and_kill)
+    await replace_outdated(run, run.parent)
+    assert not processes_of(run)
