@@ -57,7 +57,8 @@ def login(
 ) -> None:
     """Log the whole swarm in to a registry.
 
-    All nodes then use these credentials for images of the registry. The default REGISTRY is Docker Hub.
+    All nodes then use these credentials for images of the registry. The default REGISTRY is Docker Hub. Members of teams
+    may then use only those of its images that their team owns or is allowed, and Docker Hub's official ones.
     """
     if registry.startswith("swarm://"):
         raise InvalidArgument("this address is that of a swarm, not of a registry; give it to `swarmctl user login`")
