@@ -261,6 +261,10 @@ class ImageStore(Protocol):
         """The time of `note_name`, or 0 if no user gave this name to this image."""
         ...
 
+    def is_private(self, reference: str) -> bool:
+        """Whether the images of its repository came here with a team's own credentials."""
+        ...
+
     async def keep(self, *, used: Collection[str], published: Collection[str]) -> set[str]:
         """Protects the images with these ids, also after a restart, and no others. Returns the stored ones of `published`.
 

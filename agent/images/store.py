@@ -101,6 +101,7 @@ class BuildahImages:
         self.logins = self.storage.logins
         self.verifier = Verifier(state_dir, self._signatures, lambda: self.storage.reference("any").registry)
         self.note_name, self.named_at = self.storage.note_name, self.storage.named_at
+        self.is_private = self.storage.is_private
         files = ContainerFiles(self.storage, self.mount)
         self.root_size, self.changes, self.image_of = files.root_size, files.changes, files.image_of
         self.export, self.commit = files.export, files.commit

@@ -149,6 +149,7 @@ class ImagesService(ImagesServicer):
         return node.InspectImageResponse(
             node_id=self._node_id(),
             named_ago=max(0.0, self._now() - named_at) if named_at else None,
+            is_private=self._images.is_private(request.reference),
             image=image,
             architecture=details.architecture,
             os=details.system,

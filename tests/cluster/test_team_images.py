@@ -7,6 +7,7 @@ import base64
 import json
 import re
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import grpc
@@ -26,14 +27,21 @@ from tests.support.lab import TestLab, temporary_lab
 from tests.support.waiting import eventually
 
 ONCE = "service create -d --restart-condition none --stop-signal SIGKILL"
+LOGIN = json.dumps({"auths": {REGISTRY: {"auth": base64.b64encode(b"user:password").decode()}}})
 
 
 @pytest.fixture(scope="module")
-def swarm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestLab]:
+def swarm() -> Iterator[TestLab]:
     with temporary_lab(1, 1, with_registry=False) as lab:
         isolate(lab, "m1", "w1")
-        with registry_on_manager(lab, tmp_path_factory.mktemp("registry")):
-            yield lab
+        yield lab
+
+
+@pytest.fixture(autouse=True)
+def registry(swarm: TestLab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExitStack]:
+    with ExitStack() as running:
+        running.enter_context(registry_on_manager(swarm, tmp_path_factory.mktemp("registry")))
+        yield running
 
 
 @pytest.fixture(scope="module")
@@ -52,9 +60,10 @@ def blog(swarm: TestLab, tmp_path_factory: pytest.TempPathFactory) -> Member:
 def digest(swarm: TestLab, blog: Member, tmp_path_factory: pytest.TempPathFactory) -> str:
     """Of an image that the manager stores, and that no service uses."""
     name, context = f"{REGISTRY}/blog/unused", project(tmp_path_factory.mktemp("app"), "private")
-    pushed = on_manager(swarm, blog, f"image build --push -t {name} {context}")
-    swarm.swarmctl("image", "rm", name, node="m1")
-    swarm.swarmctl("image", "pull", name, node="m1")
+    with registry_on_manager(swarm, tmp_path_factory.mktemp("registry")):
+        pushed = on_manager(swarm, blog, f"image build --push -t {name} {context}")
+        swarm.swarmctl("image", "rm", name, node="m1")
+        swarm.swarmctl("image", "pull", name, node="m1")
     return re.findall(r"@(sha256:\w{64})", pushed)[-1]
 
 
@@ -131,7 +140,6 @@ def test_a_peer_keeps_an_image_for_the_team_whose_credentials_got_it(
     name = f"{REGISTRY}/vendor/app"
     swarm.swarmctl("image", "build", "--push", "-t", name, str(project(tmp_path, "licensed")), node="m1")
     swarm.swarmctl("image", "rm", name, node="m1")
-    auths = {REGISTRY: {"auth": base64.b64encode(b"user:password").decode()}}
     for member, service, node, expected in (
         (blog, "blog-first", "m1", "Running"),
         (shop, "shop-unchecked", "w1", "Rejected"),
@@ -139,6 +147,25 @@ def test_a_peer_keeps_an_image_for_the_team_whose_credentials_got_it(
         (shop, "shop-still-unchecked", "w1", "Rejected"),
         (shop, "shop-accepted", "m1", "Running"),
     ):
-        (member.home / "config.json").write_text(json.dumps({"auths": auths}))
+        (member.home / "config.json").write_text(LOGIN)
         member.run(f"{ONCE} --with-registry-auth --name {service} --constraint node.hostname=={node} {name}")
         assert outcome(member, service) == expected, service
+
+
+@pytest.mark.parametrize("deployer", ["member", "administrator"])
+def test_an_outage_of_its_registry_opens_no_private_image(
+    swarm: TestLab, shop: Member, blog: Member, registry: ExitStack, tmp_path: Path, *, deployer: str
+) -> None:
+    name, create = f"{REGISTRY}/vendor/{deployer}", f"{ONCE} --constraint node.hostname==m1"
+    swarm.swarmctl("image", "build", "--push", "-t", name, str(project(tmp_path, deployer)), node="m1")
+    id_ = swarm.swarmctl("image", "inspect", "--format", "{{.Id}}", name, node="m1").strip()
+    swarm.swarmctl("image", "rm", name, node="m1")
+    (blog.home / "config.json").write_text(LOGIN)
+    blog.run(f"{create} --with-registry-auth --no-resolve-image --name blog-before-{deployer} {name}")
+    assert outcome(blog, f"blog-before-{deployer}") == "Running"
+    registry.close()
+    deploy = blog.run if deployer == "member" else lambda line: swarm.swarmctl(*line.split())
+    deploy(f"{create} --name blog-{deployer} {name}")
+    assert outcome(blog, f"blog-{deployer}") == "Running"
+    shop.run(f"{create} --name shop-{deployer} {name}@{id_}")
+    assert outcome(shop, f"shop-{deployer}") == "Rejected"

@@ -86,6 +86,12 @@ class Storage:
             return self._given_names.given_at(self.reference(text).pullable, image_id.removeprefix("sha256:"))
         return 0.0
 
+    def is_private(self, text: str) -> bool:
+        """See `ImageStore`."""
+        with suppress(InvalidArgument):
+            return not self.private.admits(self.reference(text).name, "")
+        return False
+
     async def open(self) -> tuple[Layers, RootFilesystems]:
         """Returns the layers and root filesystems. Creates missing directories."""
         async with self._opening:

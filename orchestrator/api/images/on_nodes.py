@@ -45,13 +45,15 @@ async def newest_named(
     snapshot: Snapshot, name: str, channel: AgentChannel, *, pulled: bool = False, rights: ImageRights | None = None
 ) -> Named:
     """Asks the managers' hosts for an image to which a user gave this name. Users there are administrators; on workers they
-    are not, so workers are never asked. With `pulled`, an image that got the name from its registry comes last."""
+    are not, so workers are never asked. With `pulled`, an image that got the name from its registry comes last.
+    A team's private one never counts, because publishing would open it to all teams."""
     managers = [node for node in snapshot.nodes.managers() if catalog.can_send(node)]
     responses, silent = await call_agents(managers, lambda node: _inspect(node, name, channel, SEARCH_TIMEOUT, rights))
     found = [
         Named(_variant(node, response), response.named_ago if response.HasField("named_ago") else math.inf, silent)
         for node, response in responses
-        if not isinstance(response, SwarmError) and (pulled or response.HasField("named_ago"))
+        if not isinstance(response, SwarmError)
+        and (response.HasField("named_ago") or (pulled and not response.is_private))
     ]
     silent += [f'node "{node_name(node)}": {each}' for node, each in responses if isinstance(each, DeadlineExceeded)]
     return min(found, key=lambda each: each.ago, default=Named(None, math.inf, silent))

@@ -268,6 +268,9 @@ class FakeImages:
     def named_at(self, reference: str, image_id: str) -> float:
         return self.named.get(reference, 0.0)
 
+    def is_private(self, reference: str) -> bool:
+        return False
+
     async def keep(self, *, used: Collection[str], published: Collection[str]) -> set[str]:
         self.kept = set(used), set(published)
         return self.stored.intersection(published)
