@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import socket
 from pathlib import Path
 
 import pytest
 
+import agent
 from agent.node.options import Options
 from agent.removal import files
 
@@ -35,6 +37,17 @@ async def test_volumes_stay_until_the_user_asks_and_other_files_always(tmp_path:
         assert f"stay in {tmp_path}/state/volumes" in notes[0]
     assert await files.remove(options, volumes=True) == [f"These stay in {tmp_path}/state: monday.snapshot."]
     assert left(tmp_path) == ["state/monday.snapshot"]
+
+
+async def test_all_that_the_source_puts_into_the_state_directory_goes(tmp_path: Path) -> None:
+    names = set()
+    for source in map(Path.read_text, Path(agent.__file__).parent.rglob("*.py")):
+        constants = dict(re.findall(r'^(\w+) = "(.*?)"', source, re.MULTILINE))
+        for text, constant in re.findall(r'\bstate(?:_dir)? / (?:"(.*?)"|([A-Z_]+))', source):
+            names.add(text or constants[constant])
+    assert names > {"images", "node.json"}
+    make(tmp_path / "state", *names)
+    assert await files.remove(Options(state=tmp_path / "state", run=tmp_path / "swarm"), volumes=True) == []
 
 
 async def test_a_run_directory_that_holds_the_volumes_stays(tmp_path: Path) -> None:
