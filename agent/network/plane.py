@@ -124,6 +124,7 @@ class LinuxDataPlane:
             self._watch = asyncio.create_task(self._supervisor.supervise("resolver", self._watch_resolver))
 
     def _prepare(self) -> None:
+        verification.remove_copies(self._tools.contexts)
         self._forwarding.enable(IPV4)
         devices.unfilter_our_bridges()
 
@@ -164,6 +165,7 @@ class LinuxDataPlane:
         with contextlib.ExitStack() as steps:
             steps.callback(self._containers.tasks.remove)
             steps.callback(_remove_links)
+            steps.callback(verification.remove_copies, self._tools.contexts)
             steps.callback(container_devices.program_host, self._tools, removal(traffic.usage_table(())))
             steps.callback(container_devices.program_host, self._tools, removal(Table("ip", TABLE)))  # runs first
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from swarm.host.process import run
 
 from agent.network import layout
 from agent.network.firewall.host import remove_rules
-from agent.network.host import devices, routes
+from agent.network.host import devices, routes, verification
 from agent.network.host.forwarding import Forwarding
 from agent.network.kernel.namespaces import write_sysctl
 from agent.network.kernel.netlink import NetlinkSocket
@@ -36,14 +37,15 @@ def _remove_own(run_directory: Path) -> list[str]:
         devices.remove_links(netlink, (link.index for link in devices.our_links()))
     with closing(NftContexts()) as contexts:
 
-        def delete(*names: str) -> bool:
+        def delete(*patterns: str) -> bool:
             with contexts.open() as nft:
-                found = [line for line in nft.run("list tables").splitlines() if line.split()[-1] in names]
+                found = re.findall(rf"^table \w+ (?:{'|'.join(patterns)})$", nft.run("list tables"), re.MULTILINE)
                 for table in found:
                     nft.run(f"delete {table}")
             return bool(found)
 
-        delete(layout.TABLE, layout.STANDALONE_TABLE)
+        verification.remove_copies(contexts)
+        delete(layout.TABLE, layout.STANDALONE_TABLE, rf"{layout.BUILD_TABLE_PREFIX}\d+")
         Forwarding(run_directory, contexts).release()
         if delete(layout.FORWARDING_TABLE):
             return ["IP forwarding stays on until the next boot, because another program has a bridge or NAT rules."]

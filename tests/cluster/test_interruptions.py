@@ -47,6 +47,18 @@ def test_processes_killed_at_random_while_the_service_is_scaled(lab: TestLab) ->
     eventually(reached)
 
 
+def test_swarmd_killed_while_it_compares_a_table_leaves_no_copy(lab: TestLab) -> None:
+    def nft(commands: str) -> str:
+        return lab.swarmctl("lab", "exec", "w1", "--", "nft", commands)
+
+    hosts.kill([hosts.processes(lab.host("w1")).daemon])
+    nft("add table ip6 swarm_local_expected { flags dormant; }; add table ip foreign_expected")
+    lab.start_daemon("w1")
+    eventually(lambda: "ip6 swarm_local_expected" not in nft("list tables"))
+    assert "foreign_expected" in nft("list tables")
+    nft("delete table ip foreign_expected")
+
+
 def test_all_manager_processes_killed_at_once(lab: TestLab) -> None:
     create_web(lab, 5)
     before = {task.id for task in lab.running("web")}

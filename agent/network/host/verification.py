@@ -19,7 +19,7 @@ from swarm.errors import InternalError
 from agent.network.host.devices import BRIDGE_FILTER, filters_all_bridges, our_links
 from agent.network.kernel.nft import Nft, NftContexts
 from agent.network.kernel.ruleset import Table, removal, replacement
-from agent.network.layout import COPY_SUFFIX
+from agent.network.layout import COPY_SUFFIX, TABLE
 from agent.network.overlay_plan import HostChanges, Overlay
 from agent.network.wiring import Interface
 
@@ -27,6 +27,7 @@ _PART = re.compile(r"^\t(chain|set|map) (\w+) \{\n(.*?)^\t\}", re.MULTILINE | re
 _ADDED = re.compile(
     r"\t# count \d+|(?<=flags dynamic\n).*", re.DOTALL
 )  # recent versions of nft also count the elements
+_COPY = re.compile(rf"^table (\w+) ({TABLE}\w*{COPY_SUFFIX})$", re.MULTILINE)
 _comparing = threading.Lock()  # two comparisons of one table would share the copy
 
 
@@ -42,6 +43,13 @@ def differing_parts(nft: Nft, table: Table) -> list[str]:
         finally:
             nft.run(removal(copy))
     return sorted(name for name in {*expected, *found} if expected.get(name) != found.get(name))
+
+
+def remove_copies(contexts: NftContexts) -> None:
+    """Removes what a process left that was killed in `differing_parts`."""
+    with contexts.open() as nft, _comparing:
+        for family, name in _COPY.findall(nft.run("list tables")):
+            nft.run(removal(Table(family, name)))
 
 
 def table_differences(contexts: NftContexts, table: Table) -> list[str]:

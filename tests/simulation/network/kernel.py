@@ -130,6 +130,7 @@ class Kernel:
             },
             verification: {
                 "wrong_sysctls": list,
+                "remove_copies": nothing,
                 "table_differences": lambda _, table: self.compare(HOST, table),
                 "disconnected_ports": self.disconnected_ports,
             },

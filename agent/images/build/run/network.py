@@ -31,7 +31,7 @@ from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.kernel import namespaces
 from agent.network.kernel.nft import NftContexts
 from agent.network.kernel.ruleset import Chain, Table, removal, replacement
-from agent.network.layout import ALIAS, BUILD_BRIDGE_PREFIX, DEFAULT_MTU
+from agent.network.layout import ALIAS, BUILD_BRIDGE_PREFIX, BUILD_TABLE_PREFIX, DEFAULT_MTU
 from agent.network.wiring import Interface, Wiring
 
 HOST_RESOLV_CONF = Path("/etc/resolv.conf")
@@ -73,7 +73,7 @@ def host_table(number: int) -> Table:
     ports = ", ".join(str(port) for port in _CLUSTER_PORTS)
     return Table(
         "ip",
-        f"swarm_build_{number}",
+        f"{BUILD_TABLE_PREFIX}{number}",
         chains={
             "host": Chain(
                 (f"iifname {bridge} meta l4proto tcp reject with tcp reset", f"iifname {bridge} reject"),

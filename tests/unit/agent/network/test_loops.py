@@ -23,6 +23,7 @@ async def test_the_restarted_loop_replaces_a_dead_resolver(tmp_path: Path, monke
     # Both would change this machine's network.
     monkeypatch.setattr("agent.network.plane.Forwarding.enable", Mock())
     monkeypatch.setattr("agent.network.plane.devices.unfilter_our_bridges", Mock())
+    monkeypatch.setattr("agent.network.plane.verification.remove_copies", Mock())
     supervisor = FaultySupervisor("swarmd")
     plane = LinuxDataPlane(tmp_path, tmp_path, resolv_conf_path=Path(os.devnull), supervisor=supervisor)
     await plane.start()

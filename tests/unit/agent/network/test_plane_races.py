@@ -62,6 +62,7 @@ def plane_on(kernel: Kernel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(devices, "apply_changes", kernel.apply_changes)
     monkeypatch.setattr(interfaces, "program_host", lambda *_: None)
     monkeypatch.setattr(plane_module, "_remove_links", lambda: None)
+    monkeypatch.setattr(verification, "remove_copies", lambda _: None)
     monkeypatch.setattr(interfaces, "build", kernel.build)
     monkeypatch.setattr(interfaces, "program", lambda *_: None)
     monkeypatch.setattr(ResolverClient, "set_networks", answers)

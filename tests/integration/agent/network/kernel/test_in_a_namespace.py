@@ -12,6 +12,7 @@ from contextlib import closing, nullcontext
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -25,6 +26,7 @@ from agent.network.layout import rotation
 from agent.network.overlay import probes
 from agent.network.overlay_plan import HostState, Overlay, changes
 from agent.network.wiring import Interface, Wiring
+from agent.removal import network as removal
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces need root")
 
@@ -146,3 +148,14 @@ def test_probes_of_the_mesh_travel_in_its_namespace(
     exchange = probes.Exchange("id", "own", {"own": "241.0.0.1"}, 1420)
     probes.run_in_mesh(exchange, "241.0.0.1", tmp_path / "net", port=4789)
     assert exchange.peers["own"].received == received
+
+
+async def test_uninstalling_removes_the_tables_that_a_killed_agent_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(removal, "remove_rules", AsyncMock())  # ufw's files are not in the namespace
+    with closing(Nft()) as nft:
+        for name in ("swarm", "swarm_build_3", "swarm_expected", "swarm_forwarding_expected", "foreign_expected"):
+            nft.run(f"add table ip {name}")
+        assert await removal.remove(tmp_path / "run") == []
+        assert nft.run("list tables").splitlines() == ["table ip foreign_expected"]
