@@ -50,9 +50,10 @@ def parse(line: str) -> None:
     command: Any = typer.main.get_command(app)
     context = None
     while True:
-        for parameter in command.params:
-            parameter.callback = None  # that of --install-completion would change this machine
-        context = command.make_context(name, rest, parent=context)
+        with pytest.MonkeyPatch.context() as patch:  # other tests get the same commands
+            for parameter in command.params:
+                patch.setattr(parameter, "callback", None)  # that of --install-completion would change this machine
+            context = command.make_context(name, rest, parent=context)
         if not hasattr(command, "resolve_command"):
             return
         name, command, rest = command.resolve_command(context, [*context._protected_args, *context.args])
