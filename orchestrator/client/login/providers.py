@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from swarm.errors import DeadlineExceeded, FailedPrecondition, Unauthenticated
 from swarm.http.messages import Document, Request, plain
 from swarm.http.server import HttpServer
+from swarm.rpc.cancellation import wake_on_signals
 from swarm.v1.users_pb2 import LogInRequest, LogInResponse, StartLoginRequest, StartLoginResponse
 
 from orchestrator.client.login.connection import LoginPort
@@ -56,6 +57,7 @@ async def _redirected(started: StartLoginResponse, show: Show, port: int) -> Map
         queries.put_nowait(request.query)
         return plain("200 OK", "You can close this page, and return to the terminal.")
 
+    wake_on_signals()
     server = HttpServer(answer)
     try:
         await server.start("127.0.0.1", port)

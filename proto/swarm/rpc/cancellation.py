@@ -12,8 +12,9 @@ error. `cancelled` cancels a task again until it is done.
 from __future__ import annotations
 
 import asyncio
+import signal
 from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -68,3 +69,10 @@ async def first_failure() -> AsyncIterator[asyncio.TaskGroup]:
     except ExceptionGroup as failures:
         first = failures.exceptions[0]
         raise first from first.__cause__
+
+
+def wake_on_signals() -> None:
+    """For commands that wait long. `asyncio.run` misses a Ctrl-C that another thread gets, or that comes just before the loop
+    sleeps, until something wakes the loop. All signals wake a loop that has any handler; SIGURG is ignored anyway."""
+    with suppress(RuntimeError):  # only the main thread handles signals
+        asyncio.get_running_loop().add_signal_handler(signal.SIGURG, lambda: None)

@@ -15,6 +15,7 @@ import typer
 from swarm.errors import FailedPrecondition
 from swarm.http.messages import Limits
 from swarm.http.server import HttpServer
+from swarm.rpc.cancellation import wake_on_signals
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.browser import BrowserFlag, has_desktop, private_page
@@ -48,6 +49,7 @@ def dashboard(
 
 
 async def _serve(guard: Guard, site: Site, port: int, browser: bool) -> None:
+    wake_on_signals()
     server = HttpServer(partial(guard.handle, site), Limits(connections=MAX_CONNECTIONS, response=RESPONSE_TIMEOUT))
     try:
         await server.start("127.0.0.1", port)

@@ -13,6 +13,7 @@ from typing import Annotated
 import typer
 from swarm.errors import FailedPrecondition
 from swarm.http.server import HttpServer
+from swarm.rpc.cancellation import wake_on_signals
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
@@ -42,6 +43,7 @@ def docker_api(
 
 
 async def _serve(managers: Callable[[], Sequence[Endpoint]], socket: Path) -> None:
+    wake_on_signals()
     server = HttpServer(api_of_swarm(Managers(managers)).answer, LIMITS)
     try:
         await server.start_unix(socket)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from agent.host import processes
 from tests.support.lab import SWARMCTL
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.api.support import ServedApi
@@ -25,8 +26,19 @@ def started(host: str, home: Path, browser: Path) -> Iterator[str]:
     command = [str(SWARMCTL), "--host", host, "dashboard"]
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
-        yield process.stdout.readline().strip()
-        process.send_signal(signal.SIGINT)
+        try:
+            yield process.stdout.readline().strip()
+            interrupt_while_idle(process.pid)
+            assert process.wait(30) == 130
+        finally:
+            process.kill()
+
+
+def interrupt_while_idle(pid: int) -> None:
+    """Any thread may get Ctrl-C. Linux prefers the one whose id is given."""
+    eventually(lambda: processes.is_asleep(pid))
+    threads = {int(path.name) for path in Path(f"/proc/{pid}/task").iterdir()} - {pid}
+    os.kill(max(threads), signal.SIGINT)
 
 
 @pytest.mark.slow
