@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -16,7 +15,7 @@ from agent.network.host import devices, routes, verification
 from agent.network.host.forwarding import Forwarding
 from agent.network.kernel.namespaces import write_sysctl
 from agent.network.kernel.netlink import NetlinkSocket
-from agent.network.kernel.nft import NftContexts
+from agent.network.kernel.nft import NftContexts, remove_tables
 
 
 async def remove(run_directory: Path) -> list[str]:
@@ -39,10 +38,7 @@ def _remove_own(run_directory: Path) -> list[str]:
 
         def delete(*patterns: str) -> bool:
             with contexts.open() as nft:
-                found = re.findall(rf"^table \w+ (?:{'|'.join(patterns)})$", nft.run("list tables"), re.MULTILINE)
-                for table in found:
-                    nft.run(f"delete {table}")
-            return bool(found)
+                return remove_tables(nft, *patterns)
 
         verification.remove_copies(contexts)
         delete(layout.TABLE, layout.STANDALONE_TABLE, rf"{layout.BUILD_TABLE_PREFIX}\d+")

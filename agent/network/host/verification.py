@@ -17,7 +17,7 @@ from dataclasses import replace
 from swarm.errors import InternalError
 
 from agent.network.host.devices import BRIDGE_FILTER, filters_all_bridges, our_links
-from agent.network.kernel.nft import Nft, NftContexts
+from agent.network.kernel.nft import Nft, NftContexts, remove_tables
 from agent.network.kernel.ruleset import Table, removal, replacement
 from agent.network.layout import COPY_SUFFIX, TABLE
 from agent.network.overlay_plan import HostChanges, Overlay
@@ -27,7 +27,6 @@ _PART = re.compile(r"^\t(chain|set|map) (\w+) \{\n(.*?)^\t\}", re.MULTILINE | re
 _ADDED = re.compile(
     r"\t# count \d+|(?<=flags dynamic\n).*", re.DOTALL
 )  # recent versions of nft also count the elements
-_COPY = re.compile(rf"^table (\w+) ({TABLE}\w*{COPY_SUFFIX})$", re.MULTILINE)
 _comparing = threading.Lock()  # two comparisons of one table would share the copy
 
 
@@ -48,8 +47,7 @@ def differing_parts(nft: Nft, table: Table) -> list[str]:
 def remove_copies(contexts: NftContexts) -> None:
     """Removes what a process left that was killed in `differing_parts`."""
     with contexts.open() as nft, _comparing:
-        for family, name in _COPY.findall(nft.run("list tables")):
-            nft.run(removal(Table(family, name)))
+        remove_tables(nft, rf"{TABLE}\w*{COPY_SUFFIX}")
 
 
 def table_differences(contexts: NftContexts, table: Table) -> list[str]:

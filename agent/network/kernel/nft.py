@@ -16,6 +16,7 @@ import contextlib
 import ctypes
 import functools
 import os
+import re
 import socket
 import subprocess
 import threading
@@ -25,6 +26,7 @@ from concurrent.futures import ThreadPoolExecutor
 from swarm.errors import FailedPrecondition, InternalError
 
 from agent.network.kernel import namespaces
+from agent.network.kernel.ruleset import Table, removal
 
 LIBRARY = "libnftables.so.1"
 MAX_ERROR_LENGTH = 400
@@ -146,3 +148,11 @@ class NftContexts:
     def close(self) -> None:
         """Waits until all contexts are closed."""
         self._closers.shutdown(wait=True)
+
+
+def remove_tables(nft: Nft, *patterns: str) -> bool:
+    """Removes the tables of all families whose whole name matches one of the patterns. Returns whether there were any."""
+    found = re.findall(rf"^table (\w+) ({'|'.join(patterns)})$", nft.run("list tables"), re.MULTILINE)
+    for family, name in found:
+        nft.run(removal(Table(family, name)))
+    return bool(found)

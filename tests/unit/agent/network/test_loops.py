@@ -20,7 +20,7 @@ from tests.support.waiting import TIMEOUT, until
 @pytest.mark.slow
 @pytest.mark.root
 async def test_the_restarted_loop_replaces_a_dead_resolver(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # Both would change this machine's network.
+    # These would change this machine's network.
     monkeypatch.setattr("agent.network.plane.Forwarding.enable", Mock())
     monkeypatch.setattr("agent.network.plane.devices.unfilter_our_bridges", Mock())
     monkeypatch.setattr("agent.network.plane.verification.remove_copies", Mock())
