@@ -27,6 +27,18 @@ RELEASED_KINDS = {
     2: {"config": "Config", "secret": "Secret", "volume": "Volume"},
     4: {"login": "Login", "service_login": "ServiceLogins"},
     5: {"image": "Image", "site_certificate": "SiteCertificate"},
+    6: {
+        "credential": "Credential",
+        "plugin": "Plugin",
+        "provider": "IdentityProvider",
+        "release": "Release",
+        "release_file": "ReleaseFile",
+        "stack": "Stack",
+        "team": "Team",
+        "trust-rule": "TrustRule",
+        "user": "User",
+        "verified_image": "VerifiedImage",
+    },
 }
 ENVELOPES = (
     store_pb2.Command,
