@@ -29,6 +29,8 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
     stored = snapshot.services.by_name(spec.name)
     if stored is None or is_job(spec) or spec.docker_defaults or not (spec.routes or STACK_LABEL in spec.labels):
         return []
+    if spec.update.order == types.UPDATE_ORDER_STOP_FIRST:
+        return []  # the user has chosen it
     service = types.Service(id=stored.id, spec=spec)
     task, ports = serving_task(snapshot, service), open_ports(snapshot, service)
     state = ServiceState(snapshot, service, types.ServiceRevision(spec=spec), 0.0)
@@ -39,7 +41,9 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
         return []
     reason = why_not_twice(snapshot, service) or "its old task stops first"
     warning = f"service {spec.name} will be down for a moment: {reason}."
-    if ports & DATABASE_PORTS or has_sidecar(snapshot, service):
+    mounts = (*spec.task.container.mounts, *stored.spec.task.container.mounts)
+    writes = any(mount.source and not mount.read_only for mount in mounts)
+    if writes or ports & DATABASE_PORTS or has_sidecar(snapshot, service):
         return [warning]  # start-first would do harm, or would not help
     if not all(map(is_ingress, spec.ports)):
         return [f"{warning}\n  To avoid that, publish its ports with `mode: ingress`."]

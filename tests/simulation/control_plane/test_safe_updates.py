@@ -119,12 +119,14 @@ def test_a_server_starts_first_and_rolls_back(web: dict, other: dict) -> None:
         ({}, NGINX, 6379, "port 6379 is that of a database."),
         ({**DOMAIN, "mount": ["source=media,target=/media"]}, {}, 80, "it writes to media"),
         ({"publish": ["published=81,target=80,mode=host"]}, {}, 80, "mode: ingress"),
+        ({**DOMAIN, "update-order": "stop-first", "update-failure-action": "rollback"}, {}, 80, ""),
     ],
 )
 def test_workers_and_writers_never_run_twice(web: dict, other: dict, port: int, said: str) -> None:
     shop = Shop(web, other, port)
     announced = shop.release("crashing")
     assert said in announced and bool(said) == bool(announced)
+    assert ("start-first" in announced) == ("start-first" in said)
     for _ in range(200):
         shop.run(0.2)
         assert sum(task.id in shop.containers() for task in shop.tasks(shop.web)) <= 1
