@@ -36,6 +36,7 @@ MONITORING = 6  # `Cluster.monitoring`: an older manager would show the token to
 PLUGINS = 6  # objects of the kind `plugin`
 LOG_ARCHIVES = 6  # of nodes: older agents keep no logs of removed tasks
 UPDATE_CAUSES = 7  # `UpdateStatus.cause`: an older leader would keep it when it writes another status
+STATUS_CAUSES = 7  # the same for the causes that managers write into the statuses of tasks and nodes
 PARALLEL_RELEASES = 7  # an older leader carries out only the newest release of a stack
 LEADER_CHECKS_QUOTAS = 7  # applying an entry does not check them
 SUPPORTED = 7  # the highest level that this program reads and writes

@@ -1,25 +1,61 @@
-"""The cause in a task's status. Decisions read it, and never the status's sentences."""
+"""The causes in the statuses of tasks and nodes. Decisions read them, and never a status's sentences.
+
+Agents always write a cause. Managers write one from feature level 7, because an older leader would keep it when it replaces
+the sentence. A status without a cause is translated, by the sentences of the releases before that level. These are stored
+formats, so the patterns never change, and managers must keep that wording.
+"""
 
 from __future__ import annotations
 
-from swarm.listeners import NOT_READY, STARTED_ALTHOUGH
+import re
+
 from swarm.v1 import types_pb2 as types
 
-# What agents before feature level 7 wrote instead of a cause. These are stored formats, so they never change.
-_OLD_ERRORS = (
-    ("pre-start step ", types.TASK_CAUSE_STEP_FAILED),
-    ("the host restarted", types.TASK_CAUSE_HOST_RESTARTED),
-    (" is only on nodes of this swarm, and no ", types.TASK_CAUSE_IMAGE_UNDELIVERED),
-    ("the registry refused access", types.TASK_CAUSE_IMAGE_DENIED),
-    ("was not found", types.TASK_CAUSE_IMAGE_NOT_FOUND),
+_STEP_STATES = (types.TASK_STATE_PREPARING, types.TASK_STATE_READY)
+_UP_STATES = (types.TASK_STATE_STARTING, types.TASK_STATE_RUNNING)
+_REMEDY = "; (to continue elsewhere|to start|choose its contents|to bring them together)"
+
+# The states, how the sentence begins, and the cause. The sentence is the error of a task that has ended, else the message.
+_OLD_SENTENCES = (
+    ((types.TASK_STATE_NEW,), ".*; it gets that of the old task$", types.TASK_CAUSE_TAKES_OLD_ADDRESS),
+    ((types.TASK_STATE_PENDING,), f"no suitable node: .*{_REMEDY}", types.TASK_CAUSE_AWAITS_DATA),
+    ((types.TASK_STATE_PENDING,), "no suitable node", types.TASK_CAUSE_NO_SUITABLE_NODE),
+    (_STEP_STATES, "running pre-start step", types.TASK_CAUSE_RUNS_STEP),
+    (_STEP_STATES, "waiting for its client$", types.TASK_CAUSE_AWAITS_CLIENT),
+    ((types.TASK_STATE_READY,), "(ready)?$", types.TASK_CAUSE_PREPARED),
+    (_UP_STATES, "not ready$", types.TASK_CAUSE_JUST_STARTED),
+    (_UP_STATES, "not ready: ", types.TASK_CAUSE_NOT_READY),
+    (_UP_STATES, ".*; when it started: ", types.TASK_CAUSE_PORT_CLOSED),
+    ((types.TASK_STATE_REJECTED,), "pre-start step ", types.TASK_CAUSE_STEP_FAILED),
+    ((types.TASK_STATE_REJECTED,), "the command is not in the image:", types.TASK_CAUSE_COMMAND_NOT_FOUND),
+    ((types.TASK_STATE_REJECTED,), "the command cannot be executed:", types.TASK_CAUSE_COMMAND_NOT_EXECUTABLE),
+    ((types.TASK_STATE_REJECTED,), ".* is only on nodes of this swarm, and no ", types.TASK_CAUSE_IMAGE_UNDELIVERED),
+    ((types.TASK_STATE_REJECTED,), ".*the registry refused access", types.TASK_CAUSE_IMAGE_DENIED),
+    ((types.TASK_STATE_REJECTED,), ".*image .*was not found", types.TASK_CAUSE_IMAGE_NOT_FOUND),
+    ((types.TASK_STATE_SHUTDOWN,), ".*the host restart", types.TASK_CAUSE_HOST_RESTARTED),
+    ((types.TASK_STATE_FAILED,), r"(exit code \S+ \([^:]*)?the host restarted", types.TASK_CAUSE_HOST_RESTARTED),
 )
+_OLD_NODE_SENTENCES = {
+    "the node left the swarm": types.NODE_CAUSE_LEFT,
+    "its host was shut down": types.NODE_CAUSE_SHUT_DOWN,
+}
 
 
 def cause_of(status: types.TaskStatus) -> types.TaskCause.ValueType:
+    """UNSPECIFIED if none applies; never NONE."""
+    if status.cause == types.TASK_CAUSE_NONE or status.state == types.TASK_STATE_ORPHANED:
+        return types.TASK_CAUSE_UNSPECIFIED  # an orphan has the cause that its node reported last
     if status.cause:
         return status.cause
-    if status.message.startswith(NOT_READY):
-        return types.TASK_CAUSE_NOT_READY
-    if STARTED_ALTHOUGH in status.message:
-        return types.TASK_CAUSE_PORT_CLOSED
-    return next((cause for words, cause in _OLD_ERRORS if words in status.error), types.TASK_CAUSE_UNSPECIFIED)
+    sentence = status.error if status.state >= types.TASK_STATE_COMPLETE else status.message
+    causes = (cause for states, words, cause in _OLD_SENTENCES if status.state in states and re.match(words, sentence))
+    return next(causes, types.TASK_CAUSE_UNSPECIFIED)
+
+
+def node_cause_of(status: types.NodeStatus) -> types.NodeCause.ValueType:
+    return status.cause or _OLD_NODE_SENTENCES.get(status.message, types.NODE_CAUSE_UNSPECIFIED)
+
+
+def has_left(node: types.Node) -> bool:
+    """Whether the node is down because it left the swarm."""
+    return node_cause_of(node.status) == types.NODE_CAUSE_LEFT

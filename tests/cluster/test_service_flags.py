@@ -190,6 +190,7 @@ ELSEWHERE = {
         ("ready-timeout", "ready-retries"),
         "tests/unit/agent/tasks/test_readiness.py::test_a_readiness_check_has_its_own_times",
     ),
+    "no-route-check": "tests/cluster/test_readiness.py::test_a_release_that_answers_5xx_rolls_back_without_visitors",
     "ready-cmd": "tests/unit/agent/tasks/test_readiness.py::test_a_task_of_an_update_fails_if_its_check_never_passes",
     "no-readycheck": "tests/unit/swarm/specs/test_health.py::test_a_check_is_a_url_or_a_command_or_off",
     "health-interval": f"{_HEALTH}::test_probes_are_frequent_at_first_and_then_at_the_interval",

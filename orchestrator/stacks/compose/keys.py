@@ -305,6 +305,7 @@ SERVICE = Record({
     "healthcheck": HEALTH,
     "x-readiness": READINESS,
     "x-start-timeout": _duration().to("start-timeout"),
+    "x-route-check": Boolean().to("no-route-check", lambda checks, _: not checks),
     "devices": Texts().to("device"),
     "oom_score_adj": Number().to("oom-score-adj"),
     "sysctls": Pairs().to("sysctl", syntaxes.pair_words),

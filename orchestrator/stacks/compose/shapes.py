@@ -24,6 +24,7 @@ EXTENSIONS = {  # the swarm's own keys, and where they belong
     "x-domains": "beside image",
     "x-readiness": "beside image",
     "x-start-timeout": "beside image",
+    "x-route-check": "beside image",
     "x-url": "under healthcheck",
     "x-schedule": "under deploy",
     "x-copies": "in a volume of the top-level volumes",

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from swarm.clock import seconds_of
 from swarm.specs.checks import check_text, refuse
-from swarm.specs.setting import Flag, Given, One, Section, Setting, SettingContext, exclude
+from swarm.specs.setting import Flag, Given, One, Section, Setting, SettingContext, Switch, exclude
 from swarm.specs.values import MAX_UINT32, Count, Span, Words
 from swarm.v1 import types_pb2 as types
 
@@ -129,4 +129,6 @@ READINESS = Section("Readiness", (
         "Consecutive failed checks until a task gets no traffic (default 3)", title="Retries"),
     One("start-timeout", "task.container.start_timeout", Span(),
         "Time for a new task to open its port and become ready (default 60s; 0: wait for no port)", title="Start timeout"),
+    Switch("no-route-check", "no_route_check", "Let a new task serve even if it answers / with 5xx and the old one does not",
+        title="No route check"),
 ))  # fmt: skip

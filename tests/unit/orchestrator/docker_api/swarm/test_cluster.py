@@ -31,6 +31,8 @@ from tests.unit.orchestrator.docker_api.support import SwarmClient, document
 OURS = (
     "schedule",
     "job_timeout",
+    "no_route_check",
+    "retries_steps",
     "task.one_off",
     "task.pre_start",
     "task.container.templated_command",

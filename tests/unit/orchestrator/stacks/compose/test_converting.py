@@ -634,6 +634,11 @@ def test_checks_by_url(readiness: str) -> None:
     assert box.HasField("start_timeout")
 
 
+def test_the_route_check_is_turned_off_outside_the_spec_of_tasks() -> None:
+    on, off = service("x-route-check: true"), service("x-route-check: false")
+    assert (on.no_route_check, off.no_route_check, on.task) == (False, True, off.task)
+
+
 def test_a_misspelt_key_with_a_guard_is_refused_because_its_path_could_open() -> None:
     with pytest.raises(InvalidArgument, match="guards would be ignored: do you mean x-domains"):
         service("x-domain: ['a.test/admin,basic-auth=staff']")

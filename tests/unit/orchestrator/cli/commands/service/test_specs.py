@@ -144,6 +144,7 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
         f"{BOX}.readiness.test": ["CMD-SHELL", "true"], f"{BOX}.readiness.interval": "2s",
         f"{BOX}.readiness.timeout": "1s", f"{BOX}.readiness.retries": 4}),
     (["--no-readycheck"], {f"{BOX}.readiness.test": ["NONE"]}),
+    (["--no-route-check"], {"no_route_check": True}),
     (["--start-timeout", "9s"], {f"{BOX}.start_timeout": "9s"}),
     (["--no-healthcheck"], {f"{BOX}.health.test": ["NONE"]}),
     (["--mount", "source=v,target=/v,ro"], {f"{BOX}.mounts": [
