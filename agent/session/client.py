@@ -4,6 +4,9 @@ The client tries the managers in random order, which spreads the sessions over t
 the retry policy says. A `SessionHandler` gets the manager's messages. Task statuses and the index of the applied networks
 wait here until there is a session. The manager sets the heartbeat period.
 
+Pings notice a hung manager too late for a node whose volumes need a lease. So that node asks again soon if an answer is
+missing, leaves a manager that stays silent, and does not wait for a busy one (`agent.session.renewal`).
+
 The node counts as removed if a manager ends the session for that reason, or if more than half of the managers do not
 know the node. A single manager may only lag behind. But a majority committed the node's joining, so a majority without
 the node has committed its removal.
@@ -25,7 +28,6 @@ import grpc
 from swarm.clock import Clock, seconds_of
 from swarm.errors import NodeRemoved, SwarmError, Unavailable, first_error, from_rpc
 from swarm.identity.peers import TlsMaterial
-from swarm.leases import LEASE
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.channels import open_session_channel
@@ -39,13 +41,13 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherStub
 from agent.session.clocks import ClockComparison
 from agent.session.mirror import StaleAssignments
 from agent.session.outbox import Outbox
+from agent.session.renewal import LEASE_PERIOD, Renewal
 
 log = logging.getLogger(__name__)
 
 CONNECT_TIMEOUT = 3.0  # seconds for TCP and TLS to one manager
 PROBE_TIMEOUT = 1.0  # the last seconds of these also show whether its port is open
 BUSY_TIMEOUT_RANGE = (6.0, 60.0)  # further seconds for a manager that listens but is busy; doubles after each timeout
-LEASE_PERIOD = LEASE / 5  # seconds between two heartbeats of a node that needs leases, at most
 LARGE_SWARM_PERIOD = 2.0  # seconds; with a longer period the managers are busy, and get fewer messages
 START_TIMEOUT = 8.0  # seconds for its first message; the manager may first wait for a leader and catch up
 CONNECTIONS_PER_SECOND = 500  # of all agents together, after a power outage or a manager's exit
@@ -115,6 +117,7 @@ class SessionClient:
 
     def __post_init__(self) -> None:
         self._outbox = Outbox()
+        self._renewal = Renewal(self.lease_period, self.clock.monotonic())
         self._wake = asyncio.Event()
         self._applied_index = 0
         self._awaited_index = math.inf  # the managers need no acknowledgement of later ones
@@ -270,16 +273,14 @@ class SessionClient:
         async with self.connect(address, tls, MANAGER_TLS_NAME, ping) as channel:
             call: Any = DispatcherStub(channel).Session(wait_for_ready=True)
             try:
-                await self._reach(channel, call, address)
-                sent_at = self.clock.wall()
-                await call.write(dispatcher.AgentMessage(hello=self.handler.hello()))
-                await self._begin(call, address, sent_at)
+                await self._open(channel, call, address)
                 async with asyncio.TaskGroup() as group:
-                    sender = group.create_task(self._send(call))
+                    others = group.create_task(self._send(call)), group.create_task(self._watch_leases(address))
                     try:
                         await self._receive(call)
                     finally:
-                        sender.cancel()
+                        for task in others:
+                            task.cancel()
             except grpc.aio.AioRpcError as error:
                 raise from_rpc(error, f"manager {address}") from error
             except asyncio.InvalidStateError as error:  # written to a stream that had already ended
@@ -288,6 +289,30 @@ class SessionClient:
                 raise _main_error(errors, address) from errors
             finally:
                 call.cancel()
+
+    async def _open(self, channel: grpc.aio.Channel, call: Any, address: str) -> None:
+        hurry = self._renewal.start_timeout(self.clock.monotonic()) if self._has_choice() else None
+        try:
+            async with asyncio.timeout(hurry):
+                await self._reach(channel, call, address)
+                sent_at = self.clock.wall()
+                await call.write(dispatcher.AgentMessage(hello=self.handler.hello()))
+                await self._begin(call, address, sent_at)
+        except TimeoutError as error:
+            raise Unavailable(f"manager {address} did not start the session in time for this node's lease") from error
+
+    async def _watch_leases(self, address: str) -> None:
+        """Ends the session if the manager does not renew the lease. `_send` cannot, because a hung manager blocks it."""
+        began = self.clock.monotonic()
+        while True:
+            now = self.clock.monotonic()
+            if self._has_choice() and self._renewal.must_leave(began, now):
+                self._renewal.left()
+                raise Unavailable(f"manager {address} does not answer this node's requests for a lease")
+            await asyncio.sleep(self._renewal.check_interval(now))
+
+    def _has_choice(self) -> bool:
+        return len(set(self.managers())) > 1
 
     async def _reach(self, channel: grpc.aio.Channel, call: Any, address: str) -> None:
         """Waits for the handshake. If thousands of agents connect at once, it takes long. If they timed out and
@@ -342,6 +367,7 @@ class SessionClient:
                 case "watermark":
                     self.handler.watermark(message.watermark.index)
                 case "leases":
+                    self._renewal.answered(self.clock.monotonic())
                     await self.handler.leases(message.leases)
                 case "settings":
                     self._take_settings(message.settings)
@@ -370,7 +396,8 @@ class SessionClient:
         acknowledged = 0
         ack_at = 0.0
         sent_leaving = False
-        heartbeat_at = lease_check_at = self.clock.monotonic()
+        heartbeat_at = self.clock.monotonic()
+        self._renewal.session_started()
         interest: dispatcher.Interest | None = None
         while True:
             self._wake.clear()
@@ -398,15 +425,16 @@ class SessionClient:
                 if self._outbox.large_swarm:  # it counts as a heartbeat
                     heartbeat_at = self.clock.monotonic()
             now = self.clock.monotonic()
-            if now >= min(heartbeat_at + self._heartbeat, lease_check_at + self.lease_period):
-                lease_check_at, request = now, self.handler.lease_request()
+            if now >= min(heartbeat_at + self._heartbeat, self._renewal.next_request_at()):
+                request = self.handler.lease_request()
+                self._renewal.asked(now, is_needed=bool(request))
                 if request or now >= heartbeat_at + self._heartbeat:
                     await call.write(dispatcher.AgentMessage(heartbeat=dispatcher.Heartbeat(lease_request=request)))
                     self.heartbeats += 1
                     heartbeat_at = now
             due = self._outbox.due_at()
             until = min(
-                heartbeat_at + self._heartbeat, lease_check_at + self.lease_period, math.inf if due is None else due
+                heartbeat_at + self._heartbeat, self._renewal.next_request_at(), math.inf if due is None else due
             )
             if min(self._applied_index, self._awaited_index) > acknowledged:
                 until = min(until, ack_at)
