@@ -6,7 +6,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
 from swarm.feature_levels import level_of_node
 from swarm.specs.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
@@ -35,10 +35,13 @@ class Named(NamedTuple):
 async def variant_on(
     node: types.Node, image_id: str, channel: AgentChannel, rights: ImageRights | None = None
 ) -> types.ImageVariant:
-    """Describes an image of the node, which is its holder. Raises NotFound, FailedPrecondition."""
+    """Describes an image of the node, which is its holder. Raises NotFound, FailedPrecondition.
+
+    Raises Unavailable if the node does not answer. It has only just made the image, so the client should try again."""
     if level_of_node(node.description) < features.IMAGES:
         raise FailedPrecondition(f'node "{node_name(node)}" cannot send images to other nodes; update its swarmd')
-    return _variant(node, await call_agent(node, lambda node: _inspect(node, image_id, channel, CALL_TIMEOUT, rights)))
+    found = await call_agent(node, lambda node: _inspect(node, image_id, channel, CALL_TIMEOUT, rights), Unavailable)
+    return _variant(node, found)
 
 
 async def newest_named(

@@ -84,11 +84,15 @@ async def call_agents(
     return found, missing
 
 
-async def call_agent(node: types_pb2.Node, ask: Callable[[types_pb2.Node], Awaitable[ResponseT]]) -> ResponseT:
-    """Calls `ask` for one node. Raises a SwarmError that names the node."""
+async def call_agent(
+    node: types_pb2.Node,
+    ask: Callable[[types_pb2.Node], Awaitable[ResponseT]],
+    unreachable: type[SwarmError] = FailedPrecondition,
+) -> ResponseT:
+    """Calls `ask` for one node. Raises a SwarmError that names the node; `unreachable` if the node does not answer."""
     responses, missing = await call_agents([node], ask)
     if missing:
-        raise FailedPrecondition(missing[0])
+        raise unreachable(missing[0])
     ((_, response),) = responses
     if isinstance(response, SwarmError):
         raise type(response)(f'node "{node_name(node)}": {response}')

@@ -403,3 +403,11 @@ def test_a_deployment_gets_its_own_build_and_its_release_keeps_that(
     (revision,) = swarm.api.snapshot.revisions
     pruned = swarm.api.snapshot.with_changes([Remove(kinds.REVISION, revision.id)])
     assert catalog.is_used(pruned, catalog.by_digest(pruned, ONE)) == (level == features.RELEASES)
+
+
+def test_a_builder_that_does_not_answer_is_a_reason_to_try_again(swarm: Swarm) -> None:
+    builder = copy_of(next(each for each in swarm.api.snapshot.nodes if each.description.hostname == "w1"))
+    builder.status.state = types.NODE_STATE_DOWN
+    swarm.served.commit([Update(builder)])
+    with pytest.raises(Unavailable, match='node "w1" does not answer'):
+        swarm.publish("web", ONE)
