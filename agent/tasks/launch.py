@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from copy import deepcopy
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from swarm.errors import InUse, SwarmError
@@ -23,6 +24,7 @@ from agent.containers import settings
 from agent.containers.launch import Launch
 from agent.host.layout import Owner
 from agent.images.interface import Image, ImageConfig
+from agent.images.peers.acquisition import Undelivered, until_delivered
 from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings
@@ -68,18 +70,28 @@ class TaskLaunch(Launch):
             return found.logins if found is not None else ()
 
         message = f"preparing image {container.image}"
-        self._progress(message, "")
-        async with images.holding():
+        on_stall, held = partial(self._progress, message), AsyncExitStack()
+
+        async def attempt() -> Image:
+            await held.enter_async_context(images.holding())
             try:
-                image = await images.ensure(
+                return await images.ensure(
                     container.image,
                     container.image_digest,
                     credentials,
-                    lambda delay: self._progress(message, delay),
+                    on_stall,
                     own=container.image_in_swarm,
                     team=self._task.team_id,
                     on_progress=lambda text: self._progress(f"{message}: {text}", ""),
                 )
+            except Undelivered:
+                await held.aclose()  # images can be pruned between two attempts
+                raise
+
+        self._progress(message, "")
+        async with held:
+            try:
+                image = await until_delivered(attempt, on_stall)
             except SwarmError:
                 self._host.counters.images["failed"] += 1
                 raise

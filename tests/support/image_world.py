@@ -34,8 +34,14 @@ class World:
         self.apply(Create(types.Node(id=name, number=number, role=role, description=description, status=status)))
 
     def set_down(self, name: str) -> None:
+        self._set_state(name, types.NODE_STATE_DOWN)
+
+    def set_ready(self, name: str) -> None:
+        self._set_state(name, types.NODE_STATE_READY)
+
+    def _set_state(self, name: str, state: types.NodeState.ValueType) -> None:
         node = copy_of(self.snapshot.nodes.get(name))
-        node.status.state = types.NODE_STATE_DOWN
+        node.status.state = state
         self.apply(Update(node))
 
     def add_task(self, node: str, digest: str, state: types.TaskState.ValueType = types.TASK_STATE_PREPARING) -> None:

@@ -3,19 +3,22 @@
 The node reports its state once in each period, and at once if a pull or a peer has failed. A pull from the registry and a
 transfer from a peer can run side by side, if the pull stalls. The first one to finish wins.
 
-If the leader gives no advice, or too many peers fail, the node pulls from the registry on its own.
+If the leader gives no advice, or too many peers fail, the node pulls from the registry on its own. One of the swarm's own
+images is then `Undelivered`. A task tries again for a while (`until_delivered`), because managers and nodes come back.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
-from typing import Any, Protocol
+import math
+from collections.abc import Awaitable, Callable
+from typing import Any, Protocol, TypeVar
 
 from swarm.errors import DeadlineExceeded, PermissionDenied, ResourceExhausted, SwarmError, Unavailable
 from swarm.names import some_of
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.specs.health import DEFAULT_START_TIMEOUT
 from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, OwnImage
 from swarm.v1.image_peers_pb2 import LocateImageRequest as Request
 
@@ -23,11 +26,18 @@ from agent.images.pulls import OnStall
 
 log = logging.getLogger(__name__)
 
+T = TypeVar("T")
+
 PERIOD = 2.0  # seconds between two reports, until the leader says otherwise
 LEADER_TIMEOUT = 10.0  # seconds without advice after which a waiting node helps itself
 RETRY_DELAY = 0.5
 MAX_FAILED_PEERS = 24  # then the node pulls on its own, and after twice as many it gives up
 TIMEOUT = 3600.0  # for everything
+DELIVERY_TIMEOUT = DEFAULT_START_TIMEOUT  # seconds after the first failure in which a task tries again
+
+
+class Undelivered(Unavailable):
+    """No node has delivered one of the swarm's own images, or no manager has named one."""
 
 
 class TooSlow(Unavailable):
@@ -60,6 +70,21 @@ class Sources(Protocol):
     async def unpack(self) -> None:
         """Adds the downloaded image to the store."""
         ...
+
+
+async def until_delivered(attempt: Callable[[], Awaitable[T]], on_stall: OnStall) -> T:
+    """Repeats `attempt` while it raises Undelivered, for DELIVERY_TIMEOUT seconds. `on_stall` gets each failure."""
+    now, deadline = asyncio.get_running_loop().time, math.inf
+    while True:
+        try:
+            return await attempt()
+        except Undelivered as error:
+            raise_if_cancelled()
+            deadline = min(deadline, now() + DELIVERY_TIMEOUT)
+            if now() >= deadline:
+                raise
+            on_stall(str(error))
+        await asyncio.sleep(PERIOD)
 
 
 class Acquisition:
@@ -149,7 +174,7 @@ class Acquisition:
         if self._work() or (may_wait and self._now() < self._advised_at + self._advice.period + LEADER_TIMEOUT):
             return
         if self._own:
-            raise Unavailable(f"{self._subject} is only on nodes of this swarm, and no manager says on which: {error}")
+            raise Undelivered(f"{self._subject} is only on nodes of this swarm, and no manager says on which: {error}")
         if self._pull_error is not None:
             raise self._pull_error
         self._pull()
@@ -218,7 +243,7 @@ class Acquisition:
         if down := [name for name in self._advice.own.unreachable_holders if name not in self._peer_errors]:
             reasons.insert(0, f"{some_of(down)} {'are' if len(down) > 1 else 'is'} down")
         details = f": {'; '.join(reasons)}" if reasons else ""
-        return Unavailable(
+        return Undelivered(
             f"{self._subject} is only on nodes of this swarm, and no node that has it is reachable"
             f"{details}; start such a node, or build or push the image again"
         )

@@ -10,7 +10,7 @@ from collections import Counter
 from swarm.errors import NotFound, SwarmError, Unavailable
 from swarm.v1.image_peers_pb2 import LocateImageRequest
 
-from agent.images.peers.acquisition import Acquisition, RegistryOnly, TooSlow
+from agent.images.peers.acquisition import Acquisition, RegistryOnly, TooSlow, until_delivered
 from orchestrator.api.images.tracker import TrackerService
 from tests.support.image_world import World
 from tests.support.virtual_time import VirtualLoop
@@ -35,7 +35,7 @@ class Swarm:
             self.world.add_node(name, architecture=self.architecture[name])
         self.registry = "up"  # or down, silent, refusing
         self.faults: list[str] = []  # of the next pulls: fails, hangs, dies
-        self.peers: dict[str, str] = {}  # lies, slow
+        self.peers: dict[str, str] = {}  # lies, slow, resets
         self.stored: set[str] = set()
         self.dead: set[str] = set()
         self.errors: dict[str, SwarmError] = {}
@@ -67,8 +67,12 @@ class Swarm:
         async def need(name: str) -> None:
             await asyncio.sleep(self.random.uniform(0, spread))
             began = self.loop.time()
-            try:
+
+            async def attempt() -> None:
                 await Acquisition(_Host(self, name), DIGEST, "image web", lambda _: None, self.loop.time, own=own).run()
+
+            try:
+                await until_delivered(attempt, lambda _: None)
             except SwarmError as error:
                 self.errors[name] = error
             self.took[name] = self.loop.time() - began
@@ -146,6 +150,8 @@ class _Host:
         if swarm.registry == "refusing":
             raise RegistryOnly("refused")
         await asyncio.sleep(0.02)
+        if swarm.peers.get(holder) == "resets":
+            raise Unavailable("the connection to its agent broke")
         if holder not in swarm.stored or swarm.architecture[holder] != swarm.architecture[self._name]:
             raise NotFound("it does not have the image")
         swarm.uploads[holder] += 1

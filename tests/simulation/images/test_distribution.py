@@ -184,3 +184,26 @@ def test_an_image_of_the_swarm_is_not_pulled_if_no_manager_answers():
     swarm.leader = None
     swarm.run(["n0"], own=True)
     assert "no manager says on which" in str(swarm.errors["n0"]) and swarm.downloads == 0
+
+
+@pytest.mark.parametrize("seconds", [1, 20, 50])
+@pytest.mark.parametrize("fault", ["the holder resets connections", "the holder is down", "there is no leader"])
+def test_an_image_of_the_swarm_arrives_after_a_passing_failure(fault, seconds):
+    swarm = Swarm(3)
+    swarm.stored = {"n0"}
+    swarm.world.publish("web:1", ["n0"], amd64=DIGEST)
+    if fault == "the holder is down":
+        swarm.world.set_down("n0")
+    elif fault == "there is no leader":
+        swarm.leader = None
+    else:
+        swarm.peers["n0"] = "resets"
+
+    async def heal():
+        await asyncio.sleep(seconds)
+        swarm.peers.clear()
+        swarm.leader = swarm.leader or swarm.new_leader()
+        swarm.world.set_ready("n0")
+
+    swarm.run(["n1", "n2"], heal(), own=True)
+    assert swarm.stored == set(swarm.names) and not swarm.errors

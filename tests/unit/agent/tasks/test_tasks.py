@@ -14,6 +14,7 @@ from swarm.errors import NotFound, ResourceExhausted
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Directories, Owner
+from agent.images.peers.acquisition import Undelivered
 from agent.runtime.interface import ContainerState, ExecResult
 from agent.session.mirror import Mirror
 from agent.tasks.supervisor import TaskSupervisor
@@ -259,6 +260,17 @@ async def test_an_image_that_is_not_there_rejects_the_task_and_leaves_nothing(ag
     assert status.error == "there is no image web"
     await settle()
     assert host.data_plane.namespaces == set() and host.images.rootfs == set()
+
+
+@pytest.mark.virtual_time
+async def test_a_task_outlasts_a_peer_that_does_not_deliver_its_image(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    host.images.error = Undelivered("m1 did not deliver it")
+    tasks.apply(world(make_task()))
+    await asyncio.sleep(45)
+    assert not host.images.held, "images can be pruned meanwhile"
+    host.images.error = None
+    await host.sink.until("t1", types.TASK_STATE_RUNNING)
 
 
 async def test_a_port_that_a_program_of_the_host_uses_rejects_the_task(agents: Agents) -> None:
