@@ -1,0 +1,159 @@
+"""Compares the facts with what the manual promises. Each check yields a sentence for each violation, and does no I/O."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+from tests.soak.facts import Ack, Container, Exit, Migration, Problem, Release, Usage, View
+from tests.soak.plan import LEDGER, SHOP, Operation
+from tests.soak.projects import CONTAINERS
+
+SERVED, OPEN = ("current", "served"), ("pending", "updating")
+STACK_OF = {"web": SHOP, "worker": SHOP, "migrate": SHOP, "writer": LEDGER}
+FAILOVER = 28.0  # seconds for which a node must be lost before a copy may be promoted
+
+# These problems describe the last hour, in which the faults have really caused them.
+HISTORY = {("node", "unstable"), ("service", "restarting")}
+AFTER_BAD_RELEASE = {("service", "rolled-back"), ("service", "job-failed")}
+
+WINDOW = 3  # samples; growth must show in all of them, so that a peak does not count
+MEMORY_GROWTH = 40  # MiB; a manager grows by a part of this when it first leads
+DESCRIPTOR_GROWTH = 40  # they also depend on the node's tasks, and on the sessions that a manager has
+DISK_GROWTH = 24  # MiB, mostly for Raft's log between two snapshots
+IMAGES_GROWTH, IMAGE_SIZE = 16, 0.5  # MiB for the layers with busybox, and for each image that is built on them
+
+
+def releases(
+    history: Iterable[Release], bad: Collection[tuple[str, int]], overtaken: Collection[tuple[str, int]]
+) -> Iterator[str]:
+    """`bad` and `overtaken` have stacks and numbers. A later deployment did not wait for an overtaken release."""
+    for release in history:
+        key = release.stack, release.number
+        if key in bad:
+            if release.outcome not in ("rolled back", *OPEN):
+                yield f"bad {release} was not rolled back: it is {release.outcome.replace('current', 'served')}"
+        elif release.outcome not in (*SERVED, *OPEN) and not (key in overtaken and release.outcome == "superseded"):
+            yield f"good {release} did not serve: it is {release.outcome}: {release.error}"
+
+
+def versions(containers: Iterable[Container], expected: Mapping[str, str]) -> Iterator[str]:
+    """`expected` has a version for each stack."""
+    for role, version, node in containers:
+        if version != expected[STACK_OF[role]]:
+            yield f"{role} on {node} runs {version} instead of {expected[STACK_OF[role]]}"
+
+
+def responses(answered: Collection[str], bad: Collection[str]) -> Iterator[str]:
+    for version in sorted(set(answered) & set(bad)):
+        yield f"the bad version {version} answered a client"
+
+
+def client(operation: Operation, ended: Exit) -> Iterator[str]:
+    """A fault may break a client with any exit code. Only the release's outcome counts then."""
+    if ended.code is None:
+        yield f"the client of {operation} did not end"
+    elif "Traceback" in ended.output:
+        yield f"the client of {operation} printed a traceback"
+    elif ended.code == 0 and operation.change.is_bad:
+        yield f"the client of {operation} exited with 0"
+
+
+def unsettled(view: View, recent_write: int) -> Iterator[str]:
+    """Why the swarm has not converged. A copy must have `recent_write` or a later one."""
+    yield from (f"{node} is not ready" for node in view.unready)
+    yield from (f"{release} is {release.outcome}" for release in view.releases if release.outcome in OPEN)
+    yield from (f"no response from {where}" for where in view.silent)
+    if sorted(each.role for each in view.containers) != CONTAINERS:
+        yield f"these containers run: {_listed(view.containers)}"
+    if len(writers := [name for name in view.services if name.startswith(LEDGER)]) != 1:
+        yield f"the services of {LEDGER} are {writers}"
+    if max(view.copied, default=-1) < recent_write:
+        yield "the volume has no recent copy"
+
+
+def writers(sightings: Iterable[Sequence[Container]]) -> Iterator[str]:
+    """Each sighting has containers that ran at the same moment."""
+    for containers in sightings:
+        if len(found := [each for each in containers if each.role == "writer"]) > 1:
+            yield f"two writers ran at once: {_listed(found)}"
+
+
+def writes(
+    acks: Sequence[Ack], stored: Collection[int], copied: Collection[int], outages: Mapping[str, float], primary: str
+) -> Iterator[str]:
+    """Only a failover may lose writes: the last ones of the lost node, which no copy had.
+
+    `copied` is from before the faults. `outages` has the seconds for which they hit each node. `primary` has the volume now.
+    """
+    turns = [(node, [ack.number for ack in turn]) for node, turn in itertools.groupby(acks, lambda ack: ack.node)]
+    for index, (node, numbers) in enumerate(turns):
+        if not (lost := [number for number in numbers if number not in stored]):
+            continue
+        what = f"{len(lost)} writes that {node} acknowledged are lost ({lost[0]} to {lost[-1]})"
+        has_left = index + 1 < len(turns) or node != primary
+        if not has_left or outages.get(node, 0) < FAILOVER:
+            yield f"{what} without a failover"
+        elif lost != numbers[-len(lost) :]:
+            yield f"{what}, although later ones are stored"
+        elif any(number in copied for number in lost):
+            yield f"{what}, although a copy had some of them"
+
+
+def migrations(log: Sequence[Migration], hit: Collection[str]) -> Iterator[str]:
+    """A migration that began must end, unless a fault has hit its node."""
+    ended = {line.version for line in log if line.has_ended}
+    for line in log:
+        if line.version not in ended and line.node not in hit:
+            yield f"the migration of {line.version} on {line.node} was stopped halfway"
+
+
+def unreported(unreachable: Iterable[str], problems: Sequence[Problem]) -> Iterator[str]:
+    """`unreachable` has stacks. The writer counts under both of its names."""
+    for stack in unreachable:
+        name = f"{SHOP}_web" if stack == SHOP else LEDGER
+        if not any(problem.type == "service" and problem.name.startswith(name) for problem in problems):
+            yield f"clients cannot reach {name}, but status names only {[f'{each.type} {each.name}' for each in problems]}"
+
+
+def untrue(problems: Iterable[Problem], rolled_back: Collection[str]) -> Iterator[str]:
+    """For a swarm that has converged. `rolled_back` has the stacks whose last deployment was rolled back."""
+    for problem in problems:
+        key, stack = (problem.type, problem.kind), problem.name.partition("_")[0]
+        if key not in HISTORY and not (key in AFTER_BAD_RELEASE and stack in rolled_back):
+            yield f"after healing, status says ({problem.kind}): {problem.type} {problem.name} {problem.text}"
+
+
+def duplicates(kept: Collection[str], failovers: int) -> Iterator[str]:
+    """Only a failover leaves contents that have writes of their own."""
+    if len(kept) > failovers:
+        yield f"the nodes keep more earlier volumes than there were failovers: {', '.join(sorted(kept))}"
+
+
+def growth(samples: Sequence[Usage]) -> Iterator[str]:
+    """Compares the last samples of each process and disk with its first ones. A restarted process starts anew."""
+    for process in samples[-1].memory:
+        life = [sample for sample in samples if process in sample.memory]
+        if _rise([sample.memory[process] for sample in life]) > MEMORY_GROWTH:
+            yield f"{process.name} (pid {process.pid}) has grown by more than {MEMORY_GROWTH} MiB"
+        if _rise([sample.descriptors[process] for sample in life]) > DESCRIPTOR_GROWTH:
+            yield f"{process.name} (pid {process.pid}) has opened more than {DESCRIPTOR_GROWTH} further descriptors"
+    for host in samples[-1].disks:
+        if _rise([sample.disks[host] for sample in samples]) > DISK_GROWTH:
+            yield f"the disk of {host} has grown by more than {DISK_GROWTH} MiB, without images and logs"
+        if samples[-1].images[host] - samples[0].images[host] > IMAGES_GROWTH + IMAGE_SIZE * samples[-1].builds:
+            yield f"the images of {host} take more space than the builds explain"
+
+
+def overlap(overlapped: int, rounds: int) -> Iterator[str]:
+    """A soak whose operations end before their faults proves nothing."""
+    if overlapped * 2 < rounds:
+        yield f"the faults hit a running operation in only {overlapped} of {rounds} rounds"
+
+
+def _rise(values: Sequence[float]) -> float:
+    return min(values[-WINDOW:]) - max(values[:WINDOW])
+
+
+def _listed(containers: Iterable[Container]) -> str:
+    return ", ".join(f"{role} {version} on {node}" for role, version, node in sorted(containers))

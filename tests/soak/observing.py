@@ -1,0 +1,92 @@
+"""Looks at the swarm: through the managers, and at the processes and disks of the hosts."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import subprocess
+from pathlib import Path
+
+from swarm.v1 import control_pb2, stacks_pb2
+
+from orchestrator.lab.formation import CALL_TIMEOUT
+from orchestrator.wording.releases import outcome_of
+from tests.soak.clients import ENTRANCES, Clients, numbers_in
+from tests.soak.facts import Container, Problem, Release, View
+from tests.soak.plan import HOSTS, LEDGER, SHOP
+from tests.soak.projects import VOLUME
+from tests.support.lab import TestLab
+
+
+def view(lab: TestLab, clients: Clients) -> View:
+    unready = [
+        name
+        for name, node in lab.nodes().items()
+        if node["status"]["state"] != "ready" or node.get("manager_status") not in (None, "", "Leader", "Reachable")
+    ]
+    listed = lab.ask(lambda stub: stub.ListServices(control_pb2.ListRequest(), timeout=CALL_TIMEOUT))
+    history = [*releases(lab, SHOP), *releases(lab, LEDGER)]
+    silent = [
+        f"{stack} at {host}" for stack, at in ENTRANCES.items() for host in at if not clients.reaches(stack, host)
+    ]
+    running = containers(lab.name)
+    others = set(HOSTS) - {each.node for each in running if each.role == "writer"}
+    copied = frozenset().union(*(_copy_on(lab, host) for host in others))
+    return View(unready, history, [each.service.spec.name for each in listed.services], running, silent, copied)
+
+
+def releases(lab: TestLab, stack: str) -> list[Release]:
+    """The newest first."""
+    found = lab.ask(lambda stub: stub.GetStack(control_pb2.GetRequest(reference=stack), timeout=CALL_TIMEOUT)).releases
+    return [
+        Release(
+            stack, each.number, outcome_of(each, found), each.source == stacks_pb2.RELEASE_SOURCE_DEPLOY, each.error
+        )
+        for each in found
+    ]
+
+
+def problems(lab: TestLab, manager: str = "") -> list[Problem]:
+    """What `status` reports. If the command itself fails, that is the only problem."""
+    try:
+        done = lab.run("status", "--format=json", node=manager)
+    except subprocess.TimeoutExpired:
+        return [Problem("command", "status", "no-response", "does not end")]
+    if not done.stdout:
+        return [Problem("command", "status", "no-response", done.stderr.strip())]
+    findings = json.loads(done.stdout)["findings"]
+    return [Problem(each["type"], each["name"], each["kind"], each["problem"]) for each in findings if not each["note"]]
+
+
+def containers(lab_name: str) -> list[Container]:
+    """The containers of the stacks that ran at one moment. A single pass could see a container and then its successor."""
+    first = {pid: found for pid in os.listdir("/proc") if pid.isdigit() and (found := _container(lab_name, pid))}  # noqa: PTH208
+    return sorted(found for pid, found in first.items() if _container(lab_name, pid))
+
+
+def _container(lab_name: str, pid: str) -> Container | None:
+    """Only the first process of a container counts. Its forks have the same command."""
+    with contextlib.suppress(OSError, ValueError, KeyError):
+        command = Path(f"/proc/{pid}/cmdline").read_bytes().decode().split("\0")
+        if (
+            command[:3] == ["sh", "/start", lab_name]
+            and f"NSpid:\t{pid}\t1\n" in Path(f"/proc/{pid}/status").read_text()
+        ):
+            variables = dict(each.partition("=")[::2] for each in Path(f"/proc/{pid}/environ").read_text().split("\0"))
+            return Container(command[3], command[4], variables["NODE"])
+    return None
+
+
+def _copy_on(lab: TestLab, host: str) -> frozenset[int]:
+    try:
+        rows = lab.host(host).state_directory / f"volumes/.copies/{VOLUME}/complete/content/rows"
+        return numbers_in(rows.read_text(errors="replace"))
+    except OSError:
+        return frozenset()
+
+
+def earlier_volumes(lab: TestLab) -> list[str]:
+    """The contents that nodes have set aside, as HOST/VOLUME."""
+    paths = lab.layout.state_directory.glob(f"*/volumes/{VOLUME}.before-*")
+    return [f"{path.parents[1].name}/{path.name}" for path in paths]

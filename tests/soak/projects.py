@@ -1,0 +1,125 @@
+"""The files of the two stacks. Each release builds a new image.
+
+`shop` has a web service with a domain, a worker, and a migration job that logs to a directory outside the lab.
+`ledger` has the writer, which appends to a file in a volume with a copy and failover.
+"""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from orchestrator.lab.quickstart import BUSYBOX
+from tests.soak.facts import Migration
+from tests.soak.plan import LEDGER, SHOP, Change
+
+DOMAIN = "shop.localhost"
+# The writer's names. With a common port, the handover of the port would hide a missing handover of the volume.
+WRITER_PORTS = {"books": 8081, "journal": 8082}
+VOLUME = f"{LEDGER}_data"
+CONTAINERS = ["web", "web", "worker", "writer"]  # the roles that run in a converged swarm
+
+DOCKERFILE = """FROM scratch
+COPY busybox /bin/busybox
+RUN ["/bin/busybox", "--install", "-s", "/bin"]
+COPY root/ /
+"""
+# `observing` finds the containers by their commands: sh /start LAB ROLE VERSION.
+# A release may fail if its image is away for the whole start timeout, and a busy machine prolongs the faults.
+COMPOSE = {
+    SHOP: """
+x-app: &app
+  image: shop
+  build: .
+  environment: {{NODE: "{{{{.Node.Hostname}}}}"}}
+x-periods: &periods {{update_config: {{monitor: 3s}}, rollback_config: {{monitor: 1s}}}}
+services:
+  migrate:
+    <<: *app
+    command: [sh, /start, {lab}, migrate, {version}]
+    volumes: ["{outside}:/outside"]
+  web:
+    <<: *app
+    command: [sh, /start, {lab}, web, {version}]
+    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
+    x-domains: ["{domain},port=80"]
+    x-start-timeout: 5m
+    deploy: {{<<: *periods, replicas: 2}}
+  worker:
+    <<: *app
+    command: [sh, /start, {lab}, worker, {version}]
+    x-start-timeout: 5m
+    deploy: *periods
+""",
+    LEDGER: """
+services:
+  {writer}:
+    image: ledger
+    build: .
+    command: [sh, /start, {lab}, writer, {version}]
+    environment: {{NODE: "{{{{.Node.Hostname}}}}"}}
+    ports: ["{port}:80"]
+    volumes: ["data:/data"]
+    x-start-timeout: 5m
+    deploy: {{update_config: {{monitor: 3s}}, rollback_config: {{monitor: 1s}}}}
+volumes:
+  data: {{x-copies: {{count: 1, every: 10s, failover: 30s}}}}
+""",
+}
+# The writer stops slowly, like a database. So a successor that does not wait for it is seen.
+START = """role=$2 version=$3
+trap '[ $role != writer ] || sleep 2; exit 143' TERM
+if [ $role = migrate ]; then
+    echo "$version $NODE began" >> /outside/migrations
+    sleep 1
+    while [ -e /outside/hold ]; do sleep 1; done
+    echo "$version $NODE ended" >> /outside/migrations
+fi
+if grep -qx $role /broken; then echo "$role is broken"; exit 3; fi
+case $role in
+    migrate) exit ;;
+    worker) sleep 1d & ;;
+    *) httpd -f -p 80 -h /www & ;;
+esac
+wait
+"""
+CGI = "#!/bin/sh\necho Content-Type: text/plain\necho\n"
+APPEND = """echo "<$QUERY_STRING>" | dd of=/data/rows oflag=append conv=notrunc,fsync 2>/dev/null &&
+    echo "stored $NODE $(cat /www/index.html)"
+"""
+READ = 'cat /data/rows; echo "end $NODE"\n'
+
+
+class Projects:
+    def __init__(self, directory: Path, lab: str) -> None:
+        self._directory, self._lab = directory, lab
+        self._outside = directory / "outside"
+        self._outside.mkdir()
+        (self._outside / "migrations").touch()
+        self.hold = self._outside / "hold"  # migrations continue to run while this file exists
+
+    def deployment(self, stack: str, version: str, change: Change, writer: str) -> tuple[str, ...]:
+        """Writes the stack's files, and returns the arguments that deploy them."""
+        project = self._directory / stack
+        broken = "migrate" if change == Change.FAILED_MIGRATION else "web\nwriter"
+        settings = {"lab": self._lab, "outside": self._outside, "domain": DOMAIN, "port": WRITER_PORTS[writer]}
+        files = {
+            "compose.yaml": COMPOSE[stack].format(version=version, writer=writer, **settings),
+            "Dockerfile": DOCKERFILE,
+            "root/start": START,
+            "root/broken": broken if change.is_bad else "",
+            "root/www/index.html": version,
+            "root/www/cgi-bin/append": CGI + APPEND,
+            "root/www/cgi-bin/read": CGI + READ,
+        }
+        for name, text in files.items():
+            (project / name).parent.mkdir(parents=True, exist_ok=True)
+            (project / name).write_text(text)
+            (project / name).chmod(0o755)
+        shutil.copy(BUSYBOX, project / "busybox")
+        return "stack", "deploy", "--prune", "-c", str(project / "compose.yaml"), stack
+
+    def migrations(self, *versions: str) -> list[Migration]:
+        """What the migrations of these versions have logged."""
+        lines = map(str.split, (self._outside / "migrations").read_text().splitlines())
+        return [Migration(version, node, word == "ended") for version, node, word in lines if version in versions]
