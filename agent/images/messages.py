@@ -27,6 +27,14 @@ class NoVariant(FailedPrecondition):
     """The image does not exist for the requested architecture."""
 
 
+class ImageNotFound(NotFound):
+    """The registry does not have the image."""
+
+
+class RegistryDenied(PermissionDenied):
+    """The registry refused access to the image."""
+
+
 def progress_of(line: str) -> str:
     """Returns the progress message in a line of stderr, without the log format around it.
 
@@ -86,11 +94,11 @@ def _about_image(subject: str, text: str, short: str) -> SwarmError:
     """For failures that are not the host's."""
     lower = text.lower()
     if any(marker in lower for marker in _NOT_FOUND):
-        return NotFound(f"{subject} was not found; push it to that registry first, or check its name")
+        return ImageNotFound(f"{subject} was not found; push it to that registry first, or check its name")
     if any(marker in lower for marker in _DENIED):
         registry = (re.findall(r"\bimage ([^\s/]+)/", subject) or ["REGISTRY"])[-1]
         start = min(lower.index(marker) for marker in _DENIED if marker in lower)  # skips what was tried
-        return PermissionDenied(
+        return RegistryDenied(
             f"{subject}: the registry refused access; log in with `swarmctl login {registry}`, or check the image's name: "
             f"{text[start:][:_LONGEST]}"
         )

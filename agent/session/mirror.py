@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 from swarm.assignment_digests import MAX_SECTIONS, MAX_WANTED, digest, peer_section
-from swarm.errors import SwarmError
+from swarm.errors import SwarmError, Unavailable
 from swarm.mesh import MESH_KEY
 from swarm.older_agents import joined, separated
 from swarm.packing import unpacked
@@ -45,6 +45,10 @@ _FEW = 16  # endpoints; managers do not count a service of this size as large
 
 class StaleAssignments(SwarmError):
     """The manager's assignments are older than what this node has seen."""
+
+
+class NotOnNode(Unavailable):
+    """An object or a network that a task needs has not reached this node in time."""
 
 
 @dataclass(frozen=True)

@@ -15,13 +15,14 @@ import logging
 import random
 from collections.abc import Callable
 
-from swarm.errors import SwarmError, Unavailable
+from swarm.errors import SwarmError
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 
 from agent.network.interface import DataPlane
 from agent.network.view import NetworkView
+from agent.session.mirror import NotOnNode
 
 log = logging.getLogger(__name__)
 
@@ -124,7 +125,7 @@ class NetworkApplier:
         if not await self._attempted.wait_until(lambda: self._holds(network_ids), timeout):
             missing = ", ".join(sorted(network_ids - self._networks or network_ids))
             reason = f": {self.error}" if self.error is not None else ""
-            raise Unavailable(f"the network {missing} is not set up on this node{reason}")
+            raise NotOnNode(f"the network {missing} is not set up on this node{reason}")
 
     def _holds(self, network_ids: frozenset[str]) -> bool:
         return network_ids <= self._networks and (self._coming is None or network_ids <= self._coming)

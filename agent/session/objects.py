@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from swarm.errors import Unavailable
 from swarm.pulse import Pulse
 from swarm.v1 import types_pb2 as types
 
-from agent.session.mirror import MessageT, Mirror
+from agent.session.mirror import MessageT, Mirror, NotOnNode
 
 
 class NamedObjects:
@@ -27,9 +26,7 @@ class NamedObjects:
         seconds."""
         await self._changed.wait_until(lambda: self._mirror.find(type_, id_) is not None, timeout)
         if (found := self._mirror.find(type_, id_)) is None:
-            raise Unavailable(
-                f"the {type_.DESCRIPTOR.name.lower()} {id_} has not reached this node within {timeout:g} s"
-            )
+            raise NotOnNode(f"the {type_.DESCRIPTOR.name.lower()} {id_} has not reached this node within {timeout:g} s")
         return found
 
     def volume_named(self, name: str) -> types.Volume | None:

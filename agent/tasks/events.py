@@ -72,6 +72,7 @@ class PrepareProgress:
     delay: str = ""
     urgent: bool = False  # see `Report`
     state: types.TaskState.ValueType = types.TASK_STATE_PREPARING  # READY while steps wait for the task's turn
+    cause: types.TaskCause.ValueType = types.TASK_CAUSE_UNSPECIFIED
 
 
 @dataclass(frozen=True)
@@ -85,6 +86,7 @@ class Prepared:
 @dataclass(frozen=True)
 class PrepareFailed:
     error: str
+    cause: types.TaskCause.ValueType = types.TASK_CAUSE_UNSPECIFIED
 
 
 @dataclass(frozen=True)
@@ -95,6 +97,7 @@ class Started:
 @dataclass(frozen=True)
 class StartFailed:
     error: str
+    cause: types.TaskCause.ValueType = types.TASK_CAUSE_UNSPECIFIED
 
 
 @dataclass(frozen=True)
@@ -104,6 +107,7 @@ class Exited:
     out_of_memory: bool = False
     reason: str = ""  # why it exited, if the exit code alone would mislead
     before_boot: bool = False  # the host has restarted since the container started
+    by_host: bool = False  # the host or the agent ended it, or lost track of it
 
 
 @dataclass(frozen=True)
@@ -182,6 +186,7 @@ class Report:
     image_digest: str = ""
     urgent: bool = False
     out_of_memory: bool = False
+    cause: types.TaskCause.ValueType = types.TASK_CAUSE_UNSPECIFIED
 
 
 @dataclass(frozen=True)

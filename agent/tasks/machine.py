@@ -178,18 +178,27 @@ class TaskMachine:
     # ------------------------------------------------------------------------------------------------ preparation
 
     def _on_progress(self, event: PrepareProgress) -> list[Command]:
-        return [Report(max(self.state, event.state), event.message, _short(event.delay), urgent=event.urgent)]
+        state = max(self.state, event.state)
+        return [Report(state, event.message, _short(event.delay), urgent=event.urgent, cause=event.cause)]
 
     def _on_prepared(self, event: Prepared) -> list[Command]:
         self._has_health, self._has_readiness = event.has_health, event.has_readiness
         self._running = "; ".join(("running", *event.notices))
         self.phase = Phase.READY
         waits = self.desired == types.TASK_STATE_READY
-        ready = Report(types.TASK_STATE_READY, "ready", image_digest=event.image_digest, urgent=waits)
+        ready = Report(
+            types.TASK_STATE_READY,
+            "ready",
+            image_digest=event.image_digest,
+            urgent=waits,
+            cause=types.TASK_CAUSE_PREPARED,
+        )
         return [ready] if waits else [ready, *self._start()]
 
     def _on_rejected(self, event: PrepareFailed | StartFailed) -> list[Command]:
-        return self._clean_up_first(Report(types.TASK_STATE_REJECTED, "rejected", _short(event.error), urgent=True))
+        return self._clean_up_first(
+            Report(types.TASK_STATE_REJECTED, "rejected", _short(event.error), urgent=True, cause=event.cause)
+        )
 
     def _start(self) -> list[Command]:
         self.phase = Phase.STARTING
@@ -205,6 +214,7 @@ class TaskMachine:
                 "waiting for the health check" if self._has_health else NOT_READY,
                 health=types.HEALTH_STATE_STARTING,
                 pid=event.pid,
+                cause=types.TASK_CAUSE_UNSPECIFIED if self._has_health else types.TASK_CAUSE_JUST_STARTED,
             )
             return [probing, WatchExit(), WatchHealth() if self._has_health else WatchReadiness()]
         self.phase = Phase.RUNNING
@@ -222,12 +232,14 @@ class TaskMachine:
         self.phase = Phase.RUNNING
         health = types.HEALTH_STATE_HEALTHY if self._has_health or event.is_checked else types.HEALTH_STATE_UNSPECIFIED
         message = f"{self._running}{STARTED_ALTHOUGH}{event.remark}" if event.remark else self._running
-        return [Report(types.TASK_STATE_RUNNING, message, health=health, urgent=True)]
+        cause = types.TASK_CAUSE_PORT_CLOSED if event.remark else types.TASK_CAUSE_UNSPECIFIED
+        return [Report(types.TASK_STATE_RUNNING, message, health=health, urgent=True, cause=cause)]
 
     def _on_not_ready(self, event: NotReady) -> list[Command]:
         is_running = self.phase is Phase.RUNNING
         health = types.HEALTH_STATE_UNHEALTHY if is_running else types.HEALTH_STATE_STARTING
-        return [Report(self.state, f"{NOT_READY}: {event.reason}", event.error, health, urgent=is_running)]
+        message = f"{NOT_READY}: {event.reason}"
+        return [Report(self.state, message, event.error, health, urgent=is_running, cause=types.TASK_CAUSE_NOT_READY)]
 
     def _on_never_ready(self, event: NeverReady) -> list[Command]:
         return self._fail(_short(event.error))
@@ -267,13 +279,15 @@ class TaskMachine:
                 last_output=_short(event.last_output),
                 urgent=True,
                 out_of_memory=event.out_of_memory,
+                cause=types.TASK_CAUSE_HOST_RESTARTED if event.by_host else types.TASK_CAUSE_UNSPECIFIED,
             )
         )
 
     def _stopped_with_host(self, error: str, exit_code: int | None = None) -> list[Command]:
         """The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
+        cause = types.TASK_CAUSE_HOST_RESTARTED
         return self._clean_up_first(
-            Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True)
+            Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True, cause=cause)
         )
 
     def _clean_up_first(self, report: Report) -> list[Command]:

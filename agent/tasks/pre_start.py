@@ -25,6 +25,10 @@ from agent.tasks.events import Event, PrepareProgress
 from agent.tasks.launch import TaskLaunch
 
 
+class StepFailed(FailedPrecondition):
+    """A step could not start, did not finish in time, or exited with an error."""
+
+
 class StepLaunch(TaskLaunch):
     @asynccontextmanager
     async def hold_image(self) -> AsyncIterator[Image]:
@@ -61,20 +65,22 @@ class Steps:
             async with launch.hold_image():
                 pass
         if not may_start.is_set():
-            self.post(PrepareProgress("ready", urgent=True, state=types.TASK_STATE_READY))
+            self.post(
+                PrepareProgress("ready", urgent=True, state=types.TASK_STATE_READY, cause=types.TASK_CAUSE_PREPARED)
+            )
             await may_start.wait()
         for number, step in enumerate(steps, 1):
             position = f"{number} of {len(steps)}"
             try:
                 await self._run(step, position)
             except SwarmError as error:
-                raise FailedPrecondition(f"pre-start step {position}: {error}") from error
+                raise StepFailed(f"pre-start step {position}: {error}") from error
             await self.container.reset()
 
     async def _run(self, step: StepLaunch, position: str) -> None:
         await self.container.create(step)
         await self.before_start()
-        self.post(PrepareProgress(f"{RUNS_STEP} {position}"))
+        self.post(PrepareProgress(f"{RUNS_STEP} {position}", cause=types.TASK_CAUSE_RUNS_STEP))
         await self.container.start()
         limit = seconds_of(step.spec.container.start_timeout)
         try:

@@ -48,6 +48,7 @@ def next_status(before: types.TaskStatus, report: Report, now: float, container_
     status.state = report.state
     status.at.CopyFrom(timestamp(now))
     status.message, status.error = report.message, report.error
+    status.cause = report.cause or types.TASK_CAUSE_NONE
     if report.health or report.state == types.TASK_STATE_RUNNING:
         status.health = report.health
     if report.state >= types.TASK_STATE_STARTING or report.image_digest:
@@ -131,6 +132,7 @@ def _encode(record: TaskRecord) -> dict[str, object]:
         "at": seconds_of(status.at),
         "message": status.message,
         "error": status.error,
+        "cause": int(status.cause),
         "health": int(status.health),
         "stop_signal": int(record.stop_signal),
         "check": _encode_check(record.health) if record.health else None,
@@ -163,6 +165,7 @@ def _decode(value: dict[str, object]) -> TaskRecord:
         at=timestamp(_seconds(value["at"])),
         message=str(value["message"]),
         error=str(value["error"]),
+        cause=types.TaskCause.ValueType(int(_seconds(value.get("cause", 0)))),
         health=types.HealthState.ValueType(int(_seconds(value["health"]))),
         container=types.ContainerStatus(
             container_id=container["id"],

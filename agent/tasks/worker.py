@@ -40,7 +40,7 @@ from agent.runtime.interface import ContainerState
 from agent.runtime.observation import KILLED
 from agent.runtime.secret_variables import SecretVariables
 from agent.session.mirror import Mirror
-from agent.tasks import events, sidecars
+from agent.tasks import events, failures, sidecars
 from agent.tasks.closed_ports import ExpectedPorts
 from agent.tasks.events import Command, Event
 from agent.tasks.host import ServiceKey, TaskHost
@@ -193,21 +193,21 @@ class TaskWorker:
             case tuple():
                 await self._report(command)
             case events.Prepare():
-                self._spawn(self._prepare, events.PrepareFailed)
+                self._spawn(self._prepare, failures.not_prepared)
             case events.Start():
-                self._spawn(self._start, events.StartFailed)
+                self._spawn(self._start, failures.not_started)
             case events.WatchExit():
-                self._spawn(self._watch_exit, _lost)
-                self._spawn(self._watch_partner, events.BecameUnhealthy)
-                self._spawn(self._record_ports, events.BecameUnhealthy)
+                self._spawn(self._watch_exit, failures.lost)
+                self._spawn(self._watch_partner, failures.unhealthy)
+                self._spawn(self._record_ports, failures.unhealthy)
             case events.WatchReadiness():
-                self._spawn(partial(self._watch_readiness, command.was_running), events.BecameUnhealthy)
+                self._spawn(partial(self._watch_readiness, command.was_running), failures.unhealthy)
             case events.WatchHealth():
-                self._spawn(partial(self._watch_health, command.known_healthy), events.BecameUnhealthy)
+                self._spawn(partial(self._watch_health, command.known_healthy), failures.unhealthy)
             case events.Drain():
                 self._spawn(self._drain, lambda _: events.Drained())
             case events.Stop():
-                self._spawn(self._stop, _lost)
+                self._spawn(self._stop, failures.lost)
             case events.CleanUp():
                 await cancelled(*self._jobs)
                 self._spawn(self._clean_up, lambda _: events.CleanedUp())
@@ -221,6 +221,8 @@ class TaskWorker:
         before = status = self.status
         for report in reports:
             status = next_status(status, report, self._backends.clock.wall(), self.task_id)
+        if self._stops_with_host and status.state == types.TASK_STATE_SHUTDOWN:
+            status.cause = types.TASK_CAUSE_HOST_RESTARTED
         if status.HasField("running_since") and not before.HasField("running_since"):
             self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)
         self.record = replace(self.record, status=status)
@@ -253,7 +255,7 @@ class TaskWorker:
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
         if launch.spec.HasField("one_off"):
-            self._post(events.PrepareProgress(AWAITS_CLIENT, urgent=True))
+            self._post(events.PrepareProgress(AWAITS_CLIENT, urgent=True, cause=types.TASK_CAUSE_AWAITS_CLIENT))
             await self.client.wait()
         container, image = launch.spec.container, launch.image
         check = settings.health_check(container, image.config)
@@ -273,7 +275,8 @@ class TaskWorker:
         exit_code = state.exit_code if state.exit_code is not None else -1
         is_guarded = exit_code == KILLED and guard.has_expired(self._backends.directories.run, self.task_id)
         reason = LEASE_EXPIRED if is_guarded else state.reason
-        self._post(events.Exited(exit_code, last_line, state.out_of_memory, reason, state.before_boot))
+        by_host = is_guarded or (bool(reason) and not state.out_of_memory)  # see `ContainerState.reason`
+        self._post(events.Exited(exit_code, last_line, state.out_of_memory, reason, state.before_boot, by_host))
 
     async def _watch_partner(self) -> None:
         if self.spec is not None and (name := partner_of(self.spec.task)):
@@ -432,30 +435,24 @@ class TaskWorker:
 
     # ------------------------------------------------------------------------------------------------------ jobs
 
-    def _spawn(self, job: Callable[[], Awaitable[None]], failed: Callable[[str], Event]) -> None:
-        """Runs a job in the background. If it fails, `failed` turns the error message into an event.
+    def _spawn(self, job: Callable[[], Awaitable[None]], failed: Callable[[SwarmError], Event]) -> None:
+        """Runs a job in the background. If it fails, `failed` turns the error into an event.
 
         Each job has its own `failed`, because the phase does not show which of the jobs failed."""
         running = asyncio.create_task(self._guarded(job, failed))
         self._jobs.add(running)
         running.add_done_callback(self._jobs.discard)
 
-    async def _guarded(self, job: Callable[[], Awaitable[None]], failed: Callable[[str], Event]) -> None:
+    async def _guarded(self, job: Callable[[], Awaitable[None]], failed: Callable[[SwarmError], Event]) -> None:
         """If the job crashes, only this task fails, and the traceback is logged."""
         try:
             await job()
         except SwarmError as error:
-            self._post(failed(str(error)))
+            self._post(failed(error))
         except Exception as error:
             log.exception("task %s: a step failed unexpectedly", self.task_id)
             sentence = f"the node daemon failed unexpectedly ({type(error).__name__}: {error}); its log says more"
-            self._post(failed(str(disk_error(error, "this node", InternalError(sentence)))))
-
-
-def _lost(sentence: str) -> Event:
-    """A job that waits for the container's exit, or stops it, has crashed. Treat the container as exited; the clean-up
-    kills it if it still runs."""
-    return events.Exited(-1, sentence)
+            self._post(failed(disk_error(error, "this node", InternalError(sentence))))
 
 
 def folded(commands: Iterable[Command]) -> Iterator[Command | tuple[events.Report, ...]]:

@@ -21,6 +21,7 @@ from swarm.v1.types_pb2 import (
     ENDPOINT_MODE_DNSRR,
     NODE_STATE_READY,
     PUBLISH_MODE_HOST,
+    TASK_CAUSE_TAKES_OLD_ADDRESS,
     TASK_STATE_NEW,
     TASK_STATE_PENDING,
     Network,
@@ -36,7 +37,7 @@ from orchestrator.allocator.networks import AddressPool, allocate_network, needs
 from orchestrator.allocator.ports import host_mode_ports, publish
 from orchestrator.allocator.rotation import Rotation
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of
-from orchestrator.store.decisions import waiting_because
+from orchestrator.store.decisions import Waiting, waiting_because
 from orchestrator.store.states import TAKES_OLD_ADDRESS, is_confirmed_stopped, needs_old_address
 from orchestrator.store.task_networks import needs_ingress, networks_of
 from orchestrator.store.task_table import slot_key
@@ -190,12 +191,12 @@ class _Allocation:
         if needs_ingress(service):
             ingress = self.snapshot.networks.ingress()
             if ingress is None:
-                yield from waiting_because(self.now, task, "waits for the ingress network, which does not exist")
+                yield from self._wait(task, Waiting("waits for the ingress network, which does not exist"))
                 return
             wanted.append((ingress.id, []))
         host_ports = [port for port in service.published_ports if port.mode == PUBLISH_MODE_HOST]
         if message := _why_incomplete(service):
-            yield from waiting_because(self.now, task, message)
+            yield from self._wait(task, Waiting(message))
             return
         attachments: list[NetworkAttachment] = []
         given: list[tuple[AddressPool, str]] = []
@@ -204,8 +205,8 @@ class _Allocation:
             pool = self.pool(network_id)
             if pool is None:
                 _release(given)
-                yield from waiting_because(
-                    self.now, task, f"waits for network {network_id}, which does not exist or has no subnet"
+                yield from self._wait(
+                    task, Waiting(f"waits for network {network_id}, which does not exist or has no subnet")
                 )
                 return
             address = pool.take()
@@ -216,7 +217,7 @@ class _Allocation:
             attachments.append(pool.attachment(address, aliases))
         if full:
             _release(given)
-            yield from waiting_because(self.now, task, self._why_no_address(task, full))
+            yield from self._wait(task, self._why_no_address(task, full))
             return
         allocated = copy_of(task)
         if needs_old_address(task) and not _predecessors(self.snapshot, task):
@@ -229,13 +230,18 @@ class _Allocation:
             allocated.host_ports.extend(host_ports)
         status = allocated.status
         status.state, status.message = TASK_STATE_PENDING, ""
+        status.ClearField("cause")
         status.at.CopyFrom(self.at)
         yield Update(allocated)
 
-    def _why_no_address(self, task: Task, full: Sequence[Network]) -> str:
+    def _wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
+        return waiting_because(self.snapshot, self.now, task, reason)
+
+    def _why_no_address(self, task: Task, full: Sequence[Network]) -> Waiting:
         held = {one.network_id for other in _predecessors(self.snapshot, task) for one in other.attachments}
         lacking = [network for network in full if network.id not in held]
-        return f'network "{(lacking or full)[0].spec.name}" has no free address{"" if lacking else TAKES_OLD_ADDRESS}'
+        message = f'network "{(lacking or full)[0].spec.name}" has no free address'
+        return Waiting(message) if lacking else Waiting(message + TAKES_OLD_ADDRESS, TASK_CAUSE_TAKES_OLD_ADDRESS)
 
     def pool(self, network_id: str) -> AddressPool | None:
         if network_id not in self.pools:

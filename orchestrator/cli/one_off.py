@@ -6,8 +6,8 @@ import threading
 import time
 from contextlib import nullcontext, suppress
 
-from swarm.errors import FailedPrecondition, NotFound, SwarmError
-from swarm.names import AWAITS_CLIENT
+from swarm.errors import CommandNotExecutable, CommandNotFound, FailedPrecondition, NotFound, SwarmError
+from swarm.task_causes import cause_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
@@ -22,7 +22,10 @@ POLL_PERIOD = 0.1  # seconds, before the start and after the exit
 SLOW_POLL_PERIOD = 5.0  # while the command runs
 PLACEMENT_TIMEOUT = 15.0
 EXIT_TIMEOUT = 60.0  # seconds from the end of the output to the task's last status
-_START_FAILURES = {"the command is not in the image": 127, "the command cannot be executed": 126}  # as in shells
+_START_FAILURES = {
+    types.TASK_CAUSE_COMMAND_NOT_FOUND: CommandNotFound.shell_code,
+    types.TASK_CAUSE_COMMAND_NOT_EXECUTABLE: CommandNotExecutable.shell_code,
+}
 
 
 def run_one_off(connection: Session, request: control.CreateOneOffRequest) -> int:
@@ -56,7 +59,7 @@ def _prepared_task(managers: Managers, job: types.Service) -> types.Task:
     while True:
         found = managers.call(lambda stub: stub.ListTasks, request)
         task, names = (found.tasks[0], found.names[0]) if found.tasks else (types.Task(), control.TaskNames())
-        if _is_ended(task) or task.status.message == AWAITS_CLIENT:
+        if _is_ended(task) or cause_of(task.status) == types.TASK_CAUSE_AWAITS_CLIENT:
             return task
         reason = names.node_problem or names.held_up
         if (not task.node_id or names.node_problem) and time.monotonic() > deadline:
@@ -69,7 +72,7 @@ def _prepared_task(managers: Managers, job: types.Service) -> types.Task:
 
 def _exit_code(status: types.TaskStatus) -> int:
     if status.state == types.TASK_STATE_REJECTED:
-        if code := _START_FAILURES.get(status.error.partition(":")[0]):
+        if code := _START_FAILURES.get(cause_of(status)):
             output.note(f"Error: {status.error}")
             return code
         raise FailedPrecondition(f"the command did not start: {status.error}")

@@ -7,7 +7,7 @@ after all, the old task is marked for shutdown. If the node returns first, the s
 
 from __future__ import annotations
 
-from swarm.names import NODE_LEFT
+from swarm.task_causes import has_left
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, TASK_STATE_READY, TASK_STATE_STARTING, Node, Task
 
 from orchestrator.controllers.service_view import NodeCondition, ServiceState
@@ -40,7 +40,7 @@ def _is_bound(state: ServiceState, task: Task) -> bool:
     def is_allowed(candidate: Node) -> bool:
         return candidate.spec.availability != AVAILABILITY_DRAIN and all(each.allows(candidate) for each in constraints)
 
-    if node.description.shutting_down or node.status.message == NODE_LEFT or not is_allowed(node):
+    if node.description.shutting_down or has_left(node) or not is_allowed(node):
         return False
     for volume in volumes_with_primary(snapshot, spec, task.service_name, task.slot):
         if volume.home.node_id != node.id or volume.home.HasField("leaving_since"):

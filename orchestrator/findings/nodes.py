@@ -7,7 +7,8 @@ from collections.abc import Iterator, Sequence
 
 from swarm.clock import seconds_of
 from swarm.feature_levels import FIREWALL, level_of_node
-from swarm.names import DISK_FULL, HOST_SHUT_DOWN, NODE_LEFT
+from swarm.names import DISK_FULL
+from swarm.task_causes import has_left
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -27,8 +28,7 @@ def losses(history: History, now: float) -> Counter[str]:
     return Counter(
         event.id
         for event in history.of("node", "update", since=now - FLAP_WINDOW)
-        if event.attributes.get("state.new") == "down"
-        and event.attributes.get("reason") not in (NODE_LEFT, HOST_SHUT_DOWN)
+        if event.attributes.get("state.new") == "down" and "cause" not in event.attributes
     )
 
 
@@ -76,7 +76,7 @@ def _state(node: types.Node, now: float) -> Finding | None:
             if not message:
                 return None
             kind, problem, advice = "cloned", f"reports: {message}", f"swarmctl node inspect --pretty {name}"
-        case types.NODE_STATE_DOWN if message == NODE_LEFT:
+        case types.NODE_STATE_DOWN if has_left(node):
             kind, problem, advice, severity = "left", "left the swarm", f"swarmctl node rm {node.id}", NOTE
         case types.NODE_STATE_DOWN:
             kind, problem = "down", f"is down: {message}" if message else "is down"

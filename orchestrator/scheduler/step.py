@@ -27,6 +27,7 @@ from swarm.specs.ports import PortKey, port_key
 from swarm.specs.volumes import keeps_data
 from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
+    TASK_CAUSE_NO_SUITABLE_NODE,
     TASK_STATE_ASSIGNED,
     TASK_STATE_COMPLETE,
     TASK_STATE_PENDING,
@@ -48,6 +49,7 @@ from orchestrator.scheduler.volumes.contents import awaited_node
 from orchestrator.scheduler.volumes.placement import NEEDS, set_primary, volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import (
     START_ELSEWHERE,
+    awaits_data,
     command_to_move,
     is_excluded_by_name,
     local_volumes,
@@ -58,7 +60,7 @@ from orchestrator.scheduler.volumes.primaries import (
 from orchestrator.scheduler.volumes.remedies import waits_for_primary, why_not_on_primary, why_undecided
 from orchestrator.scheduler.volumes.writers import OldWriters
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
-from orchestrator.store.decisions import waiting_because
+from orchestrator.store.decisions import Waiting, waiting_because
 from orchestrator.store.states import is_live
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import slot_key
@@ -123,14 +125,19 @@ class _Group:
         for task in tasks:  # one by one, because the first may choose the primary node of the others
             found = volumes_with_primary(self.snapshot, spec, task.service_name, task.slot)
             volumes = [self.new_primaries.get(volume.id, volume) for volume in found]
-            if message := unreported or writers.why_wait(task, spec) or why_undecided(self.snapshot, volumes):
-                yield from waiting_because(self.now, task, message)
+            if message := unreported or writers.why_wait(task, spec):
+                yield from self._wait(task, Waiting(message))
+            elif reason := why_undecided(self.snapshot, volumes):
+                yield from self._wait(task, reason)
             elif volumes:
                 yield from self._place_on_primary(task, volumes)
             else:
                 others.append(task)
         self.demand = demand
         yield from self._admitted(others, self._place_all(others))
+
+    def _wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
+        return waiting_because(self.snapshot, self.now, task, reason)
 
     def _admitted(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
         """Passes on the changes, except assignments to nodes where the tasks must not use their volumes."""
@@ -142,7 +149,7 @@ class _Group:
                 )
                 if admission.refusal:
                     self.cache.touch(assigned.node_id)  # its tally has counted the task
-                    yield from waiting_because(self.now, waiting[assigned.id], admission.refusal)
+                    yield from self._wait(waiting[assigned.id], admission.refusal)
                     continue
                 assigned.supersedes.extend(admission.supersedes)
             yield change
@@ -161,16 +168,15 @@ class _Group:
     def _return_to(self, volumes: Sequence[Volume], task: Task) -> Iterable[Change]:
         """Assigns a task to the primary node of its volumes, or says why it waits."""
         primary, refusals = self.tallies.get(volumes[0].home.node_id), Refusals()
-        message = why_not_on_primary(self.snapshot, task, volumes)
-        if not message and primary is not None:
+        if waiting := why_not_on_primary(self.snapshot, task, volumes):
+            return self._wait(task, waiting)
+        if primary is not None:
             assigned = self._assign_to(task, primary, refusals, has_data=True)
             if assigned is not None:
                 return [assigned]
-        if not message:
-            reasons = [explain_one(reason, refusals, self.demand) for reason in refusals.counts]
-            why = next(iter(reasons), "was removed from the swarm")
-            message = waits_for_primary(self.snapshot, task, volumes[0], why)
-        return waiting_because(self.now, task, message)
+        reasons = [explain_one(reason, refusals, self.demand) for reason in refusals.counts]
+        why = next(iter(reasons), "was removed from the swarm")
+        return self._wait(task, waits_for_primary(self.snapshot, task, volumes[0], why))
 
     def _place_all(self, tasks: Sequence[Task]) -> Iterable[Change]:
         bound = [task for task in tasks if task.node_id]  # global services and rebalancing choose the node themselves
@@ -208,9 +214,9 @@ class _Group:
             if (assigned := self._assign_to(task, found, refusals, has_data=True)) is not None:
                 return [assigned]
         why = explain_one(next(reversed(refusals.counts)), refusals, self.demand)
-        reason = f"no suitable node: it shares volumes with services on {node_name(found.node)}, which {why}"
+        reason = f"it shares volumes with services on {node_name(found.node)}, which {why}"
         service = self.snapshot.services.get(task.service_id) or self.revision
-        return waiting_because(self.now, task, f"{reason}{START_ELSEWHERE}{command_to_move(service.spec, found.node)}")
+        return self._wait(task, awaits_data(reason, START_ELSEWHERE, command_to_move(service.spec, found.node)))
 
     def _place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
         """Assigns a sidecar to the node where most tasks of `partner` lack one."""
@@ -223,22 +229,22 @@ class _Group:
             if (assigned := self._assign_to(task, found, refusals)) is not None:
                 return [assigned]
         why = explain(refusals, self.demand) if refusals.counts else "no node has one"
-        return waiting_because(self.now, task, f"must run beside a task of {partner.spec.name}; {why}")
+        return self._wait(task, Waiting(f"must run beside a task of {partner.spec.name}; {why}"))
 
     def _place_bound(self, task: Task) -> Iterable[Change]:
         refusals = Refusals()
         found = self.tallies.get(task.node_id)
         if found is None:
-            yield from waiting_because(self.now, task, "its node is no longer part of the swarm")
+            yield from self._wait(task, Waiting("its node is no longer part of the swarm"))
             return
-        if message := self._why_missing(task, found):
-            yield from waiting_because(self.now, task, message)
+        if waiting := self._why_missing(task, found):
+            yield from self._wait(task, waiting)
             return
         assigned = self._assign_to(task, found, refusals, has_data=keeps_data(self.revision.spec.task))
         if assigned is not None:
             yield assigned
         else:
-            yield from waiting_because(self.now, task, explain(refusals, self.demand))
+            yield from self._wait(task, Waiting(explain(refusals, self.demand), TASK_CAUSE_NO_SUITABLE_NODE))
 
     def _return_to_primary(self, task: Task) -> Sequence[Change] | None:
         """Assigns a task to the node where its slot ran last, or lets it wait for its data there. None: any node will do."""
@@ -246,8 +252,8 @@ class _Group:
         if primary is None or (not primary.volume and self._linked_nodes()):
             return None
         found, refusals = self.tallies[primary.node_id], Refusals()
-        if not is_excluded_by_name(found.node, self.demand) and (message := self._why_missing(task, found)):
-            return list(waiting_because(self.now, task, message))
+        if not is_excluded_by_name(found.node, self.demand) and (waiting := self._why_missing(task, found)):
+            return list(self._wait(task, waiting))
         assigned = self._assign_to(task, found, refusals, has_data=True)
         if assigned is not None:
             return [assigned]
@@ -255,12 +261,12 @@ class _Group:
             return None
         (reason,) = refusals.counts
         service = self.snapshot.services.get(task.service_id) or self.revision
-        message = waits_for(found.node, explain_one(reason, refusals, self.demand), primary.volume, service.spec)
-        return list(waiting_because(self.now, task, message))
+        waiting = waits_for(found.node, explain_one(reason, refusals, self.demand), primary.volume, service.spec)
+        return list(self._wait(task, waiting))
 
-    def _why_missing(self, task: Task, found: NodeTally) -> str:
+    def _why_missing(self, task: Task, found: NodeTally) -> Waiting | None:
         is_up = found.node.status.state == NODE_STATE_READY  # the remedies need the node
-        return why_missing(self.snapshot, task, self.revision.spec.task, found.node) if is_up else ""
+        return why_missing(self.snapshot, task, self.revision.spec.task, found.node) if is_up else None
 
     def _assign_to(self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False) -> Change | None:
         """Assigns a task to a given node. If the node cannot run it, adds the reason to `refusals` and returns None."""
@@ -296,7 +302,7 @@ class _Group:
                 key = self.revision.id, ports, demand.version, demand.key
                 if key not in why_not:
                     why_not[key] = self._explain(task)
-                yield from waiting_because(self.now, task, why_not[key])
+                yield from self._wait(task, Waiting(why_not[key], TASK_CAUSE_NO_SUITABLE_NODE))
 
     def _explain(self, task: Task) -> str:
         """Why no node can run the task."""
@@ -364,6 +370,7 @@ class _Group:
         assigned.node_id = found.node.id
         status = assigned.status
         status.state, status.message = TASK_STATE_ASSIGNED, "assigned to a node"
+        status.ClearField("cause")
         status.at.CopyFrom(self.at)
         found.take(assigned, self.demand.resources)
         self.cache.changed(assigned.node_id, assigned.service_id)

@@ -6,10 +6,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from swarm.clock import timestamp
-from swarm.v1.types_pb2 import Task
+from swarm.v1.types_pb2 import TASK_CAUSE_UNSPECIFIED, Task, TaskCause
 
 from orchestrator.store.changes import Change, SetTaskStatus
+from orchestrator.store.features import writes_causes
 from orchestrator.store.objects import copy_of
+from orchestrator.store.snapshot import Snapshot
 
 
 @dataclass(frozen=True)
@@ -25,10 +27,19 @@ def earliest(times: Iterable[float | None]) -> float | None:
     return min((time for time in times if time is not None), default=None)
 
 
-def waiting_because(now: float, task: Task, message: str) -> Iterable[Change]:
+@dataclass(frozen=True)
+class Waiting:
+    """Why a task waits: the sentence for users, and the cause for decisions."""
+
+    message: str
+    cause: TaskCause.ValueType = TASK_CAUSE_UNSPECIFIED
+
+
+def waiting_because(snapshot: Snapshot, now: float, task: Task, reason: Waiting) -> Iterable[Change]:
     """Writes into a task's status why the task waits, unless the status says so already."""
-    if task.status.message != message:
+    cause = reason.cause if writes_causes(snapshot.cluster) else TASK_CAUSE_UNSPECIFIED
+    if (task.status.message, task.status.cause) != (reason.message, cause):
         status = copy_of(task).status
-        status.message = message
+        status.message, status.cause = reason.message, cause
         status.at.CopyFrom(timestamp(now))
         yield SetTaskStatus(task.id, status)

@@ -51,6 +51,11 @@ def level_of(cluster: Cluster | None) -> int:
     return max(FIRST, cluster.feature_level) if cluster is not None else FIRST
 
 
+def writes_causes(cluster: Cluster | None) -> bool:
+    """Whether the managers write causes into statuses. Until then `swarm.task_causes` translates their sentences."""
+    return level_of(cluster) >= STATUS_CAUSES
+
+
 def check_readable(schema: int, what: str) -> None:
     """Raises NewerVersion if `what` was written at a level that this program does not know."""
     if schema > SUPPORTED:

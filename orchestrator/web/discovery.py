@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from swarm.addresses import join_address
-from swarm.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, NODE_LEFT, STACK_LABEL, task_name
+from swarm.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, STACK_LABEL, task_name
 from swarm.specs.wording import enum_word
+from swarm.task_causes import has_left
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.store import Snapshot
@@ -39,7 +40,7 @@ def nodes(snapshot: Snapshot, _: Mapping[str, str], relay: str = "") -> Iterator
             **{f"__meta_swarm_node_label_{_plain(key)}": value for key, value in sorted(node.spec.labels.items())},
         }
         address = node.description.address
-        if not address or node.status.message == NODE_LEFT:
+        if not address or has_left(node):
             continue  # its agent has not had a session yet, or will have none
         for job in (AGENT_JOB, MANAGER_JOB) if node.HasField("manager") else (AGENT_JOB,):
             if relay:

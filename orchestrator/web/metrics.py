@@ -13,9 +13,10 @@ from swarm.clock import seconds_of
 from swarm.identity.keys import expiry
 from swarm.monitoring import table
 from swarm.monitoring.exposition import Page
-from swarm.names import NODE_LEFT, STACK_LABEL
+from swarm.names import STACK_LABEL
 from swarm.specs.modes import is_job
 from swarm.specs.wording import enum_word
+from swarm.task_causes import has_left
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -80,7 +81,7 @@ def _add_objects(page: Page, snapshot: Snapshot) -> None:
             enum_word(types.NodeState.DESCRIPTOR, state),
             enum_word(types.NodeRole.DESCRIPTOR, node.role),
         )
-        if node.status.message != NODE_LEFT:
+        if not has_left(node):
             page.add(table.NODE_READY, state == types.NODE_STATE_READY, node_name(node), availability)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from swarm.task_causes import cause_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -34,6 +35,7 @@ def event_text(event: types.Event) -> str:
     if event.type == "task":
         attributes.pop("service", None)
         name = f"{name} on {attributes.pop('node')}" if attributes.get("node") else name
+    attributes.pop("cause", None)  # the reason says it in words
     details = [attributes.pop(name) for name in ("error", "reason") if name in attributes]
     if details:
         attributes.pop("exitCode", None)  # the error mentions it
@@ -61,7 +63,7 @@ def problem_of(task: types.Task) -> str:
         return status.error
     if status.state == types.TASK_STATE_NEW:
         return status.message  # the allocator sets a message only if something is missing
-    if status.state == types.TASK_STATE_PENDING and status.message.startswith("no suitable node"):
+    if cause_of(status) in (types.TASK_CAUSE_NO_SUITABLE_NODE, types.TASK_CAUSE_AWAITS_DATA):
         return status.message
     if status.state == types.TASK_STATE_RUNNING:  # settings that its host could not apply
         return status.message.removeprefix("running").removeprefix("; ")

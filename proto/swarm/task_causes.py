@@ -2,7 +2,7 @@
 
 Agents always write a cause. Managers write one from feature level 7, because an older leader would keep it when it replaces
 the sentence. A status without a cause is translated, by the sentences of the releases before that level. These are stored
-formats, so the patterns never change, and managers must keep that wording.
+formats, so the patterns never change, and those releases still read that wording in the statuses of this one.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _REMEDY = "; (to continue elsewhere|to start|choose its contents|to bring them t
 # The states, how the sentence begins, and the cause. The sentence is the error of a task that has ended, else the message.
 _OLD_SENTENCES = (
     ((types.TASK_STATE_NEW,), ".*; it gets that of the old task$", types.TASK_CAUSE_TAKES_OLD_ADDRESS),
-    ((types.TASK_STATE_PENDING,), f"no suitable node: .*{_REMEDY}", types.TASK_CAUSE_AWAITS_DATA),
+    ((types.TASK_STATE_PENDING,), f".*{_REMEDY}", types.TASK_CAUSE_AWAITS_DATA),
     ((types.TASK_STATE_PENDING,), "no suitable node", types.TASK_CAUSE_NO_SUITABLE_NODE),
     (_STEP_STATES, "running pre-start step", types.TASK_CAUSE_RUNS_STEP),
     (_STEP_STATES, "waiting for its client$", types.TASK_CAUSE_AWAITS_CLIENT),

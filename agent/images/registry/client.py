@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import FailedPrecondition, InternalError, NotFound, PermissionDenied, SwarmError, Unavailable
+from swarm.errors import FailedPrecondition, InternalError, PermissionDenied, SwarmError, Unavailable
 from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.host.tls import client_context
 from swarm.http import client as http
@@ -32,7 +32,7 @@ from swarm.identity.peers import TlsFiles
 from swarm.specs.platforms import architecture_of
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
-from agent.images.messages import untrusted
+from agent.images.messages import ImageNotFound, RegistryDenied, untrusted
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
 from agent.images.registry.challenges import Challenge, parse_challenges
 from agent.images.registry.manifests import MANIFESTS, config_digest, layer_digests, platforms_of, variants_of
@@ -305,7 +305,7 @@ class Client:
         if response.status == 200:
             return response
         if response.status == 404:
-            raise NotFound(f"{self._subject} was not found; push it to that registry first, or check its name")
+            raise ImageNotFound(f"{self._subject} was not found; push it to that registry first, or check its name")
         if response.status in (401, 403):
             raise self._refused()
         raise Unavailable(f"{self._subject}: the registry answered with status {response.status}; try again later")
@@ -447,7 +447,7 @@ class Client:
         raise self._refused()
 
     def _refused(self) -> SwarmError:
-        return PermissionDenied(
+        return RegistryDenied(
             f"{self._subject}: the registry refused access; log in with `swarmctl login {self._reference.registry}`, or "
             "check the image's name"
         )

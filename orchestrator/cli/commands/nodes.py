@@ -9,8 +9,8 @@ from typing import Annotated, Any
 
 import typer
 from swarm.errors import NotFound, SwarmError, Unavailable
-from swarm.names import NODE_LEFT
 from swarm.specs.fields import labels
+from swarm.task_causes import has_left
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -78,7 +78,7 @@ def left_behind(nodes: Sequence[types.Node]) -> Iterable[str]:
             continue
         if node.description.address in present:
             why = "its host is a member again, as another node"
-        elif node.status.message == NODE_LEFT:
+        elif has_left(node):
             why = "it left the swarm"
         else:
             continue

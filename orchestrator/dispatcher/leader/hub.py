@@ -190,7 +190,7 @@ class LeaderSide:
         self._liveness.forget(node_id)
         self._acknowledgements.drop(node_id)
         self._watermark_stale.set()
-        self._intend(node_id, Down(NODE_LEFT))
+        self._intend(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT))
 
     def update_description(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
         """The node of this session changed its description."""

@@ -8,11 +8,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from swarm.clock import timestamp
-from swarm.names import HOST_SHUT_DOWN, NODE_LEFT
+from swarm.names import HOST_SHUT_DOWN
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.identity.membership import use_mesh_address
 from orchestrator.store import Snapshot, Update, copy_of
+from orchestrator.store.features import writes_causes
 
 
 @dataclass(frozen=True)
@@ -28,6 +29,7 @@ class Down:
     """The node was silent for too long, or left the swarm."""
 
     message: str
+    cause: types.NodeCause.ValueType = types.NODE_CAUSE_UNSPECIFIED
 
 
 @dataclass(frozen=True)
@@ -35,6 +37,7 @@ class Cloned:
     """Two hosts claim to be this node."""
 
     message: str
+    cause: types.NodeCause.ValueType = types.NODE_CAUSE_UNSPECIFIED
 
 
 NodeIntent = Ready | Down | Cloned
@@ -71,28 +74,31 @@ class NodeIntents:
         for node_id in sorted({*self._states, *self._clones}):
             node = snapshot.nodes.get(node_id)
             if node is not None:
-                wanted = self._wanted(node, now, snapshot.cluster.restored_epoch if snapshot.cluster else 0)
+                wanted = self._wanted(node, now, snapshot.cluster or types.Cluster())
                 if wanted != node:
                     changes.append(Update(wanted))
         return changes
 
-    def _wanted(self, node: types.Node, now: float, restored_epoch: int) -> types.Node:
+    def _wanted(self, node: types.Node, now: float, cluster: types.Cluster) -> types.Node:
         wanted = copy_of(node)
         match self._states.get(node.id):
             case Ready(boot_id, description):
                 if node.status.state != types.NODE_STATE_READY or node.status.boot_id != boot_id:
-                    wanted.status.message = ""
+                    wanted.status.message, wanted.status.cause = "", types.NODE_CAUSE_UNSPECIFIED
                 wanted.status.state = types.NODE_STATE_READY
-                wanted.status.boot_id, wanted.status.epoch = boot_id, restored_epoch
+                wanted.status.boot_id, wanted.status.epoch = boot_id, cluster.restored_epoch
                 wanted.description.CopyFrom(description)
                 if not wanted.description.address:
                     wanted.description.address = node.description.address
                 use_mesh_address(wanted)
-            case Down(message):
-                if message == NODE_LEFT:  # its standalone containers are detached from the swarm's networks
+            case Down(message, cause):
+                if cause == types.NODE_CAUSE_LEFT:  # its standalone containers are detached from the swarm's networks
                     wanted.description.ClearField("attachments")
                 wanted.status.state = types.NODE_STATE_DOWN
-                wanted.status.message = HOST_SHUT_DOWN if node.description.shutting_down else message
+                if node.description.shutting_down:
+                    message, cause = HOST_SHUT_DOWN, types.NODE_CAUSE_SHUT_DOWN
+                wanted.status.message = message
+                wanted.status.cause = cause if writes_causes(cluster) else types.NODE_CAUSE_UNSPECIFIED
         if node.id in self._clones:
             wanted.status.message = self._clones[node.id].message
         if wanted.status.state != node.status.state:

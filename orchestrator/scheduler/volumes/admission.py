@@ -18,6 +18,7 @@ from orchestrator.scheduler.volumes.contents import Candidate, candidates, confl
 from orchestrator.scheduler.volumes.primaries import has_single_slot, is_excluded_by_name, is_taken, local_volumes
 from orchestrator.scheduler.volumes.remedies import stayed_behind, volume_named, waits_for_choice
 from orchestrator.store import Snapshot
+from orchestrator.store.decisions import Waiting
 from orchestrator.store.standby import ON_STANDBY, is_on_standby
 from orchestrator.store.states import has_run
 from orchestrator.store.task_table import slot_key
@@ -25,14 +26,14 @@ from orchestrator.store.task_table import slot_key
 
 @dataclass(frozen=True)
 class Admission:
-    refusal: str = ""  # the status of a task that has to wait
+    refusal: Waiting | None = None  # the status of a task that has to wait
     supersedes: Sequence[Contents] = ()  # see `Task.supersedes`
 
 
 def admit(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Admission:
     """Decides whether the task may use the volumes of the node."""
     if is_on_standby(snapshot.cluster) and (target := _written_on_server(snapshot, spec)):
-        return Admission(f"the original may use the file server of {target}, and {ON_STANDBY}")
+        return Admission(Waiting(f"the original may use the file server of {target}, and {ON_STANDBY}"))
     given_up: list[Contents] = []
     ran_on = {other.node_id for other in snapshot.tasks.in_slot(task.service_id, slot_key(task)) if has_run(other)}
     ran_on.discard(node.id)

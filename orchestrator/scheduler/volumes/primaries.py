@@ -16,12 +16,13 @@ from typing import NamedTuple
 
 from swarm.specs.templates import expanded, in_slot, values_of
 from swarm.specs.volumes import binds, is_directory, volume_mounts
-from swarm.v1.types_pb2 import Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
+from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
 
 from orchestrator.scheduler.filters import Demand, demand_of
 from orchestrator.scheduler.volumes.contents import conflict_on
 from orchestrator.scheduler.volumes.placement import MISSING, copies_of, volume_sets, volumes_with_primary
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.decisions import Waiting
 from orchestrator.store.states import has_run
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import SlotKey, slot_key
@@ -166,23 +167,29 @@ def is_excluded_by_name(node: Node, demand: Demand) -> bool:
     )
 
 
-def waits_for(node: Node, why: str, volume: str, service: ServiceSpec) -> str:
+def awaits_data(problem: str, remedy: str, commands: str) -> Waiting:
+    """The status of a task that no node can give its data. `remedy` introduces the commands, as START_EMPTY does."""
+    return Waiting(f"no suitable node: {problem}{remedy}{commands}", TASK_CAUSE_AWAITS_DATA)
+
+
+def waits_for(node: Node, why: str, volume: str, service: ServiceSpec) -> Waiting:
     """The status of a task that waits for its data. `why` completes a sentence that begins with the node."""
-    reason = f"no suitable node: its volume {volume} is on {node_name(node)}, which {why}"
-    return f"{reason}{START_ELSEWHERE}{command_to_move(service, node)}"
+    reason = f"its volume {volume} is on {node_name(node)}, which {why}"
+    return awaits_data(reason, START_ELSEWHERE, command_to_move(service, node))
 
 
-def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> str:
-    """The status of a task whose node has lost the files of one of its volumes. Empty if it has lost none."""
+def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
+    """The status of a task whose node has lost the files of one of its volumes. None if it has lost none."""
     names = (
         in_slot(source, task.service_name, task.slot) for source in local_volumes(snapshot, spec, with_fresh=False)
     )
     name = next((name for name in names if name in node.description.missing_volumes), "")
+    if not name:
+        return None
     there = node_name(node)
-    return name and (
-        f"no suitable node: its volume {name} {MISSING} {there}{START_EMPTY}swarmctl volume rm --node {there} {name}, "
-        f"or with a backup: swarmctl volume restore --node {there} {name} < ARCHIVE"
-    )
+    remove, restore = (f"swarmctl volume {verb} --node {there} {name}" for verb in ("rm", "restore"))
+    commands = f"{remove}, or with a backup: {restore} < ARCHIVE"
+    return awaits_data(f"its volume {name} {MISSING} {there}", START_EMPTY, commands)
 
 
 def command_to_move(service: ServiceSpec, source: Node) -> str:

@@ -5,7 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm.specs.volumes import has_primary
-from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Service, Task, Volume, VolumeSpec
+from swarm.task_causes import cause_of
+from swarm.v1.types_pb2 import (
+    NODE_STATE_READY,
+    TASK_CAUSE_AWAITS_DATA,
+    TASK_CAUSE_NO_SUITABLE_NODE,
+    Node,
+    Service,
+    Task,
+    Volume,
+    VolumeSpec,
+)
 
 from orchestrator.scheduler.volumes.contents import (
     Candidate,
@@ -27,8 +37,9 @@ from orchestrator.scheduler.volumes.placement import (
     users_of,
     where_lost,
 )
-from orchestrator.scheduler.volumes.primaries import START_ELSEWHERE, START_EMPTY
+from orchestrator.scheduler.volumes.primaries import START_ELSEWHERE, START_EMPTY, awaits_data
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.decisions import Waiting
 from orchestrator.store.states import is_serving
 from orchestrator.store.tables import node_name
 
@@ -44,9 +55,9 @@ _ALTERNATIVES = {
 
 
 def split_status(task: Task) -> tuple[str, str] | None:
-    """Splits the status of a task that waits for its data into the problem and the advice. None for any other status.
-
-    The store keeps the scheduler's reason only as this text."""
+    """Splits the status of a task that waits for its data into the problem and the advice. None for any other status."""
+    if cause_of(task.status) != TASK_CAUSE_AWAITS_DATA:
+        return None
     for separator in (CHOOSE, TOGETHER, *_ALTERNATIVES):
         problem, found, commands = task.status.message.removeprefix("no suitable node: ").partition(separator)
         if found and separator in _ALTERNATIVES:
@@ -54,7 +65,7 @@ def split_status(task: Task) -> tuple[str, str] | None:
             return problem, f"bring the {lost} back. Or {_ALTERNATIVES[separator]}: {commands}"
         if found:
             return problem, separator.removeprefix("; ") + commands
-    return None
+    return task.status.message, f"swarmctl service ps --no-trunc {task.service_name}"  # in a newer leader's words
 
 
 def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
@@ -114,21 +125,19 @@ def volume_named(snapshot: Snapshot, name: str) -> Volume:
     return snapshot.table(kinds.VOLUME).by_name(name) or Volume(spec=VolumeSpec(name=name))
 
 
-def waits_for_choice(snapshot: Snapshot, name: str, conflict: Conflict) -> str:
+def waits_for_choice(snapshot: Snapshot, name: str, conflict: Conflict) -> Waiting:
     """The status of a task whose volume has newer or diverged contents."""
-    return f"no suitable node: its volume {name} {conflict}{CHOOSE}{remedy_commands(snapshot, volume_named(snapshot, name))}"
+    return awaits_data(f"its volume {name} {conflict}", CHOOSE, remedy_commands(snapshot, volume_named(snapshot, name)))
 
 
-def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> str:
+def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | None:
     """Why a task waits although no node refuses it: backups are unknown, or a volume has contents but no primary."""
     for volume in volumes:
         if has_unknown_backups(snapshot, volume):
-            return f"waits until the managers have looked at the backups of its volume {volume.spec.name}"
+            return Waiting(f"waits until the managers have looked at the backups of its volume {volume.spec.name}")
         if has_primary(volume) and not volume.home.node_id and (problem := undecided(snapshot, volume)):
-            return (
-                f"no suitable node: its volume {volume.spec.name} {problem}{CHOOSE}{remedy_commands(snapshot, volume)}"
-            )
-    return ""
+            return awaits_data(f"its volume {volume.spec.name} {problem}", CHOOSE, remedy_commands(snapshot, volume))
+    return None
 
 
 def undecided(snapshot: Snapshot, volume: Volume) -> str:
@@ -139,24 +148,26 @@ def undecided(snapshot: Snapshot, volume: Volume) -> str:
     )
 
 
-def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> str:
-    """Why the task cannot start on the primary node of its volumes, whatever the state of that node. Empty if it can."""
+def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
+    """Why the task cannot start on the primary node of its volumes, whatever the state of that node. None if it can."""
     if gone := next((volume for volume in volumes if is_gone(snapshot, volume)), None):
-        reason = f"no suitable node: its volume {gone.spec.name} {where_lost(snapshot, gone)}"
-        return f"{reason}{CONTINUE_ELSEWHERE}{remedy_commands(snapshot, gone)}"
+        reason = f"its volume {gone.spec.name} {where_lost(snapshot, gone)}"
+        return awaits_data(reason, CONTINUE_ELSEWHERE, remedy_commands(snapshot, gone))
     primaries = {volume.home.node_id: volume.spec.name for volume in volumes}
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in primaries.items()]
     if len(primaries) > 1:
         return _why_apart(snapshot, task, volumes, where)
     if task.node_id and task.node_id not in primaries:
-        return f"no suitable node: it belongs to another node than its volume ({where[0]})"
+        message = f"no suitable node: it belongs to another node than its volume ({where[0]})"
+        return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
     if moving is not None and moving.home.HasField("leaving_since"):
-        return f"waits for its volume {moving.spec.name}, which moves to {snapshot.nodes.name_of(moving.home.next_node_id)}"
-    return ""
+        target = snapshot.nodes.name_of(moving.home.next_node_id)
+        return Waiting(f"waits for its volume {moving.spec.name}, which moves to {target}")
+    return None
 
 
-def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where: Sequence[str]) -> str:
+def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where: Sequence[str]) -> Waiting:
     """The status of a task whose volumes have different primaries. Lost and conflicting ones cannot move, so they come
     first."""
     if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
@@ -164,29 +175,29 @@ def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where:
     for volume in volumes:
         if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
             return waits_for_choice(snapshot, volume.spec.name, conflict)
-    reason = f"no suitable node: its volumes are on different nodes ({', '.join(where)})"
-    return f"{reason}{TOGETHER}swarmctl service move {to_move(snapshot, task)} NODE"
+    reason = f"its volumes are on different nodes ({', '.join(where)})"
+    return awaits_data(reason, TOGETHER, f"swarmctl service move {to_move(snapshot, task)} NODE")
 
 
-def waits_for_primary(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> str:
+def waits_for_primary(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> Waiting:
     """The status of a task that waits for the primary node of its volume. `why` completes a sentence that begins with the
     node."""
     name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     there = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
-    reason = f"no suitable node: its volume {name} is on {there}, which {why}"
+    reason = f"its volume {name} is on {there}, which {why}"
     if primary is not None and primary.status.state == NODE_STATE_READY:
         allow = to_allow(snapshot.services.get(task.service_id) or Service(), primary)
         stay = allow and f" (or, to run there: {allow})"
-        return f"{reason}{CONTINUE_ELSEWHERE}swarmctl service move {to_move(snapshot, task)} NODE{stay}"
-    return f"{reason}{CONTINUE_ELSEWHERE}{remedy_commands(snapshot, volume)}"
+        return awaits_data(reason, CONTINUE_ELSEWHERE, f"swarmctl service move {to_move(snapshot, task)} NODE{stay}")
+    return awaits_data(reason, CONTINUE_ELSEWHERE, remedy_commands(snapshot, volume))
 
 
-def stayed_behind(snapshot: Snapshot, task: Task, name: str, holder: Node, here: Node) -> str:
+def stayed_behind(snapshot: Snapshot, task: Task, name: str, holder: Node, here: Node) -> Waiting:
     """The status of a task that would start on `here` with an empty volume, although `holder` has its contents."""
     there, node = reference(snapshot, holder), reference(snapshot, here)
-    return (
-        f"no suitable node: its volume {name} is on {there}, but its other data is on {node}{CONTINUE_ELSEWHERE}"
-        + ", or: ".join(_reuniting_commands(snapshot, task, name, holder, node))
+    commands = ", or: ".join(_reuniting_commands(snapshot, task, name, holder, node))
+    return awaits_data(
+        f"its volume {name} is on {there}, but its other data is on {node}", CONTINUE_ELSEWHERE, commands
     )
 
 

@@ -41,7 +41,7 @@ async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path) ->
     db.spec.mode.replicated.replicas = 1
     waiting = task("t1", "", BACK, state=types.TASK_STATE_PENDING)
     waiting.service_id = db.id
-    waiting.status.message = waits_for(types.Node(id="w1"), "is not ready", "rows", db.spec)
+    waiting.status.message = waits_for(types.Node(id="w1"), "is not ready", "rows", db.spec).message
     await world.commit(Create(db), Create(waiting))
     snapshot = world.store.snapshot()
     page = manager_page(snapshot, world.log, 1, TaskCounters(), service_findings(snapshot, time.time()))

@@ -52,6 +52,7 @@ async def test_a_failed_step_rejects_the_task(agents: Agents) -> None:
     agents.host.runtime.end("t1", 3)
     status = await agents.host.sink.until("t1", types.TASK_STATE_REJECTED)
     assert status.error.startswith("pre-start step 1 of 2: exit code 3") and not agents.host.runtime.held
+    assert status.cause == types.TASK_CAUSE_STEP_FAILED
 
 
 async def test_a_step_that_takes_too_long_is_killed(agents: Agents) -> None:

@@ -10,13 +10,14 @@ from typing import Any
 
 import pytest
 from swarm.clock import duration
-from swarm.errors import NotFound, ResourceExhausted
+from swarm.errors import CommandNotFound, NotFound, ResourceExhausted
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Directories, Owner
+from agent.images.messages import ImageNotFound, RegistryDenied
 from agent.images.peers.acquisition import Undelivered
 from agent.runtime.interface import ContainerState, ExecResult
-from agent.session.mirror import Mirror
+from agent.session.mirror import Mirror, NotOnNode
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes import guard
 from tests.support.nesting import nest
@@ -472,7 +473,34 @@ async def test_a_task_that_the_guard_killed_says_so(agents: Agents) -> None:
     guard.write(run, {"t1": guard.Entry("/swarm", 0.0), "t2": guard.Entry("/swarm", float("inf"))})
     for task_id in ("t1", "t2"):
         host.runtime.end(task_id, 137)
-        assert ("lease" in (await host.sink.until(task_id, types.TASK_STATE_FAILED)).error) == (task_id == "t1")
+        status = await host.sink.until(task_id, types.TASK_STATE_FAILED)
+        assert ("lease" in status.error) == (status.cause == types.TASK_CAUSE_HOST_RESTARTED) == (task_id == "t1")
+
+
+async def test_a_task_that_stops_with_its_host_has_that_cause_also_after_the_boot(agents: Agents) -> None:
+    tasks = await agents.start()
+    tasks.apply(world(make_task()))
+    await agents.host.sink.until("t1", RUNNING)
+    await tasks.stop_with_host()
+    tasks = await agents.start()
+    tasks.apply(world(make_task()))
+    assert tasks.workers["t1"].status.cause == types.TASK_CAUSE_HOST_RESTARTED
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        (ImageNotFound("no"), types.TASK_CAUSE_IMAGE_NOT_FOUND),
+        (RegistryDenied("no"), types.TASK_CAUSE_IMAGE_DENIED),
+        (CommandNotFound("no"), types.TASK_CAUSE_COMMAND_NOT_FOUND),
+        (NotOnNode("no"), types.TASK_CAUSE_HOST_RESTARTED),
+        (NotFound("the directory /image was not found"), types.TASK_CAUSE_NONE),
+    ],
+)
+async def test_the_class_of_an_error_gives_the_cause(agents: Agents, error: NotFound, cause: int) -> None:
+    agents.host.runtime.create_error = error
+    (await agents.start()).apply(world(make_task()))
+    assert (await agents.host.sink.until("t1", types.TASK_STATE_REJECTED)).cause == cause
 
 
 async def test_an_interrupted_preparation_resumes(agents: Agents) -> None:

@@ -9,7 +9,6 @@ import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import timestamp
 from swarm.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
-from swarm.names import HOST_SHUT_DOWN
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -141,15 +140,15 @@ def test_a_node_that_ignores_the_firewall_setting_is_named(firewall: bool, expec
 def test_a_node_that_comes_and_goes_is_unstable() -> None:
     history = History()
 
-    def lose(seconds_ago: float, reason: str = "") -> None:
-        lost = types.Event(type="node", action="update", id="w1", attributes={"state.new": "down", "reason": reason})
+    def lose(seconds_ago: float, **attributes: str) -> None:
+        lost = types.Event(type="node", action="update", id="w1", attributes={"state.new": "down", **attributes})
         at = Timestamp()
         at.FromSeconds(int(NOW - seconds_ago))
         history.add(1, at, [lost])
 
     for seconds_ago in (9000, 800, 400):
         lose(seconds_ago)
-    lose(100, HOST_SHUT_DOWN)
+    lose(100, cause="shut_down")
     assert losses(history, NOW) == {"w1": 2}
     lose(10)
     observed = managers("m1", "m2", "m3")
@@ -261,13 +260,13 @@ def test_hosts_that_restart_are_no_fault_of_a_service() -> None:
 def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named() -> None:
     waiting = task("t1", types.TASK_STATE_PENDING, on="")
     db = service(volume="rows")
-    waiting.status.message = waits_for(three()[1], "is not ready", "rows", db.spec)
+    waiting.status.message = waits_for(three()[1], "is not ready", "rows", db.spec).message
     (found,) = of_service(db, waiting)
     assert (found.severity, found.kind) == ("critical", "waits-for-data")
     assert found.problem == "waits for its data (0 of 1 running): its volume rows is on m2, which is not ready"
     assert found.advice.endswith(": swarmctl service update --constraint-add node.hostname==NODE db")
     db.spec.task.placement.constraints[:] = ["node.role==worker", "node.hostname == m2"]
-    waiting.status.message = waits_for(three()[1], "is not ready", "rows", db.spec)
+    waiting.status.message = waits_for(three()[1], "is not ready", "rows", db.spec).message
     (found,) = of_service(db, waiting)
     assert "update --constraint-rm 'node.hostname == m2' --constraint-add node.hostname==NODE db" in found.advice
 
@@ -278,7 +277,7 @@ def test_a_conflict_of_a_volume_is_described_once() -> None:
     for each in nodes[:2]:
         each.description.used_volumes.add(name="rows", used_at=timestamp(NOW - 60))
     waiting, db = task("t1", types.TASK_STATE_PENDING, on=""), service(volume="rows")
-    waiting.status.message = why_undecided(Snapshot().with_changes(list(map(Create, [*nodes, rows]))), [rows])
+    waiting.status.message = why_undecided(Snapshot().with_changes(list(map(Create, [*nodes, rows]))), [rows]).message
     snapshot = Snapshot().with_changes(list(map(Create, [*nodes, rows, db, waiting])))
     of_db, of_rows = *service_findings(snapshot, NOW), *volume_findings(snapshot, NOW)
     assert of_rows.kind == "contents-conflict" and "swarmctl volume promote" in of_rows.advice
@@ -289,7 +288,7 @@ def test_a_conflict_of_a_volume_is_described_once() -> None:
 def test_the_node_is_not_asked_back_if_only_its_files_are_missing() -> None:
     waiting, db, primary = task("t1", types.TASK_STATE_PENDING, on=""), service(volume="rows"), node("m2")
     primary.description.missing_volumes.append("rows")
-    plain = why_missing(swarm(), waiting, db.spec.task, primary)
+    plain = why_missing(swarm(), waiting, db.spec.task, primary).message
     for waiting.status.message in (plain, "its volume rows is missing on m2; to continue elsewhere: swarmctl volume"):
         (found,) = of_service(db, waiting)
         assert found.problem == "waits for its data (0 of 1 running): its volume rows is missing on m2"

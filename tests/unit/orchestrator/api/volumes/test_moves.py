@@ -210,7 +210,8 @@ def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
     lost.description.used_volumes.add(name="wal")
     for history in ([task(1, "n1")], []):  # a service that was created again has none
         verdict = admit(world(lost, node(2), db, *history, data), task(1, ""), db.spec.task, node(2))
-        assert "its volume wal is on w1, but its other data is on w2" in verdict.refusal
+        assert "its volume wal is on w1, but its other data is on w2" in verdict.refusal.message
+        assert verdict.refusal.cause == types.TASK_CAUSE_AWAITS_DATA
 
 
 @pytest.mark.parametrize("ahead", ["n2", "n3", ""])
@@ -296,7 +297,7 @@ def test_a_primary_that_no_longer_has_the_contents_is_lost() -> None:
     assert (data.home.node_id, data.home.filled) == ("n1", True)
     (found,) = volume_findings(snapshot, 2000.0)
     assert (found.severity, found.problem) == ("critical", "is missing on w1")
-    assert "volume promote data" in why_not_on_primary(snapshot, task(1, ""), [data])
+    assert "volume promote data" in why_not_on_primary(snapshot, task(1, ""), [data]).message
     assert (promote(snapshot), promote(snapshot, "w1", empty=True)) == ("n2", "n1")
     with pytest.raises(InUse, match="stop these tasks first"):
         promote(world(node(1), copy, service(), task(1, "n1"), data))

@@ -1,0 +1,44 @@
+"""Turns the error of a task's job into an event for its machine. The class of the error gives the cause."""
+
+from __future__ import annotations
+
+from swarm.errors import CommandNotExecutable, CommandNotFound, SwarmError
+from swarm.v1 import types_pb2 as types
+
+from agent.images.messages import ImageNotFound, RegistryDenied
+from agent.images.peers.acquisition import Undelivered
+from agent.session.mirror import NotOnNode
+from agent.tasks import events
+from agent.tasks.pre_start import StepFailed
+
+_CAUSES = {
+    CommandNotExecutable: types.TASK_CAUSE_COMMAND_NOT_EXECUTABLE,
+    CommandNotFound: types.TASK_CAUSE_COMMAND_NOT_FOUND,
+    ImageNotFound: types.TASK_CAUSE_IMAGE_NOT_FOUND,
+    NotOnNode: types.TASK_CAUSE_HOST_RESTARTED,
+    RegistryDenied: types.TASK_CAUSE_IMAGE_DENIED,
+    StepFailed: types.TASK_CAUSE_STEP_FAILED,
+    Undelivered: types.TASK_CAUSE_IMAGE_UNDELIVERED,
+}
+
+
+def _cause(error: SwarmError) -> types.TaskCause.ValueType:
+    return next((cause for kind, cause in _CAUSES.items() if isinstance(error, kind)), types.TASK_CAUSE_UNSPECIFIED)
+
+
+def not_prepared(error: SwarmError) -> events.Event:
+    return events.PrepareFailed(str(error), _cause(error))
+
+
+def not_started(error: SwarmError) -> events.Event:
+    return events.StartFailed(str(error), _cause(error))
+
+
+def unhealthy(error: SwarmError) -> events.Event:
+    return events.BecameUnhealthy(str(error))
+
+
+def lost(error: SwarmError) -> events.Event:
+    """A job that waits for the container's exit, or stops it, has crashed. Treat the container as exited; the clean-up
+    kills it if it still runs."""
+    return events.Exited(-1, str(error), by_host=True)
