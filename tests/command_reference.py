@@ -21,13 +21,14 @@ from agent.images import contexts
 from agent.logs import reading
 from agent.runtime.spec import access
 from agent.services import archives
-from orchestrator.api import credentials, generic
 from orchestrator.cli import text_files
 from orchestrator.cli.lazy import walk
 from orchestrator.cli.main import app
 from orchestrator.controllers import reaper, runs
 from orchestrator.identity import certificates
 from orchestrator.images import publishing
+from orchestrator.objects import plain
+from orchestrator.objects.logins import MAX_LOGINS
 from orchestrator.stacks.compose import interpolation, nodes, project_files, shapes
 from orchestrator.store import history
 from orchestrator.validation import clusters, files, networks
@@ -75,12 +76,12 @@ LIMITS = {
     ),
     "Other objects": (
         ("labels of one object; together", f"{checks.MAX_LABELS}; {_size(checks.MAX_LABEL_BYTES)}"),
-        ("name of a secret, config or volume", f"{generic.MAX_NAME} characters"),
+        ("name of a secret, config or volume", f"{plain.MAX_NAME} characters"),
         ("secret", _size(files.MAX_SECRET_BYTES)),
         ("config", _size(files.MAX_CONFIG_BYTES)),
         ("subnet of a network", f"/{networks.SMALLEST_PREFIX} to /{networks.LONGEST_PREFIX}"),
         ("one option of a volume", f"{volumes.MAX_OPTION:,} characters"),
-        ("logins for registries", credentials.MAX_LOGINS),
+        ("logins for registries", MAX_LOGINS),
         ("certificates of users and servers", certificates.MAX_CERTIFICATES),
         ("address pools of the swarm", clusters.MAX_POOLS),
         ("exited tasks that are kept for each slot (`--task-history-limit`)", clusters.MAX_HISTORY),

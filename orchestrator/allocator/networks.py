@@ -151,3 +151,11 @@ class AddressPool:
 def _dotted(number: int) -> str:
     """The same as `str(IPv4Address(number))`, but several times faster. Searching a crowded subnet needs many calls."""
     return f"{number >> 24}.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}"
+
+
+def needs_mesh(snapshot: Snapshot) -> bool:
+    """Whether the swarm or one of its networks is encrypted."""
+    cluster = snapshot.cluster
+    if cluster is not None and cluster.spec.encryption.enabled:
+        return True
+    return any(is_encrypted(cluster, network.spec) for network in snapshot.networks)

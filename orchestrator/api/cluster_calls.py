@@ -15,13 +15,9 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api import views
 from orchestrator.api.calls import Calls, Context, require_written
-from orchestrator.api.encryption import check_encryption_change
-from orchestrator.api.hidden import shown
 from orchestrator.api.images import saving
-from orchestrator.api.services.guard_warnings import console_warnings, trusted_warnings
-from orchestrator.api.services.routes import check_proxy_ports, check_secrets
+from orchestrator.api.services.port_conflicts import check_proxy_ports
 from orchestrator.api.site_calls import check_acme_change, check_console_change
-from orchestrator.api.volumes import backups
 from orchestrator.findings.encryption import mesh_progress
 from orchestrator.identity import rotation, unlock_key
 from orchestrator.identity.authority import Subject, join_token
@@ -34,7 +30,12 @@ from orchestrator.identity.certificates import (
 from orchestrator.identity.membership import manager_addresses, require_cluster, split_advertised
 from orchestrator.identity.signing import new_authority, sign
 from orchestrator.images import catalog
+from orchestrator.objects import backups
+from orchestrator.objects.encryption import check_encryption_change
+from orchestrator.services.guard_warnings import console_warnings, trusted_warnings
+from orchestrator.services.routes import check_secrets
 from orchestrator.store import Change, Snapshot, Update, copy_of
+from orchestrator.store.hidden import shown
 from orchestrator.teams.sight import hide_private
 from orchestrator.validation.clusters import check_cluster_spec
 

@@ -15,21 +15,22 @@ from swarm.rpc.servers import RpcServer, current_peer
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import add_ControlServicer_to_server
 
-from orchestrator.api import generic, lists, networks
+from orchestrator.api import generic, lists
 from orchestrator.api.calls import WRITE_TIMEOUT, Context, require_written
 from orchestrator.api.cluster_calls import ClusterCalls
 from orchestrator.api.credentials import ask_registry
 from orchestrator.api.forwarding.forwarder import Route
-from orchestrator.api.hidden import shown
 from orchestrator.api.images.calls import ImageCalls
-from orchestrator.api.lookup import find, find_network, find_node, find_task
 from orchestrator.api.members import with_member_checks
 from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.plugins.calls import PluginCalls
 from orchestrator.api.site_calls import SiteCalls
 from orchestrator.api.stacks.calls import StackCalls
-from orchestrator.api.volumes import backups, moves
+from orchestrator.api.volumes import moves
+from orchestrator.objects import backups, networks, plain
 from orchestrator.store import Change, Snapshot, kinds
+from orchestrator.store.hidden import shown
+from orchestrator.store.lookup import find, find_network, find_node, find_task
 from orchestrator.teams.sight import hide_private
 from orchestrator.validation.clusters import check_node_spec
 from orchestrator.validation.networks import check_network_spec
@@ -161,7 +162,7 @@ class ControlService(ClusterCalls, ImageCalls, PluginCalls, StackCalls, SiteCall
         written = await self._write(
             kind.message,
             request.request_id,
-            lambda snapshot: generic.create_object(snapshot, kind, request.spec, ids=self.ids),
+            lambda snapshot: plain.create_object(snapshot, kind, request.spec, ids=self.ids),
         )
         return control_pb2.ObjectResponse(object=packed(shown(require_written(written))))
 
@@ -184,7 +185,7 @@ class ControlService(ClusterCalls, ImageCalls, PluginCalls, StackCalls, SiteCall
         written = await self._write(
             kind.message,
             request.request_id,
-            lambda snapshot: generic.update_object(snapshot, kind, request, ids=self.ids),
+            lambda snapshot: plain.update_object(snapshot, kind, request, ids=self.ids),
         )
         current = written or find(self.store.snapshot(), kind, request.reference)
         return control_pb2.ObjectResponse(object=packed(shown(current)))
@@ -196,7 +197,7 @@ class ControlService(ClusterCalls, ImageCalls, PluginCalls, StackCalls, SiteCall
         def decide(snapshot: Snapshot) -> list[Change]:
             found = find(snapshot, kind, request.reference)
             response.id = found.id
-            return generic.remove_object(snapshot, kind, found)
+            return plain.remove_object(snapshot, kind, found)
 
         await self._write(kind.message, request.request_id, decide)
         return response

@@ -1,96 +1,20 @@
-"""The generic calls: they create, list, update and remove objects of all kinds that have no calls of their own.
-
-`PLAIN` lists these kinds and the additional checks of the API for each.
-"""
+"""The generic calls serve the kinds of `objects.plain`. This module checks the caller's rights, and lists the objects."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Any
 
-from google.protobuf.any_pb2 import Any as Packed
-from swarm.errors import Conflict, InvalidArgument
+from swarm.errors import InvalidArgument
 from swarm.identity.authorization import ActionTarget, authorize
-from swarm.ids import IdSource
-from swarm.packing import packed, unpacked
+from swarm.packing import packed
 from swarm.rpc.servers import current_peer
-from swarm.specs.checks import check_labels, check_name
-from swarm.specs.volumes import check_volume_spec
 from swarm.v1 import control_pb2
 
-from orchestrator.api import credentials, site_calls
-from orchestrator.api.hidden import keep_hidden, shown, values_at
-from orchestrator.api.in_use import check_unused
-from orchestrator.api.listing import Predicate, matching, page
+from orchestrator.api.listing import matching, page
 from orchestrator.api.lists import COMMON_FILTERS, by_name
-from orchestrator.api.lookup import find
-from orchestrator.api.volumes import backups, declarations
-from orchestrator.identity.users import specs as user_specs
-from orchestrator.identity.users.rights import users_of
-from orchestrator.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
-from orchestrator.validation import trust
-from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_SECRET_BYTES, check_file_spec
-from orchestrator.validation.teams import check_team_name, check_team_spec
-
-MAX_NAME = 64  # characters; more than in a DNS label, because these names are not used in DNS
-
-
-def _accept(*_: Any) -> None:
-    """Checks nothing."""
-
-
-def _check_name(name: str) -> None:
-    check_name("name", name, dots=True, maximum=MAX_NAME)
-
-
-def _check_secret_removal(snapshot: Snapshot, secret: Any) -> None:
-    backups.check_secret_removal(snapshot, secret)
-    site_calls.check_secret_removal(snapshot, secret)
-
-
-@dataclass(frozen=True)
-class Checks:
-    """The checks for one kind, in addition to those of labels. Each raises a SwarmError."""
-
-    name: Callable[[str], None] = _check_name
-    spec: Callable[[Any], None] = _accept  # takes the spec of a request
-    creation: Callable[[Snapshot, Any], None] = _accept  # takes the spec of a new object
-    update: Callable[[Snapshot, Any, Any], None] = _accept  # takes the stored spec and the new one
-    removal: Callable[[Snapshot, Any], None] = _accept  # takes the object to remove
-    dependents: Callable[[Snapshot, Any], Sequence[Any]] = lambda *_: ()  # the objects that are removed with it
-    filters: Mapping[str, Predicate[Any]] = field(default_factory=dict)  # in addition to id, name and label
-
-
-PLAIN: dict[Kind[Any], Checks] = {
-    kinds.SECRET: Checks(
-        spec=check_file_spec(1, MAX_SECRET_BYTES),
-        update=backups.check_secret_update,
-        removal=_check_secret_removal,
-    ),
-    kinds.TRUST_RULE: Checks(trust.check_rule_name, spec=trust.check_rule, creation=trust.check_room),
-    kinds.CONFIG: Checks(spec=check_file_spec(0, MAX_CONFIG_BYTES)),
-    kinds.VOLUME: Checks(
-        spec=check_volume_spec,
-        creation=declarations.check_new,
-        update=declarations.check_update,
-        removal=declarations.check_removal,
-    ),
-    kinds.TEAM: Checks(check_team_name, spec=check_team_spec, removal=user_specs.check_no_members),
-    kinds.LOGIN: Checks(credentials.check_registry, spec=credentials.check_login_spec, creation=credentials.check_room),
-    kinds.USER: Checks(
-        user_specs.check_user_name,
-        spec=user_specs.check_user_spec,
-        creation=user_specs.check_teams_exist,
-        update=lambda snapshot, _, spec: user_specs.check_teams_exist(snapshot, spec),
-    ),
-    kinds.PROVIDER: Checks(
-        spec=user_specs.check_provider_spec,
-        creation=user_specs.check_teams_exist,
-        update=user_specs.check_provider_update,
-        dependents=users_of,
-    ),
-}
+from orchestrator.objects.plain import PLAIN
+from orchestrator.store import Kind, Snapshot
+from orchestrator.store.hidden import shown
 
 
 def called(method: str, name: str) -> Kind[Any]:
@@ -103,16 +27,6 @@ def called(method: str, name: str) -> Kind[Any]:
     return kind
 
 
-def create_object(snapshot: Snapshot, kind: Kind[Any], spec: Packed, *, ids: IdSource) -> list[Change]:
-    """Raises InvalidArgument, AlreadyExists."""
-    created = kind.message(id=ids(), spec=spec_of(kind, spec))
-    if kind.versioned:
-        created.number = 1
-    _check_spec(kind, created.spec)
-    PLAIN[kind].creation(snapshot, created.spec)
-    return [Create(created)]
-
-
 def list_objects(
     snapshot: Snapshot, kind: Kind[Any], request: control_pb2.ListRequest
 ) -> control_pb2.ListObjectsResponse:
@@ -123,52 +37,3 @@ def list_objects(
     return control_pb2.ListObjectsResponse(
         objects=[packed(shown(obj, listed=True)) for obj in objects], next_page_token=token
     )
-
-
-def update_object(
-    snapshot: Snapshot, kind: Kind[Any], request: control_pb2.UpdateObjectRequest, *, ids: IdSource
-) -> list[Change]:
-    """Raises NotFound, Conflict (another version), InvalidArgument."""
-    stored = find(snapshot, kind, request.reference)
-    name = stored.spec.name
-    if snapshot.table(kind).is_outdated(stored):
-        raise Conflict(f'{kind.name} "{name}" has a newer version than {stored.id}; name it "{name}"')
-    if request.version != stored.meta.version:
-        raise Conflict(
-            f'{kind.name} "{name}" changed since it was read (it is at version {stored.meta.version}, not '
-            f"{request.version}); read it again and repeat"
-        )
-    changed = copy_of(stored)
-    changed.spec.CopyFrom(spec_of(kind, request.spec))
-    keep_hidden(changed, stored)
-    if changed.spec.name != name:
-        raise InvalidArgument(f'name: {kind.name} "{name}" cannot be renamed; create another')
-    _check_spec(kind, changed.spec)
-    PLAIN[kind].update(snapshot, stored.spec, changed.spec)
-    if values_at(changed, kind.versioned) != values_at(stored, kind.versioned):
-        changed.id, changed.number = ids(), stored.number + 1
-        changed.ClearField("meta")
-        return [Create(changed)]
-    return [Update(changed)] if changed != stored else []
-
-
-def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]:
-    """Raises InUse, and what the kind's `removal` check raises."""
-    versions = snapshot.table(kind).versions(obj.spec.name)
-    keys = {(kind, version.id) for version in versions}
-    check_unused(snapshot, f'{kind.name} "{obj.spec.name}"', lambda spec: not keys.isdisjoint(kinds.used_by(spec)))
-    PLAIN[kind].removal(snapshot, obj)
-    return [Remove(*kinds.key_of(each)) for each in (*versions, *PLAIN[kind].dependents(snapshot, obj))]
-
-
-def spec_of(kind: Kind[Any], spec: Packed) -> Any:
-    wanted = kind.message.DESCRIPTOR.fields_by_name["spec"].message_type
-    if not spec.Is(wanted):
-        raise InvalidArgument(f"spec: a {kind.name} needs a {wanted.name}, not {spec.TypeName() or 'nothing'}")
-    return unpacked(spec)
-
-
-def _check_spec(kind: Kind[Any], spec: Any) -> None:
-    PLAIN[kind].name(spec.name)
-    check_labels("labels", spec.labels)
-    PLAIN[kind].spec(spec)

@@ -13,13 +13,13 @@ from swarm.specs.routes import route_labels
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import Predicate, fitting, matcher, matching, ordered_page, page
-from orchestrator.api.lookup import name_of_task
 from orchestrator.api.progress import summarize
 from orchestrator.api.views import members
 from orchestrator.consensus import ConsensusStatus
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.controllers.stall_reason import reason_of
 from orchestrator.store import Snapshot
+from orchestrator.store.lookup import name_of_task
 from orchestrator.store.states import is_ended, is_live, is_wanted
 from orchestrator.store.tables import node_name
 

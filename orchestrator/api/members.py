@@ -26,8 +26,9 @@ from swarm.v1.image_catalog_pb2 import PublishImageRequest, UnpublishImageReques
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.api import generic
-from orchestrator.api.lookup import find
+from orchestrator.objects import plain
 from orchestrator.store import Kind, Store, kinds
+from orchestrator.store.lookup import find
 from orchestrator.teams.admission import check_rights_together, check_spec, owning_team, team_specs
 from orchestrator.teams.builds import check_source, check_tag
 from orchestrator.teams.images import image_rights
@@ -91,12 +92,12 @@ class _Request:
 
     def create_object(self, request: control.CreateObjectRequest) -> None:
         kind = generic.called("CreateObject", request.kind)
-        self.spec(kind, generic.spec_of(kind, request.spec))
+        self.spec(kind, plain.spec_of(kind, request.spec))
 
     def update_object(self, request: control.UpdateObjectRequest) -> None:
         kind = generic.called("UpdateObject", request.kind)
         self.reference(request, kind)
-        self.spec(kind, generic.spec_of(kind, request.spec))
+        self.spec(kind, plain.spec_of(kind, request.spec))
 
     def remove_object(self, request: control.RemoveRequest) -> None:
         self.reference(request, generic.called("RemoveObject", request.kind))

@@ -30,7 +30,6 @@ from orchestrator.api import views
 from orchestrator.api.audit import list_audit
 from orchestrator.api.events import list_events
 from orchestrator.api.forwarding.forwarder import Forwarder, Route
-from orchestrator.api.lookup import find_service
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.running import ask_what_runs
 from orchestrator.api.services.explain import explain_service
@@ -46,6 +45,7 @@ from orchestrator.identity.membership import require_cluster
 from orchestrator.identity.monitoring import set_monitoring
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.store import Snapshot, Store, Transactions, features
+from orchestrator.store.lookup import find_service
 from orchestrator.store.threads import in_thread
 from orchestrator.teams.sight import Sight, seen_by, seen_service_ids
 

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from swarm.errors import AlreadyExists, FailedPrecondition, InUse, NotFound
+from swarm.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarm.host.labs import in_lab
 from swarm.rpc.servers import current_peer
-from swarm.specs.console import ENABLE, console_spec
+from swarm.specs.console import console_spec
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.routes_pb2 import AcmeSpec
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.api.calls import Calls, Context, require_written
-from orchestrator.api.hidden import shown
 from orchestrator.api.route_list import list_routes
-from orchestrator.api.services.routes import check_routes
 from orchestrator.https import internal_ca, orders
 from orchestrator.https.issuers import directory_of
 from orchestrator.identity.membership import require_cluster
+from orchestrator.services.routes import check_routes
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.hidden import shown
 from orchestrator.validation.acme import OFF
 
 
@@ -38,17 +38,6 @@ def check_console_change(snapshot: Snapshot, old: types_pb2.ClusterSpec, new: ty
             f'{new.console.domain} is a domain of service "{service.spec.name}"; the console needs one of its own'
         )
     check_routes(snapshot, console_spec(new), console_spec(old))
-
-
-def check_secret_removal(snapshot: Snapshot, secret: types_pb2.Secret) -> None:
-    """Raises InUse if the secret names the DNS provider, or holds the console's certificate."""
-    name = secret.spec.name
-    if snapshot.cluster is not None and name == snapshot.cluster.spec.console.certificate.name:
-        raise InUse(f'secret "{name}" is the certificate of the console; end that first: {ENABLE}')
-    if snapshot.cluster is not None and name == snapshot.cluster.spec.acme.dns_secret:
-        raise InUse(
-            f"""secret "{name}" is used for wildcards; end that first: swarmctl swarm update --acme-dns-secret ''"""
-        )
 
 
 class SiteCalls(Calls):

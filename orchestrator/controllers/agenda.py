@@ -15,13 +15,15 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from orchestrator.controllers.pace import HandoverLimiter, config_of, parallelism
+from orchestrator.controllers.pace import HandoverLimiter
 from orchestrator.controllers.service_view import ServiceView, Slot
 from orchestrator.controllers.slots import is_quiet
 from orchestrator.controllers.updates import is_watched
+from orchestrator.services.update_defaults import config_of, parallelism
 from orchestrator.store import Snapshot
-from orchestrator.store.states import is_healthy, is_paused
+from orchestrator.store.states import is_healthy
 from orchestrator.store.task_table import SlotKey
+from orchestrator.store.update_status import is_paused
 
 
 @dataclass

@@ -27,8 +27,8 @@ from orchestrator.controllers.modes.replicated import victims_first
 from orchestrator.controllers.pace import HandoverLimiter
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.controllers.slots import reconcile_slot
-from orchestrator.controllers.update_defaults import failure_action
 from orchestrator.controllers.updates import failures
+from orchestrator.services.update_defaults import failure_action
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.store.states import is_serving
 from orchestrator.store.task_table import SlotKey

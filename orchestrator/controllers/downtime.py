@@ -7,13 +7,13 @@ from swarm.specs.modes import is_job
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.controllers.modes import mode_of
-from orchestrator.controllers.pace import parallelism
 from orchestrator.controllers.service_view import ServiceState
-from orchestrator.controllers.update_defaults import (
+from orchestrator.services.update_defaults import (
     DATABASE_PORTS,
     effective_update,
     has_sidecar,
     open_ports,
+    parallelism,
     serving_task,
     why_not_twice,
 )

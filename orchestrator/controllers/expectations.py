@@ -9,7 +9,7 @@ from swarm.names import STACK_LABEL
 from swarm.specs.modes import is_job
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Expectation, Service, Task
 
-from orchestrator.controllers.update_defaults import (
+from orchestrator.services.update_defaults import (
     DATABASE_PORTS,
     clients_of,
     has_safe_updates,

@@ -26,8 +26,9 @@ from swarm.v1.traffic_pb2 import Responses, ServiceTraffic
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
 
 from orchestrator.controllers.canaries import canary_state
-from orchestrator.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, gets_verdict, monitor_period
+from orchestrator.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, gets_verdict
 from orchestrator.controllers.service_view import ServiceState
+from orchestrator.services.update_defaults import monitor_period
 from orchestrator.store import Change, Snapshot, Update, copy_of
 from orchestrator.store.states import is_serving
 

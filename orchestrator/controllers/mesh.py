@@ -22,7 +22,7 @@ from swarm.mesh import KEY_ROTATION, SMALLEST_PATH_MTU, Phase, phase_of
 from swarm.specs.networks import MAX_MTU
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, NODE_STATE_READY, EncryptionSpec, Mesh, Node
 
-from orchestrator.allocator.networks import is_encrypted
+from orchestrator.allocator.networks import needs_mesh
 from orchestrator.store import Decision, Snapshot, Update, copy_of
 from orchestrator.store.mesh_keys import cannot_encrypt
 
@@ -50,14 +50,6 @@ def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
     else:
         return Decision()
     return Decision(() if changed == cluster else (Update(changed),), wake_at)
-
-
-def needs_mesh(snapshot: Snapshot) -> bool:
-    """Whether the swarm or one of its networks is encrypted."""
-    cluster = snapshot.cluster
-    if cluster is not None and cluster.spec.encryption.enabled:
-        return True
-    return any(is_encrypted(cluster, network.spec) for network in snapshot.networks)
 
 
 def awaited_nodes(mesh: Mesh, nodes: Iterable[Node]) -> list[Node]:

@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.controllers.expectations import Expectations
 from orchestrator.controllers.rebalancing import Move, plan_moves
-from orchestrator.controllers.update_defaults import effective_update
+from orchestrator.services.update_defaults import effective_update
 from orchestrator.store import Create, Decision, Snapshot
 
 SETTLE_DELAY = 30.0  # seconds without a change of any node before automatic rebalancing begins

@@ -10,36 +10,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from swarm.clock import seconds_of
-from swarm.v1.types_pb2 import (
-    TASK_STATE_READY,
-    UPDATE_STATE_ROLLBACK_PAUSED,
-    UPDATE_STATE_ROLLBACK_STARTED,
-    UPDATE_STATE_UPDATING,
-    Service,
-    Task,
-    UpdateConfig,
-)
+from swarm.v1.types_pb2 import TASK_STATE_READY, UPDATE_STATE_UPDATING, Service, Task
 
-from orchestrator.controllers.restarts import exited_by_itself
 from orchestrator.controllers.service_view import NodeCondition, ServiceView, Slot
+from orchestrator.services.restarts import exited_by_itself
+from orchestrator.services.update_defaults import config_of, monitor_period, parallelism
 from orchestrator.store import earliest
 from orchestrator.store.states import has_run, is_ended, is_healthy, needs_old_address
 
-DEFAULT_MONITOR = 5.0  # seconds
 VERDICT_TIMEOUT = 10.0  # seconds after the monitor period for which an update waits for the judge
 CRASH_LOOP = 2  # crashes of one version in a slot after which other slots do not wait for it
-
-
-def config_of(service: Service) -> UpdateConfig:
-    """The settings in force: those for rollbacks during a rollback."""
-    state = service.update_status.state
-    rolling_back = state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_PAUSED)
-    return service.spec.rollback if rolling_back else service.spec.update
-
-
-def monitor_period(config: UpdateConfig) -> float:
-    """For how many seconds the failure of a new task counts as a failure of the update."""
-    return seconds_of(config.monitor) if config.HasField("monitor") else DEFAULT_MONITOR
 
 
 def gets_verdict(service: Service, task: Task) -> bool:
@@ -59,11 +39,6 @@ def outlived_at(service: Service, task: Task) -> float:
     """The wall-clock time at which a running task has outlived its monitor period."""
     end = seconds_of(task.status.recorded_at) + monitor_period(config_of(service))
     return end + VERDICT_TIMEOUT if awaits_verdict(service, task) else end
-
-
-def parallelism(config: UpdateConfig, slots: int) -> int:
-    """How many slots may be in flight at the same time."""
-    return max(1, slots) if config.all_at_once else config.parallelism or 1
 
 
 @dataclass

@@ -50,16 +50,18 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.canaries import canary_state
 from orchestrator.controllers.dependencies import describe, unmet_dependency
 from orchestrator.controllers.modes import Mode, mode_of
-from orchestrator.controllers.pace import awaits_verdict, monitor_period, outlived_at
-from orchestrator.controllers.restarts import exited_by_itself, failures_up_to, restart_at
+from orchestrator.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.controllers.runs import has_timed_out
 from orchestrator.controllers.service_view import ServiceState, Slot
 from orchestrator.controllers.slots import policy_of
 from orchestrator.controllers.stall_reason import is_of_earlier_run, remark_on, stall_reason
 from orchestrator.controllers.updates import failures
+from orchestrator.services.restarts import exited_by_itself, failures_up_to, restart_at
+from orchestrator.services.update_defaults import monitor_period
 from orchestrator.store import Snapshot
-from orchestrator.store.states import is_ended, is_healthy, is_live, is_paused, is_wanted, was_rolled_back
+from orchestrator.store.states import is_ended, is_healthy, is_live, is_wanted
 from orchestrator.store.task_table import slot_key
+from orchestrator.store.update_status import is_paused, was_rolled_back
 
 MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot exit in a row, which takes at least 7 s
 MAX_EXAMINED = 100  # slots with the newest troubled tasks; one reason is enough
@@ -143,11 +145,6 @@ def _problem_of(task: Task) -> str:
     """The task's error, or the reason why it waits for an address or a node."""
     waits = task.status.state in (TASK_STATE_NEW, TASK_STATE_PENDING)
     return task.status.error or (task.status.message if waits else "")
-
-
-def current_task(tasks: Sequence[Task]) -> Task:
-    """The task that represents a slot: its newest live task, else its newest. `tasks` are sorted, oldest first."""
-    return next((task for task in reversed(tasks) if is_live(task)), tasks[-1])
 
 
 @dataclass

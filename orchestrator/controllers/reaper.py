@@ -17,12 +17,12 @@ from itertools import chain
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_REMOVE, Service, Task
 
 from orchestrator.scheduler.volumes.primaries import local_volumes
+from orchestrator.services.revisions import KEPT_REVISIONS
 from orchestrator.store import Change, Decision, Remove, SetDesiredState, Snapshot, kinds
 from orchestrator.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.store.task_table import SlotKey
 
 DEFAULT_HISTORY = 5  # finished tasks kept for each slot
-KEPT_REVISIONS = 10  # newest revisions of each service, for `service history` and `service rollback --to`
 
 
 def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | None = None) -> Decision:

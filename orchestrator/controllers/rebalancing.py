@@ -34,10 +34,10 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.modes import mode_of
-from orchestrator.controllers.pace import parallelism
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.scheduler.filters import Demand, Refusals, whole_demand
 from orchestrator.scheduler.nodes import NodeTally, tally
+from orchestrator.services.update_defaults import parallelism
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_healthy, is_live
 

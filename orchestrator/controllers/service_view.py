@@ -9,15 +9,12 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Collection, Iterable
-from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import cached_property
 
 from swarm.clock import timestamp
-from swarm.specs.modes import MAX_REPLICAS, is_job
+from swarm.specs.modes import MAX_REPLICAS
 from swarm.specs.ports import port_key
-from swarm.specs.secret_variables import secrets_of
-from swarm.specs.task_parts import containers_of
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -31,7 +28,6 @@ from swarm.v1.types_pb2 import (
     Service,
     ServiceRevision,
     Task,
-    TaskSpec,
     TaskState,
     TaskStatus,
     UpdateOrder,
@@ -39,10 +35,11 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.controllers.expectations import Expectations
 from orchestrator.controllers.losses import ReplacementBudget
-from orchestrator.controllers.update_defaults import default_order
 from orchestrator.scheduler.volumes.contents import conflict_on
 from orchestrator.scheduler.volumes.placement import has_slot_volumes, volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import local_volumes
+from orchestrator.services.revisions import replaces
+from orchestrator.services.update_defaults import default_order
 from orchestrator.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.store.task_networks import is_ingress, needs_ingress
@@ -200,7 +197,7 @@ class ServiceState:
         known = self._dirty.get(revision_id)
         if known is None:
             other = self.snapshot.revisions.get(revision_id)
-            known = self._dirty[revision_id] = other is None or _replaces(self.revision, other)
+            known = self._dirty[revision_id] = other is None or replaces(self.revision, other)
         return known
 
     def is_dirty(self, task: Task) -> bool:
@@ -220,42 +217,6 @@ class ServiceState:
             if not same_place or want.target_port != has.target_port or port_key(want)[0] != port_key(has)[0]:
                 return True
         return bool(self._ingress_id) and all(at.network_id != self._ingress_id for at in task.attachments)
-
-
-def _replaces(new: ServiceRevision, old: ServiceRevision) -> bool:
-    """Whether the revisions differ so that new tasks must replace the old ones."""
-    after, before = _to_compare(new), _to_compare(old)
-    if after != before:
-        after = _without_new_declarations(after, before)
-    if after == before or before.placement.platforms or not after.placement.platforms:
-        return after != before
-    # If the only change is that the image's platforms are now known, the old tasks may stay.
-    filled = deepcopy(before)
-    filled.placement.platforms.extend(after.placement.platforms)
-    return after != filled
-
-
-def _without_new_declarations(after: TaskSpec, before: TaskSpec) -> TaskSpec:
-    """`after` without new declarations of volumes that the tasks use already."""
-    mounts = list(zip(after.container.mounts, before.container.mounts, strict=False))
-    if not any(mount.HasField("declared") and not old.HasField("declared") for mount, old in mounts):
-        return after
-    copy = deepcopy(after)
-    for mount, (_, old) in zip(copy.container.mounts, mounts, strict=False):
-        if not old.HasField("declared"):
-            mount.ClearField("declared")
-    return copy
-
-
-def _to_compare(revision: ServiceRevision) -> TaskSpec:
-    """The task spec. For a job without the versions of secrets, because a new password must not repeat what is done."""
-    spec = revision.spec
-    if not is_job(spec) or not secrets_of(*containers_of(spec.task)):
-        return spec.task
-    task = deepcopy(spec.task)
-    for secret in secrets_of(*containers_of(task)):
-        secret.ClearField("id")
-    return task
 
 
 @dataclass

@@ -41,19 +41,13 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.outages import is_needless, outlasts_outage
-from orchestrator.controllers.pace import HandoverLimiter, config_of, gets_verdict, outlived_at
-from orchestrator.controllers.restarts import backoff, exited_by_itself, failures_up_to, restart_at
+from orchestrator.controllers.pace import HandoverLimiter, gets_verdict, outlived_at
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
+from orchestrator.services.restarts import backoff, exited_by_itself, failures_up_to, restart_at
+from orchestrator.services.update_defaults import config_of
 from orchestrator.store import Change, Decision, Remove, SetDesiredState, earliest, kinds
-from orchestrator.store.states import (
-    is_ended,
-    is_healthy,
-    is_live,
-    is_paused,
-    is_serving,
-    is_unplaceable,
-    needs_old_address,
-)
+from orchestrator.store.states import is_ended, is_healthy, is_live, is_serving, is_unplaceable, needs_old_address
+from orchestrator.store.update_status import is_paused
 
 DRAIN_GRACE_PERIOD = 30.0  # seconds that a task on a drained node may keep serving while its successor is prepared
 

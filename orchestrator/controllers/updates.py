@@ -43,13 +43,13 @@ from swarm.v1.types_pb2 import (
     UpdateStatus,
 )
 
-from orchestrator.controllers.pace import awaits_verdict, config_of, monitor_period, outlived_at, parallelism
-from orchestrator.controllers.restarts import exited_by_itself, restart_at, running_seconds
-from orchestrator.controllers.rollbacks import restored_spec, stack_rollback_order
+from orchestrator.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.controllers.slots import begin_update, policy_of
-from orchestrator.controllers.update_defaults import failure_action
 from orchestrator.images import trust
+from orchestrator.services.restarts import exited_by_itself, restart_at, running_seconds
+from orchestrator.services.rollbacks import restored_spec, stack_rollback_order
+from orchestrator.services.update_defaults import config_of, failure_action, monitor_period, parallelism
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.store.states import is_ended, is_healthy, is_unplaceable, is_unready
 from orchestrator.store.task_table import SlotKey

@@ -29,11 +29,11 @@ from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import caller_address, current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from orchestrator.api.volumes.declarations import volume_users
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.sessions.reports import check_description, check_hello
 from orchestrator.dispatcher.sessions.session import NO_MANAGER, Session
 from orchestrator.identity.membership import check_move
+from orchestrator.objects.volumes import volume_users
 from orchestrator.store.threads import in_thread
 
 log = logging.getLogger(__name__)

@@ -8,13 +8,12 @@ from swarm.feature_levels import level_of_node
 from swarm.names import NO_PROXY, some_of
 from swarm.specs.console import ENABLE
 from swarm.specs.proxies import DEFAULT_CONSTRAINTS, is_proxy_node
-from swarm.specs.routes import route_name
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, ServiceSpec
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
 from orchestrator.findings.finding import CRITICAL, finding
 from orchestrator.store import Snapshot, features
-from orchestrator.store.routes import all_routed, console_service
+from orchestrator.store.routes import all_routed, closed_logins, console_service
 from orchestrator.store.tables import node_name
 
 
@@ -34,14 +33,6 @@ def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if missing or (alive and all(map(_cannot_run_proxy, alive))):
         yield from unserved_routes(snapshot, "")  # the finding about the nodes has the advice
     yield from _login_findings(snapshot, alive)
-
-
-def closed_logins(snapshot: Snapshot, spec: ServiceSpec) -> str:
-    """Says which routes are closed because the console is off. Empty if none is."""
-    names = [route_name(route) for route in spec.routes if route.login]
-    if not names or console_service(snapshot):
-        return ""
-    return f"is closed at {some_of(names)}: login needs the console, which is off"
 
 
 def _login_findings(snapshot: Snapshot, proxies: list[Node]) -> Iterator[Finding]:

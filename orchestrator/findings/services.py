@@ -13,7 +13,6 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.progress import Counts, TaskCounts
-from orchestrator.controllers.restarts import STABLE_AFTER, exited_by_itself, failures_up_to, running_seconds
 from orchestrator.controllers.runs import is_skipped
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
@@ -21,8 +20,10 @@ from orchestrator.findings.outages import start_timeout, why_down
 from orchestrator.findings.volumes import has_conflict, other_contents
 from orchestrator.scheduler.volumes import placement, remedies
 from orchestrator.scheduler.volumes.primaries import local_volumes
+from orchestrator.services.restarts import STABLE_AFTER, exited_by_itself, failures_up_to, running_seconds
 from orchestrator.store import Snapshot
-from orchestrator.store.states import OF_ITS_STACK, has_run, is_live, is_paused, is_wanted, was_rolled_back
+from orchestrator.store.states import has_run, is_live, is_wanted
+from orchestrator.store.update_status import OF_ITS_STACK, is_paused, was_rolled_back
 
 CRASHES = 3  # failures in a row from which a service counts as crashing
 RESTARTS = 3  # failures of tasks that had been running for a while, within RESTART_WINDOW

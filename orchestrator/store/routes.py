@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from swarm.names import some_of
 from swarm.specs.console import CONSOLE_ID, console_spec
-from swarm.specs.routes import route_secrets
-from swarm.v1.types_pb2 import Service
+from swarm.specs.routes import route_name, route_secrets
+from swarm.v1.types_pb2 import Service, ServiceSpec
 
 from orchestrator.store import kinds
 from orchestrator.store.snapshot import Snapshot
@@ -25,3 +26,11 @@ def all_routed(snapshot: Snapshot) -> tuple[Service, ...]:
     """The services that have routes, and the console."""
     console = console_service(snapshot)
     return (*snapshot.services.routed(), console) if console else snapshot.services.routed()
+
+
+def closed_logins(snapshot: Snapshot, spec: ServiceSpec) -> str:
+    """Says which routes are closed because the console is off. Empty if none is."""
+    names = [route_name(route) for route in spec.routes if route.login]
+    if not names or console_service(snapshot):
+        return ""
+    return f"is closed at {some_of(names)}: login needs the console, which is off"

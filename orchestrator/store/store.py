@@ -18,6 +18,7 @@ from typing import Any
 from swarm.errors import InternalError, SwarmError
 from swarm.v1.store_pb2 import Command, CommandResult
 
+from orchestrator.services.quotas import check_quotas
 from orchestrator.store import features, persistence
 from orchestrator.store.audit import AuditLog, records_of
 from orchestrator.store.changes import from_action
@@ -27,7 +28,6 @@ from orchestrator.store.events import events_of
 from orchestrator.store.history import History
 from orchestrator.store.kinds import Key, Kind, key_of
 from orchestrator.store.persistence import Request
-from orchestrator.store.quotas import check_quotas
 from orchestrator.store.snapshot import ObjectChange, Snapshot, Stamp, apply_changes
 from orchestrator.store.watch import DEFAULT_WATCH_LIMIT, Watch
 

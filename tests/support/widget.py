@@ -20,10 +20,10 @@ from grpc_tools import protoc
 from swarm.errors import InvalidArgument
 from swarm.identity import authorization
 
-from orchestrator.api.generic import PLAIN, Checks
 from orchestrator.cli import main
 from orchestrator.cli.generic import ChangeFlags, NewFlags, ObjectCommands
 from orchestrator.cli.lazy import object_group
+from orchestrator.objects.plain import PLAIN, Checks
 from orchestrator.store import kinds
 from orchestrator.store.kinds import Kind
 

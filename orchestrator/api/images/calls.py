@@ -15,10 +15,10 @@ from swarm.v1.image_uploads_pb2 import ListImageHostsRequest, ListImageHostsResp
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.images import on_nodes
 from orchestrator.api.listing import page
-from orchestrator.api.lookup import find_node
 from orchestrator.api.nodes.image_hosts import image_hosts
 from orchestrator.images import catalog, publishing
 from orchestrator.store import Snapshot
+from orchestrator.store.lookup import find_node
 from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread
 from orchestrator.teams.builds import rights_on

@@ -22,10 +22,10 @@ from swarm.v1.types_pb2 import LoginSpec
 from orchestrator.api.calls import Calls, Context, Decide
 from orchestrator.api.credentials import own_auth
 from orchestrator.api.images.resolving import find_own
-from orchestrator.api.lookup import find_node
 from orchestrator.images import trust
 from orchestrator.images.trust import ImageUse
 from orchestrator.store import Change, Create, Remove, Snapshot, Update, kinds
+from orchestrator.store.lookup import find_node
 from orchestrator.store.threads import in_thread
 
 log = logging.getLogger(__name__)

@@ -26,11 +26,11 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
 
-from orchestrator.api.lookup import find_service_or_task, name_of_task
 from orchestrator.api.nodes.agents import AgentChannel, map_limited
 from orchestrator.consensus import Consensus
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.events import task_attributes
+from orchestrator.store.lookup import find_service_or_task, name_of_task
 from orchestrator.store.states import is_serving
 from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread

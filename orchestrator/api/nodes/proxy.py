@@ -21,11 +21,11 @@ from swarm.rpc.servers import current_peer, first_request
 from swarm.rpc.streams import relayed
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.lookup import find_node
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.image_hosts import build_host
 from orchestrator.images import catalog
 from orchestrator.store import Snapshot
+from orchestrator.store.lookup import find_node
 from orchestrator.store.tables import node_name
 from orchestrator.teams.builds import admitted_request
 

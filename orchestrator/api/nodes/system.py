@@ -20,7 +20,6 @@ from swarm.v1 import types_pb2
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.system_pb2_grpc import NodeSystemStub, SystemServicer
 
-from orchestrator.api.lookup import find_node
 from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents, map_limited
 from orchestrator.api.nodes.diagnosis import (
     among,
@@ -34,6 +33,7 @@ from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.findings.encryption import inability
 from orchestrator.findings.paths import MESH_PORTS, has_ipv6_tunnel, has_keys, path_findings, tunnel_address
 from orchestrator.store import Snapshot, Store
+from orchestrator.store.lookup import find_node
 from orchestrator.store.tables import node_name
 
 if TYPE_CHECKING:

@@ -20,12 +20,12 @@ from swarm.v1.types_pb2 import LoginSpec
 from orchestrator.api.calls import Context, require_written
 from orchestrator.api.credentials import own_auth
 from orchestrator.api.images.trust import TrustCalls
-from orchestrator.api.lookup import find_node
 from orchestrator.api.plugins import changes
 from orchestrator.api.services.image_configs import REGISTRY_TIMEOUT
 from orchestrator.docker.plugins import read_config
 from orchestrator.identity.membership import require_cluster
 from orchestrator.store import Change, Snapshot, features, kinds
+from orchestrator.store.lookup import find_node
 
 POLL_PERIOD = 0.2  # seconds
 

@@ -9,10 +9,10 @@ from swarm.identity.authorization import is_member
 from swarm.log_lines import Line
 from swarm.v1.node_pb2 import AccessFilter
 
-from orchestrator.api.lookup import find_service
 from orchestrator.api.services.logs import LogStream, NodeLogs
 from orchestrator.findings.proxies import proxy_nodes
 from orchestrator.store import Snapshot
+from orchestrator.store.lookup import find_service
 from orchestrator.store.routes import all_routed
 from orchestrator.teams.sight import seen_routed
 

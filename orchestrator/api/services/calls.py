@@ -21,38 +21,39 @@ from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.api import lists, views
 from orchestrator.api.calls import Context, require_written
-from orchestrator.api.credentials import check_service_login, own_auth, with_service_login
+from orchestrator.api.credentials import check_service_login, own_auth
 from orchestrator.api.images.resolving import Hosts, OwnImage, find_own
 from orchestrator.api.images.trust import TrustCalls
 from orchestrator.api.listing import fitting
-from orchestrator.api.lookup import find_service
-from orchestrator.api.networks import create_network
 from orchestrator.api.progress import comparison, shown_progress, summarize
-from orchestrator.api.services import changes as services
-from orchestrator.api.services import port_conflicts
-from orchestrator.api.services.canaries import as_promoted, canary_warnings, with_canary_tasks
-from orchestrator.api.services.guard_warnings import guard_warnings, removal_warnings
+from orchestrator.api.services import port_conflicts, requests
 from orchestrator.api.services.image_configs import read_config
 from orchestrator.api.services.image_ports import set_image_ports
 from orchestrator.api.services.image_volumes import needs_volume_check, volume_warnings
 from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image, pin_steps
 from orchestrator.api.services.one_offs import create_one_off
-from orchestrator.api.services.port_conflicts import check_ports_free
-from orchestrator.api.services.routes import check_proxy_ports, check_routes, check_secrets, release_routes
+from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
-from orchestrator.api.volumes.single_writers import writer_warnings
 from orchestrator.controllers.downtime import downtime_warnings
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.progress import TaskCounts, measure, measure_canary
 from orchestrator.controllers.stall_reason import SLOW
-from orchestrator.controllers.update_defaults import default_order
 from orchestrator.findings.proxies import missing_proxies
 from orchestrator.identity.membership import require_cluster
 from orchestrator.images.catalog import similar_name, takes_names
 from orchestrator.images.publishing import publish
 from orchestrator.images.trust import added_to
+from orchestrator.objects.logins import with_service_login
+from orchestrator.objects.networks import create_network
+from orchestrator.services import changes as services
+from orchestrator.services.canaries import as_promoted, canary_warnings, with_canary_tasks
+from orchestrator.services.guard_warnings import guard_warnings, removal_warnings
+from orchestrator.services.routes import check_routes, check_secrets, release_routes
+from orchestrator.services.single_writers import writer_warnings
+from orchestrator.services.update_defaults import default_order
 from orchestrator.store import Change, Snapshot
+from orchestrator.store.lookup import find_service
 from orchestrator.store.threads import in_thread
 from orchestrator.teams.builds import rights_of
 from orchestrator.teams.sight import seen_by, seen_service_ids
@@ -65,7 +66,7 @@ SpecRequest = control_pb2.CreateServiceRequest | control_pb2.UpdateServiceReques
 def _writer_warnings(snapshot: Snapshot, request: control_pb2.UpdateServiceRequest) -> list[str]:
     with suppress(SwarmError):  # the update itself reports it, on the newest state
         service = find_service(snapshot, request.reference)
-        spec = request.spec if request.version else services.scaled_spec(service, request.spec)
+        spec = request.spec if request.version else requests.scaled_spec(service, request.spec)
         return (
             []
             if request.rollback
@@ -169,13 +170,13 @@ class ServiceCalls(TrustCalls):
             await check_ports_free(self.store.snapshot(), new_ports, self.agent_channel)
         now = self.clock.wall()
         if request.rollback or request.promote:
-            change = partial(services.change_service, request=request, now=now, ids=self.ids)
+            change = partial(requests.change_service, request=request, now=now, ids=self.ids)
             warnings += await self._admit_changes(request.request_id, change)
         warnings += _writer_warnings(self.store.snapshot(), request)
         before = self.store.snapshot()
         of_guards = partial(guard_warnings, before, current, rollback=request.rollback)
         if request.dry_run:
-            preview = partial(services.preview_change, request=request, now=now, ids=self.ids)
+            preview = partial(requests.preview_change, request=request, now=now, ids=self.ids)
             response = await in_thread(_released(await self._read(), request), preview)
             warnings += of_guards(response.service)
             warnings += [] if request.canary_tasks else downtime_warnings(before, response.service.spec)
@@ -183,7 +184,7 @@ class ServiceCalls(TrustCalls):
             return response
 
         def decide(snapshot: Snapshot) -> list[Change]:
-            changes = services.change_service(snapshot, request, now, ids=self.ids)
+            changes = requests.change_service(snapshot, request, now, ids=self.ids)
             service_id = find_service(snapshot, request.reference).id
             return with_service_login(snapshot, changes, service_id, request.login) if request.login.name else changes
 
@@ -204,7 +205,7 @@ class ServiceCalls(TrustCalls):
         written = await self._write(
             types_pb2.Service,
             request.request_id,
-            lambda snapshot: services.stop_or_start(
+            lambda snapshot: requests.stop_or_start(
                 snapshot, find_service(snapshot, request.reference), request, self.clock.wall()
             ),
         )
@@ -218,9 +219,9 @@ class ServiceCalls(TrustCalls):
         now, response = self.clock.wall(), control_pb2.RebalanceServicesResponse()
 
         def decide(snapshot: Snapshot) -> list[Change]:
-            plan = services.plan_of(snapshot, request.references, now)
+            plan = requests.plan_of(snapshot, request.references, now)
             begun = [*plan.begin, *plan.later] if request.dry_run else plan.begin
-            moves = fitting(services.shown_moves(snapshot, begun), services.MAX_PREVIEWED)
+            moves = fitting(requests.shown_moves(snapshot, begun), requests.MAX_PREVIEWED)
             response.Clear()
             response.moves.extend(moves)
             response.unfinished = bool(plan.begin or plan.later or plan.under_way)
@@ -253,7 +254,7 @@ class ServiceCalls(TrustCalls):
     async def ListRevisions(
         self, request: control_pb2.GetRequest, context: Context
     ) -> control_pb2.ListRevisionsResponse:
-        return await self._shown(request, lambda snapshot: services.list_revisions(snapshot, request.reference))
+        return await self._shown(request, lambda snapshot: requests.list_revisions(snapshot, request.reference))
 
     async def _add_team_network(self, spec: types_pb2.ServiceSpec) -> None:
         """A team's default network is created at its first use."""

@@ -6,11 +6,11 @@ from swarm.specs.modes import mode_name
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ExplainServiceResponse, NodeVerdict, WaitingTask
 
-from orchestrator.api.lookup import find_service, name_of_task
 from orchestrator.api.progress import summarize
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.scheduler.verdicts import verdicts
 from orchestrator.store import Snapshot
+from orchestrator.store.lookup import find_service, name_of_task
 from orchestrator.store.states import is_live
 from orchestrator.store.tables import node_name
 

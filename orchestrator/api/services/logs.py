@@ -32,9 +32,9 @@ from swarm.v1.node_pb2_grpc import NodeAgentStub
 
 from orchestrator.api.listing import matching
 from orchestrator.api.lists import SERVICE_FILTERS
-from orchestrator.api.lookup import find_service_or_task, name_of_task
 from orchestrator.api.nodes.agents import AgentChannel, ConcurrencyLimit, call_agents
 from orchestrator.store import Snapshot, Store, features
+from orchestrator.store.lookup import find_service_or_task, name_of_task
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread

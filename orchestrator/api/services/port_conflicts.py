@@ -11,12 +11,15 @@ from typing import NamedTuple
 
 from swarm.errors import InUse, SwarmError
 from swarm.specs.ports import PortKey, port_key
+from swarm.specs.proxies import PROXY_PORTS, is_proxy_node
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
+from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2_grpc import NodeSystemStub
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
 from orchestrator.store import Snapshot
+from orchestrator.store.routes import all_routed
 from orchestrator.store.tables import node_name
 
 TIMEOUT = 2.0  # seconds; a node that does not answer reports its conflicts later
@@ -81,3 +84,23 @@ def notices(snapshot: Snapshot, service: types_pb2.Service) -> Iterator[str]:
 
 def _key(conflict: types_pb2.PortConflict) -> tuple[str, int]:
     return port_key(types_pb2.PortConfig(protocol=conflict.protocol, published_port=conflict.port))
+
+
+async def check_proxy_ports(snapshot: Snapshot, agent_channel: AgentChannel) -> list[str]:
+    """For the first route of the swarm: a warning if processes use the proxy's ports on some proxy nodes.
+
+    Raises InUse if they do on all. Once routes exist, the proxies report this themselves."""
+    if all_routed(snapshot) or snapshot.cluster is None:
+        return []
+    ready = map(snapshot.nodes.__getitem__, snapshot.nodes.ids_in(types.NODE_STATE_READY))
+    nodes = [node for node in ready if is_proxy_node(snapshot.cluster.spec.proxy, node)]
+    ports = [types.PortConfig(published_port=port) for port in PROXY_PORTS]
+    found = await port_users(nodes, ports, agent_channel)
+    if not found:
+        return []
+    problem = f"a domain needs port {found[0].key[1]}/tcp, which is used by {found[0]}"
+    if len({user.node for user in found}) == len(nodes):
+        raise InUse(
+            f"{problem}; stop that program, or select other nodes with `swarmctl swarm update --proxy-constraint`"
+        )
+    return [f"{problem}; that node serves no domain until the port is free"]

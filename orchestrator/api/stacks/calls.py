@@ -24,26 +24,25 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.api.calls import CONFLICTS, Context, require_written
 from orchestrator.api.credentials import check_service_login
-from orchestrator.api.hidden import shown
 from orchestrator.api.listing import fitting
 from orchestrator.api.progress import shown_progress
 from orchestrator.api.services.calls import ServiceCalls
-from orchestrator.api.services.port_conflicts import check_ports_free
-from orchestrator.api.services.routes import check_proxy_ports
-from orchestrator.api.stacks import submission
-from orchestrator.api.stacks.carrying import ReleaseLoops
+from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.stacks.checks import check_stack
-from orchestrator.api.stacks.contents import captured, drift, loaded, present_of, service_named, stack_of
-from orchestrator.api.stacks.history import forget_stack
-from orchestrator.api.stacks.submission import Submitted
 from orchestrator.controllers.progress import measure
 from orchestrator.images.trust import added_to, has_rules
+from orchestrator.releases import submission
+from orchestrator.releases.carrying import ReleaseLoops
+from orchestrator.releases.contents import captured, drift, loaded, present_of, service_named, stack_of
+from orchestrator.releases.history import forget_stack
+from orchestrator.releases.submission import Submitted
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import check_request
 from orchestrator.stacks.model import KINDS, Stack
 from orchestrator.stacks.plan import merged, plan
 from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.store import Create, Snapshot, features, kinds
+from orchestrator.store.hidden import shown
 from orchestrator.store.threads import in_thread
 from orchestrator.teams.admission import owning_team
 

@@ -16,9 +16,10 @@ from swarm.specs.routes import take_labels
 from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.api import generic, networks
-from orchestrator.api.services import changes as services
-from orchestrator.api.services.routes import check_secrets, release_routes
+from orchestrator.api import generic
+from orchestrator.objects import networks, plain
+from orchestrator.services import changes as services
+from orchestrator.services.routes import check_secrets, release_routes
 from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds
 from orchestrator.validation.files import MAX_CONFIG_BYTES
 from orchestrator.validation.networks import check_network_spec
@@ -93,7 +94,7 @@ def _changes(
         spec = types_pb2.FileSpec()
         spec.CopyFrom(part.spec)
         spec.data = bytes(min(part.size, MAX_CONFIG_BYTES + 1))  # only its size is checked
-        return generic.create_object(snapshot, generic.called("CreateObject", part.kind), packed(spec), ids=ids)
+        return plain.create_object(snapshot, generic.called("CreateObject", part.kind), packed(spec), ids=ids)
     if isinstance(part, types_pb2.NetworkSpec):
         check_network_spec(part)
         return networks.create_network(snapshot, part, ids=ids)

@@ -17,12 +17,11 @@ from swarm.specs.templates import in_slot
 from swarm.specs.volumes import DRIVER, has_primary
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.api.lookup import find, find_node, find_service, find_task
-from orchestrator.api.volumes.declarations import check_idle, check_one_primary, mounts_volume
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volumes.copies import siblings
 from orchestrator.controllers.volumes.primaries import drain_target, take_promoted
+from orchestrator.objects.volumes import check_idle, check_one_primary, mounts_volume
 from orchestrator.scheduler.filters import Refusals, explain_one, whole_demand
 from orchestrator.scheduler.volumes.companions import linked_services
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
@@ -42,6 +41,7 @@ from orchestrator.scheduler.volumes.placement import (
 from orchestrator.scheduler.volumes.primaries import command_to_move, local_volumes, primaries_of
 from orchestrator.scheduler.volumes.remedies import CHOOSE, remedy_commands, volume_named
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
+from orchestrator.store.lookup import find, find_node, find_service, find_task
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
 

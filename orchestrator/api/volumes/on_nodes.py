@@ -22,22 +22,16 @@ from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.volume_versions import Relation, compare
 
-from orchestrator.api.in_use import check_unused
 from orchestrator.api.listing import Predicate, matching, page
-from orchestrator.api.lookup import find_node, name_of_task
 from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents
-from orchestrator.api.volumes.backups import backed_up
-from orchestrator.api.volumes.declarations import (
-    check_dispensable,
-    check_idle,
-    mounts_volume,
-    services_using,
-    tasks_using,
-)
 from orchestrator.controllers.volumes.backups import repository
+from orchestrator.objects.backups import backed_up
+from orchestrator.objects.in_use import check_unused
+from orchestrator.objects.volumes import check_dispensable, check_idle, mounts_volume, services_using, tasks_using
 from orchestrator.scheduler.volumes.contents import candidates, on_node
 from orchestrator.scheduler.volumes.placement import NEEDS, copies_of, is_gone, is_lost, report_of
 from orchestrator.store import Snapshot, features, kinds
+from orchestrator.store.lookup import find_node, name_of_task
 from orchestrator.store.tables import node_name, reported_volumes
 from orchestrator.teams.sight import Sight
 

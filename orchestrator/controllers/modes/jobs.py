@@ -13,19 +13,11 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from swarm.specs.modes import replicas_of
-from swarm.v1.types_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_COMPLETE,
-    UPDATE_ORDER_STOP_FIRST,
-    JobRun,
-    Service,
-    Task,
-)
+from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_COMPLETE, UPDATE_ORDER_STOP_FIRST, JobRun, Service, Task
 
 from orchestrator.controllers.modes.global_mode import nodes_to_run_on
 from orchestrator.controllers.modes.mode import Arrangement, Mode
 from orchestrator.controllers.reaper import history_limit
-from orchestrator.controllers.restarts import exited_by_itself, restart_at
 from orchestrator.controllers.runs import (
     bring_up_to_date,
     is_run_requested,
@@ -36,6 +28,7 @@ from orchestrator.controllers.runs import (
 )
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.controllers.slots import begin_update, policy_of
+from orchestrator.services.restarts import exited_by_itself, restart_at
 from orchestrator.store import Change, Snapshot, Update
 from orchestrator.store.states import is_confirmed_stopped, is_ended
 

@@ -11,8 +11,8 @@ from swarm.clock import timestamp
 from swarm.ids import id_source
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.services.changes import create_service
 from orchestrator.controllers import ControlCore
+from orchestrator.services.changes import create_service
 from orchestrator.store import Create, SetTaskStatus, Snapshot
 from orchestrator.store.collector import paused
 from orchestrator.store.snapshot import Stamp, apply_changes

@@ -11,7 +11,7 @@ from swarm.specs.modes import canary_percent
 from swarm.v1.control_pb2 import UpdateServiceRequest
 from swarm.v1.types_pb2 import Service, ServiceSpec, Task
 
-from orchestrator.api.services.changes import change_service
+from orchestrator.api.services.requests import change_service
 from orchestrator.controllers.judging import INTERVAL, Windows, is_judged, trial_of, verdicts
 from tests.simulation.control_plane.world import World, copy_of_spec, service_spec
 from tests.support.responses import Responses

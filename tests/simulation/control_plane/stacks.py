@@ -8,10 +8,10 @@ from swarm.names import STACK_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.stacks import submission
-from orchestrator.api.stacks.contents import service_named
-from orchestrator.api.stacks.history import Commits, reap
-from orchestrator.api.stacks.progression import advance
+from orchestrator.releases import submission
+from orchestrator.releases.contents import service_named
+from orchestrator.releases.history import Commits, reap
+from orchestrator.releases.progression import advance
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import is_finished

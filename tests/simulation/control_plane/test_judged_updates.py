@@ -18,7 +18,8 @@ from swarm.v1.types_pb2 import (
     UpdateOrder,
 )
 
-from orchestrator.controllers.pace import DEFAULT_MONITOR, VERDICT_TIMEOUT
+from orchestrator.controllers.pace import VERDICT_TIMEOUT
+from orchestrator.services.update_defaults import DEFAULT_MONITOR
 from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
 

@@ -13,15 +13,15 @@ from swarm.specs.setting import SettingContext
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateServiceRequest
 
-from orchestrator.api.services.changes import change_service
+from orchestrator.api.services.requests import change_service
 from orchestrator.controllers.downtime import downtime_warnings
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.stall_reason import stall_reason
-from orchestrator.controllers.update_defaults import has_safe_defaults
 from orchestrator.docker.service_spec import as_sent_back, updated_spec
+from orchestrator.services.update_defaults import has_safe_defaults
 from orchestrator.store import Update, copy_of
-from orchestrator.store.states import is_paused, was_rolled_back
+from orchestrator.store.update_status import is_paused, was_rolled_back
 from tests.simulation.control_plane.world import Agent, World
 
 DOMAIN = {"domain": ["shop.test,port=80"]}

@@ -38,7 +38,7 @@ from swarm.v1.types_pb2 import (
     UpdateStatus,
 )
 
-from orchestrator.api.networks import remove_network
+from orchestrator.objects.networks import remove_network
 from orchestrator.store import Create, Remove, Update, copy_of, kinds
 from tests.simulation.control_plane.world import World, service_spec
 

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 import pytest
 
 from orchestrator.controllers import core
-from orchestrator.controllers.reaper import KEPT_REVISIONS
 from orchestrator.dispatcher.assignments.needs import Needs
+from orchestrator.services.revisions import KEPT_REVISIONS
 from orchestrator.store import Key, kinds
 from tests.simulation.control_plane.world import World, service_spec
 

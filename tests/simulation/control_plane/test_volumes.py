@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.api import generic
-from orchestrator.api.services.changes import stop_or_start
+from orchestrator.api.services.requests import stop_or_start
 from orchestrator.findings.services import service_findings
 from orchestrator.findings.unfinished import unfinished_findings
 from orchestrator.identity.membership import require_cluster

@@ -57,10 +57,12 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
-from orchestrator.api import generic
-from orchestrator.api.services import changes as services
+from orchestrator.api.services.requests import set_stopped
 from orchestrator.controllers import ControlCore
+from orchestrator.objects import plain
 from orchestrator.scheduler.node_cache import SMALL, NodeCache
+from orchestrator.services import changes as services
+from orchestrator.services.references import with_object_ids
 from orchestrator.store import (
     Change,
     Create,
@@ -413,7 +415,7 @@ class World:
     def remove_volume(self, name: str) -> None:
         """Raises InUse."""
         volume = self.snapshot.table(kinds.VOLUME).by_name(name)
-        self._api(generic.remove_object(self.snapshot, kinds.VOLUME, volume))
+        self._api(plain.remove_object(self.snapshot, kinds.VOLUME, volume))
 
     def write_secret(self, name: str) -> None:
         """Gives a secret new content, and has the services that use it take that, as `secret update` does."""
@@ -432,7 +434,7 @@ class World:
                 self.update_service(service.id, take_newest)
 
     def create_service(self, name: str, spec: ServiceSpec) -> str:
-        spec = services.with_object_ids(self.snapshot, spec)
+        spec = with_object_ids(self.snapshot, spec)
         spec.name = name
         service_id, revision_id = self.new_id(), self.new_id()
         result = self.commit(
@@ -456,7 +458,7 @@ class World:
         self._api(services.roll_back_service(self.snapshot, service, service.meta.version, self.now))
 
     def set_stopped(self, service_id: str, stopped: bool) -> None:
-        self._api(services.set_stopped(self.snapshot.services[service_id], stopped))
+        self._api(set_stopped(self.snapshot.services[service_id], stopped))
 
     def _api(self, changes: Sequence[Change]) -> None:
         result = self.commit("api", changes)

@@ -18,7 +18,6 @@ from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.services.changes import create_service
 from orchestrator.controllers import ControlLoop
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.dispatcher.dispatcher import Dispatcher
@@ -26,6 +25,7 @@ from orchestrator.dispatcher.leader.hub import LeaderSide
 from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.dispatcher.relay.client import RelayClient
 from orchestrator.dispatcher.relay.server import RelayServicer
+from orchestrator.services.changes import create_service
 from orchestrator.store import Create, Store, Transactions
 from tests.support.supervision import StrictSupervisor
 from tests.support.virtual_time import PROCESS

@@ -11,10 +11,11 @@ from swarm.errors import FailedPrecondition, InUse, NotFound, SwarmError
 from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest
 from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, NODE_STATE_DOWN
 
-from orchestrator.api.lookup import find_node
 from orchestrator.api.nodes import changes as nodes
-from orchestrator.api.volumes import declarations, moves
+from orchestrator.api.volumes import moves
+from orchestrator.objects import volumes as declarations
 from orchestrator.store import Update, copy_of, kinds
+from orchestrator.store.lookup import find_node
 from tests.simulation.volumes.hosts import Disk
 from tests.simulation.volumes.world import VolumeWorld
 

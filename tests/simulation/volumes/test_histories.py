@@ -9,7 +9,7 @@ from swarm import volume_versions
 from swarm import volume_versions as versions
 from swarm.v1.types_pb2 import Term
 
-from orchestrator.api.volumes.declarations import volume_users
+from orchestrator.objects.volumes import volume_users
 from orchestrator.scheduler.volumes import contents as known_contents
 from orchestrator.scheduler.volumes.admission import Admission
 from orchestrator.scheduler.volumes.writers import OldWriters

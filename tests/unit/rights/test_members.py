@@ -20,7 +20,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.users_pb2 import Credential
 
-from orchestrator.api.generic import PLAIN
+from orchestrator.objects.plain import PLAIN
 from orchestrator.store import Create, Remove, Update, copy_of, features, kinds
 from tests.support.members import member_certificate, with_rights
 from tests.unit.orchestrator.api.support import web

@@ -8,10 +8,10 @@ from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.backups import check_plan, credentials, set_keep
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.generic import PLAIN
-from orchestrator.api.volumes.backups import check_secret_update
 from orchestrator.controllers.volumes.backups import RETRY, due_at
 from orchestrator.findings.backups import LATE, backup_findings
+from orchestrator.objects.backups import check_secret_update
+from orchestrator.objects.plain import PLAIN
 from orchestrator.store import Create, Snapshot, kinds
 from tests.unit.orchestrator.api.volumes.test_moves import node, volume, world
 

@@ -24,9 +24,9 @@ from swarm.identity.tokens import parse_token
 from swarm.rpc import servers
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 
-from orchestrator.api.networks import remove_network
 from orchestrator.api.services.images import pin_image
 from orchestrator.consensus import Member, MemberStatus
+from orchestrator.objects.networks import remove_network
 from orchestrator.store import Change, Create, Result, Store, Update, copy_of
 from tests.unit.orchestrator.api.support import CONTEXT, DIGEST, Api, first, web
 

@@ -12,9 +12,9 @@ from swarm.packing import packed, unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import LoginSpec
 
-from orchestrator.api import credentials
 from orchestrator.api.credentials import login_for
 from orchestrator.controllers.reaper import reap_service
+from orchestrator.objects.logins import MAX_LOGINS
 from orchestrator.store import Update, copy_of, features, kinds
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
@@ -83,7 +83,7 @@ async def test_what_is_no_login_is_refused(name: str, username: str, problem: st
 
 async def test_logins_are_limited_because_one_message_carries_them_all() -> None:
     api = await Api().start()
-    for number in range(credentials.MAX_LOGINS):
+    for number in range(MAX_LOGINS):
         await create(api, f"registry{number}.example")
     with pytest.raises(ResourceExhausted, match="there are 128 logins already"):
         await create(api, "docker.io")

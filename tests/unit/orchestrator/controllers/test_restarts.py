@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.losses import ReplacementBudget
-from orchestrator.controllers.restarts import backoff, failures_up_to, restart_at
+from orchestrator.services.restarts import backoff, failures_up_to, restart_at
 from orchestrator.store import Create, Snapshot
 
 END = 1_000

@@ -10,10 +10,10 @@ from swarm.v1.enrolment_pb2 import JoinRequest
 
 from orchestrator.allocator import Rotation, step
 from orchestrator.api.forwarding.channels import agent_address
-from orchestrator.api.networks import create_network
 from orchestrator.dispatcher.leader.nodes import NodeIntents, Ready
 from orchestrator.identity.joins import check_join
 from orchestrator.identity.membership import check_move, join_changes
+from orchestrator.objects.networks import create_network
 from orchestrator.store import Snapshot
 from tests.unit.orchestrator.identity.test_membership import MANAGER, WORKER, beginning
 

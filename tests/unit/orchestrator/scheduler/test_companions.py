@@ -9,7 +9,7 @@ from swarm.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release
 
-from orchestrator.api.volumes.splits import split_warnings
+from orchestrator.services.splits import split_warnings
 from orchestrator.store import Create
 from tests.unit.orchestrator.scheduler.test_scheduler import GIB, message, node, places, revision, run, snapshot, task
 

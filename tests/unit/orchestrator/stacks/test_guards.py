@@ -17,11 +17,11 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.stacks_pb2 import PRUNING_WHEN_SERVED, Release
 
-from orchestrator.api import generic
-from orchestrator.api.services.changes import change_service
-from orchestrator.api.stacks import draft, submission
-from orchestrator.api.stacks.progression import advance
-from orchestrator.controllers.rollbacks import restored_spec
+from orchestrator.api.services.requests import change_service
+from orchestrator.objects import plain
+from orchestrator.releases import draft, submission
+from orchestrator.releases.progression import advance
+from orchestrator.services.rollbacks import restored_spec
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
 from orchestrator.store import Snapshot, Update, copy_of, kinds
@@ -150,7 +150,7 @@ class History:
         spec = types.FileSpec(name="s_staff", data=self._ids().encode())
         request = control.UpdateObjectRequest(reference="s_staff", spec=packed(spec), version=self.users.meta.version)
         self.snapshot = self.snapshot.with_changes(
-            generic.update_object(self.snapshot, kinds.SECRET, request, ids=self._ids)
+            plain.update_object(self.snapshot, kinds.SECRET, request, ids=self._ids)
         )
         for service in map(copy_of, self.snapshot.services):
             for route in service.spec.routes:

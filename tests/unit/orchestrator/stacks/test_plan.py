@@ -15,9 +15,9 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator import store
-from orchestrator.api import generic, networks
-from orchestrator.api.services import changes as services
-from orchestrator.api.services.routes import release_routes
+from orchestrator.objects import networks, plain
+from orchestrator.services import changes as services
+from orchestrator.services.routes import release_routes
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import Create, DropRoutes, Plan, Remove, Step, Update, Vacate, merged, plan, removals
 from orchestrator.store import kinds
@@ -86,7 +86,7 @@ class Swarm:
             case Create(kind="service"):
                 changes = services.create_service(snapshot, step.spec, ids=ids)
             case Create():
-                changes = generic.create_object(snapshot, kind, packed(step.spec), ids=ids)
+                changes = plain.create_object(snapshot, kind, packed(step.spec), ids=ids)
             case Update(kind="service") | Vacate():
                 spec = step.applied_to(stored.spec) if isinstance(step, Vacate) else merged(step.spec, stored.spec)
                 changes = services.update_service(snapshot, stored, spec, stored.meta.version, ids=ids)
@@ -94,13 +94,13 @@ class Swarm:
                 request = control.UpdateObjectRequest(
                     reference=stored.id, spec=packed(step.spec), version=stored.meta.version
                 )
-                changes = generic.update_object(snapshot, kind, request, ids=ids)
+                changes = plain.update_object(snapshot, kind, request, ids=ids)
             case Remove(kind="service"):
                 changes = [store.Remove(kind, stored.id)]
             case Remove(kind="network"):
                 changes = networks.remove_network(snapshot, stored)
             case Remove():
-                changes = generic.remove_object(snapshot, kind, stored)
+                changes = plain.remove_object(snapshot, kind, stored)
         return changes
 
 

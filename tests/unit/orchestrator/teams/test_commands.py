@@ -13,8 +13,8 @@ from swarm.identity.peers import Peer, Role
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.stacks.progression import advance
 from orchestrator.cli import main
+from orchestrator.releases.progression import advance
 from orchestrator.store import Create, Update, copy_of
 from orchestrator.teams.sight import hides
 from tests.support.members import served_to_members, with_rights

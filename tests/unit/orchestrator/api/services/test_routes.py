@@ -17,11 +17,11 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.services.changes import create_service
 from orchestrator.cli import main
 from orchestrator.controllers.reaper import reap_versions
-from orchestrator.controllers.rollbacks import restored_spec
 from orchestrator.findings.proxies import proxy_findings
+from orchestrator.services.changes import create_service
+from orchestrator.services.rollbacks import restored_spec
 from orchestrator.store import Create, Update, copy_of, features, kinds
 from tests.support.https.secrets import USERS, certificate_pem
 from tests.unit.orchestrator.api.support import ServedApi, web

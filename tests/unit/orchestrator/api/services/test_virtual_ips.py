@@ -6,7 +6,7 @@ import pytest
 from swarm.errors import SwarmError
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.services.changes import create_service
+from orchestrator.services.changes import create_service
 from orchestrator.store import Create
 from tests.simulation.control_plane.world import World, service_spec
 

@@ -9,10 +9,11 @@ from swarm.feature_levels import known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.volumes import declarations, moves
+from orchestrator.api.volumes import moves
 from orchestrator.controllers.volumes.copies import choose_copies
 from orchestrator.controllers.volumes.primaries import decide_primary
 from orchestrator.findings.volumes import volume_findings
+from orchestrator.objects import volumes as declarations
 from orchestrator.scheduler.volumes.admission import admit
 from orchestrator.scheduler.volumes.primaries import primary_of
 from orchestrator.scheduler.volumes.remedies import remedy_commands, why_not_on_primary

@@ -12,7 +12,7 @@ from swarm.specs.volumes import volume_mounts
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateServiceRequest
 
-from orchestrator.api.volumes.single_writers import check_writers
+from orchestrator.services.single_writers import check_writers
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of
 
 _UNFINISHED = (

@@ -13,46 +13,27 @@ from collections.abc import Mapping, Sequence
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument
 from swarm.names import is_volume_name
 from swarm.specs.templates import expanded, values_of
-from swarm.specs.volumes import DRIVER, has_primary, is_directory, is_single_writer, plugin_of, volume_mounts
+from swarm.specs.volumes import has_primary, is_directory, is_single_writer, volume_mounts
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import VolumeUsers
 
-from orchestrator.api.in_use import check_unused
-from orchestrator.api.lookup import name_of_task
-from orchestrator.api.volumes.backups import check_secret
-from orchestrator.api.volumes.single_writers import check_declaration
+from orchestrator.objects.backups import check_secret
+from orchestrator.objects.in_use import check_unused
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, may_conflict, on_node, rivals
 from orchestrator.scheduler.volumes.placement import users_of
 from orchestrator.scheduler.volumes.primaries import local_volumes, primaries_of, primary_of
 from orchestrator.scheduler.volumes.remedies import CHOOSE, remedy_commands, volume_named
 from orchestrator.scheduler.volumes.writers import volume_names
-from orchestrator.store import Snapshot, kinds
+from orchestrator.services.references import check_driver
+from orchestrator.services.single_writers import check_declaration
+from orchestrator.store import Snapshot
+from orchestrator.store.lookup import name_of_task
 from orchestrator.store.states import is_ended, is_wanted
 from orchestrator.store.tables import node_name
 
 
 def mounts_volume(task: types.TaskSpec, name: str) -> bool:
     return any(mount.source == name for mount in volume_mounts(task))
-
-
-def name_declared(snapshot: Snapshot, container: types.ContainerSpec) -> None:
-    """Sets `Mount.declared` for each mount whose volume has a declaration. Raises InvalidArgument."""
-    for mount in container.mounts:
-        mount.ClearField("declared")
-        if mount.type == types.MOUNT_TYPE_VOLUME and mount.source:
-            volume = snapshot.table(kinds.VOLUME).by_name(mount.source)
-            if volume is not None:
-                _check_driver(mount, volume.spec)
-                mount.declared.id, mount.declared.name = volume.id, volume.spec.name
-
-
-def _check_driver(mount: types.Mount, declared: types.VolumeSpec) -> None:
-    """A declaration overrides a mount's options, but must not replace its plugin."""
-    if mount.source == declared.name and plugin_of(mount.volume.spec) not in ("", plugin_of(declared)):
-        raise InvalidArgument(
-            f'volume "{declared.name}" is declared with the driver {declared.driver or DRIVER}, but mounted with '
-            f"{mount.volume.spec.driver}; choose another name"
-        )
 
 
 def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
@@ -65,7 +46,7 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
     check_declaration(snapshot, spec)
     for service in snapshot.services:
         for mount in volume_mounts(service.spec.task):
-            _check_driver(mount, spec)
+            check_driver(mount, spec)
     if (spec.copies.count or spec.backups.target) and not spec.options:
         check_one_primary(snapshot, spec.name)
     elif not is_directory(spec) or not is_single_writer(spec):

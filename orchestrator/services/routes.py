@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from swarm.errors import AlreadyExists, InUse, NotFound
+from swarm.errors import AlreadyExists, NotFound
 from swarm.names import STACK_LABEL
 from swarm.specs.checks import in_field
-from swarm.specs.proxies import PROXY_PORTS, is_proxy_node, publishes_proxy_port
+from swarm.specs.proxies import publishes_proxy_port
 from swarm.specs.route_conflicts import route_conflicts
 from swarm.specs.route_guards import prefix_of
 from swarm.specs.route_secrets import check_contents
@@ -15,10 +15,8 @@ from swarm.specs.routes import ADMINS, route_secrets, without_routes
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
-from orchestrator.api.lookup import find
-from orchestrator.api.nodes.agents import AgentChannel
-from orchestrator.api.services.port_conflicts import port_users
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
+from orchestrator.store.lookup import find
 from orchestrator.store.routes import all_routed
 
 
@@ -97,23 +95,3 @@ def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.Serv
                 f'service "{spec.name}": a domain needs port {port}/tcp, which service "{other.spec.name}" publishes; '
                 "remove that port, or publish it in host mode on nodes that --proxy-constraint does not select"
             )
-
-
-async def check_proxy_ports(snapshot: Snapshot, agent_channel: AgentChannel) -> list[str]:
-    """For the first route of the swarm: a warning if processes use the proxy's ports on some proxy nodes.
-
-    Raises InUse if they do on all. Once routes exist, the proxies report this themselves."""
-    if all_routed(snapshot) or snapshot.cluster is None:
-        return []
-    ready = map(snapshot.nodes.__getitem__, snapshot.nodes.ids_in(types.NODE_STATE_READY))
-    nodes = [node for node in ready if is_proxy_node(snapshot.cluster.spec.proxy, node)]
-    ports = [types.PortConfig(published_port=port) for port in PROXY_PORTS]
-    found = await port_users(nodes, ports, agent_channel)
-    if not found:
-        return []
-    problem = f"a domain needs port {found[0].key[1]}/tcp, which is used by {found[0]}"
-    if len({user.node for user in found}) == len(nodes):
-        raise InUse(
-            f"{problem}; stop that program, or select other nodes with `swarmctl swarm update --proxy-constraint`"
-        )
-    return [f"{problem}; that node serves no domain until the port is free"]

@@ -14,9 +14,10 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK
 
 from orchestrator.controllers.progress import RolloutProgress, measure
-from orchestrator.controllers.update_defaults import failure_action
+from orchestrator.services.update_defaults import failure_action
 from orchestrator.store import Snapshot, earliest
-from orchestrator.store.states import is_automatic_rollback, is_paused, is_serving, is_wanted
+from orchestrator.store.states import is_serving, is_wanted
+from orchestrator.store.update_status import is_automatic_rollback, is_paused
 
 JOB_GRACE_PERIOD = 600.0  # seconds from its start in which no rollback interrupts a job, such as a migration
 

@@ -10,14 +10,18 @@ import re
 from collections.abc import Collection, Iterator
 from copy import deepcopy
 
+from swarm.clock import seconds_of
 from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.modes import is_job
 from swarm.specs.networks import partner_of
 from swarm.v1 import types_pb2 as types
+from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_PAUSED, UPDATE_STATE_ROLLBACK_STARTED, Service, UpdateConfig
 
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import is_serving
 from orchestrator.store.task_networks import is_ingress
+
+DEFAULT_MONITOR = 5.0  # seconds
 
 # SQL Server, Oracle, MQTT, ZooKeeper, etcd, MySQL, NATS, PostgreSQL, AMQP, CouchDB, Redis, Neo4j, Cassandra, Kafka,
 # Elasticsearch, Memcached, Beanstalk, CockroachDB, MongoDB
@@ -133,3 +137,20 @@ def _address_pattern(spec: types.ServiceSpec, ports: Collection[int]) -> re.Patt
 def _settings(snapshot: Snapshot, container: types.ContainerSpec) -> Iterator[bytes]:
     yield from (text.encode() for text in (*container.command, *container.args, *container.env))
     yield from (config.spec.data for each in container.configs if (config := snapshot.get(kinds.CONFIG, each.id)))
+
+
+def config_of(service: Service) -> UpdateConfig:
+    """The settings in force: those for rollbacks during a rollback."""
+    state = service.update_status.state
+    rolling_back = state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_PAUSED)
+    return service.spec.rollback if rolling_back else service.spec.update
+
+
+def monitor_period(config: UpdateConfig) -> float:
+    """For how many seconds the failure of a new task counts as a failure of the update."""
+    return seconds_of(config.monitor) if config.HasField("monitor") else DEFAULT_MONITOR
+
+
+def parallelism(config: UpdateConfig, slots: int) -> int:
+    """How many slots may be in flight at the same time."""
+    return max(1, slots) if config.all_at_once else config.parallelism or 1

@@ -7,11 +7,10 @@ from collections.abc import Iterable
 from swarm.errors import FailedPrecondition
 from swarm.mesh import ENCRYPTED_OPTION, asks_for_encryption
 from swarm.names import WIREGUARD_PORTS, some_of
-from swarm.specs.ports import port_key
-from swarm.v1.types_pb2 import ClusterSpec, NetworkSpec, Node, PortConfig, ServiceSpec
+from swarm.v1.types_pb2 import ClusterSpec, NetworkSpec, Node
 
-from orchestrator.controllers.mesh import needs_mesh
 from orchestrator.findings.paths import has_ipv6_tunnel
+from orchestrator.services.checks import mesh_port
 from orchestrator.store import Snapshot, features
 from orchestrator.store.mesh_keys import is_too_old
 from orchestrator.store.tables import node_name
@@ -46,15 +45,6 @@ def check_encrypted_network(snapshot: Snapshot, spec: NetworkSpec) -> None:
         _check_ports_free(snapshot, f'network "{spec.name}"')
 
 
-def check_mesh_ports_unused(snapshot: Snapshot, spec: ServiceSpec) -> None:
-    """Raises FailedPrecondition if the service publishes a port that the mesh uses."""
-    port = _mesh_port(spec.ports)
-    if port and needs_mesh(snapshot):
-        raise FailedPrecondition(
-            f'service "{spec.name}": {port}/udp is the swarm\'s own port, for encrypted networks; choose another'
-        )
-
-
 def _check_ports_free(snapshot: Snapshot, what: str) -> None:
     data_path_port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
     if data_path_port in WIREGUARD_PORTS:
@@ -63,16 +53,11 @@ def _check_ports_free(snapshot: Snapshot, what: str) -> None:
             "port; create a swarm with another --data-path-port"
         )
     for service in snapshot.services:
-        if not service.removing and (port := _mesh_port(service.spec.ports)):
+        if not service.removing and (port := mesh_port(service.spec.ports)):
             raise FailedPrecondition(
                 f'{what} cannot be encrypted: encryption needs port {port}/udp, which service "{service.spec.name}" '
                 "publishes; publish another port first"
             )
-
-
-def _mesh_port(ports: Iterable[PortConfig]) -> int | None:
-    keys = map(port_key, ports)
-    return next((number for protocol, number in keys if protocol == "udp" and number in WIREGUARD_PORTS), None)
 
 
 def _names(nodes: Iterable[Node]) -> str:

@@ -10,8 +10,8 @@ from swarm.audit.calls import acting_for
 from swarm.errors import AlreadyExists, Conflict, OutcomeUnknown, Unavailable
 
 from orchestrator.api.calls import WRITE_TIMEOUT, Calls
-from orchestrator.api.stacks.history import Commits, reap
-from orchestrator.api.stacks.progression import RECHECK, advance, unfinished_stacks
+from orchestrator.releases.history import Commits, reap
+from orchestrator.releases.progression import RECHECK, advance, unfinished_stacks
 from orchestrator.store import kinds
 from orchestrator.store.threads import in_thread
 

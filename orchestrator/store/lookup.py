@@ -14,9 +14,9 @@ from swarm.errors import InvalidArgument, NotFound
 from swarm.names import STACK_LABEL, some_of, task_name
 from swarm.v1 import types_pb2
 
-from orchestrator.controllers.progress import current_task
 from orchestrator.store import Kind, Snapshot, kinds
 from orchestrator.store.objects import ObjectT
+from orchestrator.store.states import is_live
 from orchestrator.store.tables import Table
 
 MAX_LISTED = 5  # objects that the error about an ambiguous reference lists
@@ -102,3 +102,8 @@ def _full_name(objects: Iterable[Any], key: str) -> str:
     """Advice for a user who typed the key from a Compose file. Empty if no stack has it."""
     names = {obj.spec.name for obj in objects if obj.spec.name == f"{obj.spec.labels.get(STACK_LABEL, '')}_{key}"}
     return f"did you mean {' or '.join(sorted(names)[:MAX_LISTED])}?" if names else ""
+
+
+def current_task(tasks: Sequence[types_pb2.Task]) -> types_pb2.Task:
+    """The task that represents a slot: its newest live task, else its newest. `tasks` are sorted, oldest first."""
+    return next((task for task in reversed(tasks) if is_live(task)), tasks[-1])

@@ -15,26 +15,26 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateObjectRequest, UpdateServiceRequest
 from swarm.v1.stacks_pb2 import Release, ReleasedService
 
-from orchestrator.api import generic, networks
-from orchestrator.api.credentials import with_service_login
-from orchestrator.api.hidden import values_at
-from orchestrator.api.services import changes as services
-from orchestrator.api.services.canaries import canary_warnings
-from orchestrator.api.services.guard_warnings import guard_warnings
-from orchestrator.api.services.routes import release_routes
-from orchestrator.api.stacks.contents import service_named
-from orchestrator.api.stacks.history import TRANSACTION_BYTES
-from orchestrator.api.stacks.outcomes import is_held_back
-from orchestrator.api.stacks.reverting import as_rollback
-from orchestrator.api.volumes.single_writers import writer_warnings
-from orchestrator.api.volumes.splits import split_warnings
 from orchestrator.controllers.downtime import downtime_warnings
 from orchestrator.images.trust import check_trust
+from orchestrator.objects import networks, plain
+from orchestrator.objects.logins import with_service_login
+from orchestrator.releases.contents import service_named
+from orchestrator.releases.history import TRANSACTION_BYTES
+from orchestrator.releases.outcomes import is_held_back
+from orchestrator.releases.reverting import as_rollback
+from orchestrator.services import changes as services
+from orchestrator.services.canaries import canary_warnings
+from orchestrator.services.guard_warnings import guard_warnings
+from orchestrator.services.quotas import check_quotas
+from orchestrator.services.routes import release_routes
+from orchestrator.services.single_writers import writer_warnings
+from orchestrator.services.splits import split_warnings
 from orchestrator.stacks import plan
 from orchestrator.stacks.execution import execute
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.store.changes import to_action
-from orchestrator.store.quotas import check_quotas
+from orchestrator.store.hidden import values_at
 from orchestrator.teams.admission import check_changes
 
 
@@ -92,7 +92,7 @@ class Draft:
         elif step.kind == "network":
             self._add(networks.create_network(self.snapshot, step.spec, ids=self.ids))
         else:
-            self._add(generic.create_object(self.snapshot, kinds.KINDS[step.kind], packed(step.spec), ids=self.ids))
+            self._add(plain.create_object(self.snapshot, kinds.KINDS[step.kind], packed(step.spec), ids=self.ids))
 
     def update(self, step: plan.Update) -> bool:
         if step.kind == "service":
@@ -105,7 +105,7 @@ class Draft:
         request = UpdateObjectRequest(
             reference=step.stored.id, spec=packed(step.spec), version=step.stored.meta.version
         )
-        changes = generic.update_object(self.snapshot, kinds.KINDS[step.kind], request, ids=self.ids)
+        changes = plain.update_object(self.snapshot, kinds.KINDS[step.kind], request, ids=self.ids)
         self._add([self._as_version(each.object) if isinstance(each, Create) else each for each in changes])
         return bool(changes)
 
@@ -122,7 +122,7 @@ class Draft:
         elif step.kind == "network":
             self._add(networks.remove_network(self.snapshot, step.stored))
         else:
-            self._add(generic.remove_object(self.snapshot, kinds.KINDS[step.kind], step.stored))
+            self._add(plain.remove_object(self.snapshot, kinds.KINDS[step.kind], step.stored))
 
     def _as_version(self, new: Any) -> Change:
         """An earlier version with the same content becomes the newest again, so the tasks that still have it stay."""

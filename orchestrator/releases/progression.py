@@ -10,11 +10,11 @@ from swarm.errors import SwarmError
 from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 
-from orchestrator.api.stacks.contents import by_name, captured, present_of, stack_of
-from orchestrator.api.stacks.draft import Draft, StillHeld, TransactionFull
-from orchestrator.api.stacks.history import Commits, History
-from orchestrator.api.stacks.outcomes import any_rolls_back, outcome_of
-from orchestrator.api.stacks.submission import add_rollback
+from orchestrator.releases.contents import by_name, captured, present_of, stack_of
+from orchestrator.releases.draft import Draft, StillHeld, TransactionFull
+from orchestrator.releases.history import Commits, History
+from orchestrator.releases.outcomes import any_rolls_back, outcome_of
+from orchestrator.releases.submission import add_rollback
 from orchestrator.stacks.execution import leave_timeout, remove_objects, service_removals
 from orchestrator.stacks.plan import plan
 from orchestrator.stacks.states import has_outcome, is_finished

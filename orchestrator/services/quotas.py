@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import Service
 from orchestrator.store import kinds
 from orchestrator.store.changes import Change, key_of_change
 from orchestrator.store.snapshot import Snapshot
-from orchestrator.store.states import is_automatic_rollback
+from orchestrator.store.update_status import is_automatic_rollback
 
 
 def check_quotas(before: Snapshot, after: Snapshot, changes: Iterable[Change]) -> None:

@@ -14,9 +14,9 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import TaskSpec
 
-from orchestrator.api.stacks.contents import captured, differences, present_of, service_named, stack_of
-from orchestrator.api.stacks.draft import Draft, StillHeld
-from orchestrator.api.stacks.history import Commits, History
+from orchestrator.releases.contents import captured, differences, present_of, service_named, stack_of
+from orchestrator.releases.draft import Draft, StillHeld
+from orchestrator.releases.history import Commits, History
 from orchestrator.stacks import checks
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import size_problem

@@ -7,10 +7,10 @@ from swarm.specs.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
 
-from orchestrator.api.stacks.contents import service_named
 from orchestrator.controllers.runs import skip_run
+from orchestrator.releases.contents import service_named
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, merge_changes
-from orchestrator.store.states import OF_ITS_STACK, ON_REQUEST, is_paused
+from orchestrator.store.update_status import OF_ITS_STACK, ON_REQUEST, is_paused
 
 
 def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: Release, now: float) -> list[Change]:

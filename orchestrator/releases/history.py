@@ -15,16 +15,16 @@ from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.stacks_pb2 import Release, ReleaseFile
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.api.stacks.contents import captured, differences, stack_of
 from orchestrator.controllers.progress import measure
-from orchestrator.controllers.rollbacks import restored_spec
-from orchestrator.controllers.served import last_served
+from orchestrator.releases.contents import captured, differences, stack_of
+from orchestrator.services.rollbacks import restored_spec
+from orchestrator.services.served import last_served
 from orchestrator.stacks.messages import as_contents
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_failed, has_outcome, has_served, is_finished
 from orchestrator.store import Change, Create, Decision, Remove, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.store.changes import split_changes
-from orchestrator.store.states import is_paused
+from orchestrator.store.update_status import is_paused
 
 KEPT_RELEASES = 10  # the newest of each stack
 KEPT_SERVED = 3  # deployments that served, however many have failed since

@@ -18,8 +18,8 @@ from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import Cluster, Service, ServiceRevision, ServiceSpec
 
 from orchestrator.allocator.networks import DEFAULT_POOLS
-from orchestrator.findings.proxies import closed_logins
 from orchestrator.store import Snapshot
+from orchestrator.store.routes import closed_logins
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_networks import networks_of
 

@@ -11,9 +11,9 @@ from swarm.clock import seconds_of
 from swarm.specs.modes import is_job
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers.pace import monitor_period
-from orchestrator.controllers.reaper import KEPT_REVISIONS
-from orchestrator.controllers.restarts import exited_by_itself, running_seconds
+from orchestrator.services.restarts import exited_by_itself, running_seconds
+from orchestrator.services.revisions import KEPT_REVISIONS
+from orchestrator.services.update_defaults import monitor_period
 from orchestrator.store import Snapshot, features
 from orchestrator.store.states import has_run
 

@@ -1,0 +1,127 @@
+"""Decides the changes and responses for the requests about one service. New specs pass `services.gate`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.clock import timestamp
+from swarm.errors import InvalidArgument
+from swarm.ids import IdSource
+from swarm.names import is_volume_name
+from swarm.specs.modes import replicas_of, set_replicas
+from swarm.specs.services import check_service_spec
+from swarm.v1 import control_pb2, types_pb2
+
+from orchestrator.api.listing import fitting
+from orchestrator.controllers.modes.stopped import starts_at, with_stopped
+from orchestrator.controllers.preview import preview
+from orchestrator.controllers.rebalancing import Move, Plan, plan_moves
+from orchestrator.services.canaries import as_canary, as_promoted
+from orchestrator.services.changes import check_updatable, roll_back_service, update_service
+from orchestrator.services.served import outcomes
+from orchestrator.store import Change, Snapshot, Update, copy_of, features, kinds
+from orchestrator.store.lookup import find
+from orchestrator.store.tables import node_name
+
+MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
+
+
+def scaled_spec(service: types_pb2.Service, spec: types_pb2.ServiceSpec) -> types_pb2.ServiceSpec:
+    """The service's own spec with the replicas of `spec`. An update without a version may change nothing else."""
+    replicas = replicas_of(spec)
+    if replicas is None:
+        raise InvalidArgument(
+            f'version: an update of service "{service.spec.name}" must name the version that it read; '
+            "without one only the replicas of a replicated service can change"
+        )
+    scaled = copy_of(service).spec
+    set_replicas(scaled, replicas)
+    return scaled
+
+
+def change_service(
+    snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource
+) -> list[Change]:
+    """The changes for an UpdateService request. It asks for a rollback, a promotion, a new spec, or only other replicas."""
+    service = find(snapshot, kinds.SERVICE, request.reference)
+    if request.rollback:
+        return roll_back_service(snapshot, service, request.version, now, request.revision)
+    if request.promote:
+        promoted = as_promoted(snapshot, service).spec
+        return update_service(snapshot, service, promoted, request.version or service.meta.version, ids=ids)
+    if request.version or request.canary_tasks:
+        changes = update_service(snapshot, service, request.spec, request.version, ids=ids)
+        if request.canary_tasks:
+            return as_canary(snapshot, service, changes, request, now)
+        return [Update(copy_of(service))] if request.always_write and not changes else changes
+    scaled = scaled_spec(service, request.spec)
+    check_service_spec(scaled)
+    return update_service(snapshot, service, scaled, service.meta.version, ids=ids)
+
+
+def preview_change(
+    snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource
+) -> control_pb2.UpdateServiceResponse:
+    """Shows the effects of `change_service` without committing anything. A new canary is shown in the service's spec."""
+    service_id = find(snapshot, kinds.SERVICE, request.reference).id
+    after = snapshot.with_changes(change_service(snapshot, request, now, ids=ids))
+    found = preview(after, service_id, now)
+    shown = control_pb2.UpdatePreview(
+        replaced=fitting(found.replaced, MAX_PREVIEWED),
+        removed=fitting(found.removed, MAX_PREVIEWED),
+        added=found.added,
+    )
+    service = after.services[service_id]
+    return control_pb2.UpdateServiceResponse(
+        service=as_promoted(after, service) if request.canary_tasks and service.canary.tasks else service, preview=shown
+    )
+
+
+def set_stopped(service: types_pb2.Service, stopped: bool) -> list[Change]:
+    """Stops or starts a service. Raises FailedPrecondition if it is being removed."""
+    check_updatable(service, service.meta.version)
+    changed = with_stopped(service, stopped)
+    return [] if changed == service else [Update(changed)]
+
+
+def stop_or_start(
+    snapshot: Snapshot, service: types_pb2.Service, request: control_pb2.SetServiceStoppedRequest, now: float
+) -> list[Change]:
+    """Like `set_stopped`, but also for a restore. Raises FailedPrecondition, InvalidArgument."""
+    is_for_restore = request.stopped and request.restored_volume
+    if not is_for_restore or features.level_of(snapshot.cluster) < features.RESTORE_STOPS:
+        return set_stopped(service, request.stopped)
+    check_updatable(service, service.meta.version)
+    if not is_volume_name(request.restored_volume):
+        raise InvalidArgument(f"restored_volume: {request.restored_volume[:80]!r} is not the name of a volume")
+    if service.stopped and starts_at(service) is None:
+        return []  # a user has stopped it, or its volume has no contents yet
+    changed = with_stopped(service, True)
+    changed.restore_stop.volume = request.restored_volume
+    if request.lease_seconds:
+        changed.restore_stop.until.CopyFrom(timestamp(now + request.lease_seconds))
+    return [Update(changed)]
+
+
+def plan_of(snapshot: Snapshot, references: Iterable[str], now: float) -> Plan:
+    """The moves that would spread the given services, or all services, more evenly. Raises NotFound."""
+    named = [find(snapshot, kinds.SERVICE, reference) for reference in references]
+    return plan_moves(snapshot, named or snapshot.services, now)
+
+
+def shown_moves(snapshot: Snapshot, moves: Iterable[Move]) -> Iterable[control_pb2.TaskMove]:
+    for move in moves:
+        source, target = snapshot.nodes[move.task.node_id], snapshot.nodes[move.node_id]
+        yield control_pb2.TaskMove(task=move.task, source=node_name(source), target=node_name(target))
+
+
+def list_revisions(snapshot: Snapshot, reference: str) -> control_pb2.ListRevisionsResponse:
+    service = find(snapshot, kinds.SERVICE, reference)
+    revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number, reverse=True)
+    return control_pb2.ListRevisionsResponse(
+        revisions=revisions,
+        current_id=service.revision_id,
+        previous_id=service.previous_revision_id,
+        canary_id=service.canary.revision_id,
+        served=outcomes(snapshot, service),
+    )

@@ -1,0 +1,193 @@
+"""Decides the changes for creating, updating, rolling back and removing a service.
+
+A service gets a new revision only if its task spec changes. The new revision causes the replacement of its tasks. All other
+settings, for example replicas, labels and ports, change without a new revision.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+from swarm.clock import timestamp
+from swarm.errors import Conflict, FailedPrecondition, InvalidArgument, NotFound
+from swarm.ids import IdSource
+from swarm.names import STACK_LABEL
+from swarm.specs.modes import mode_name, replicas_of
+from swarm.v1 import stacks_pb2, types_pb2
+
+from orchestrator.services.checks import check_dependencies, check_kernel_names, check_name_free, check_published_ports
+from orchestrator.services.references import with_object_ids
+from orchestrator.services.rollbacks import remember_routes, restored_spec
+from orchestrator.services.routes import check_routes
+from orchestrator.services.served import last_served, with_served
+from orchestrator.services.single_writers import check_writers
+from orchestrator.services.virtual_ips import check_virtual_ips
+from orchestrator.store import Change, Create, Snapshot, Update, copy_of
+from orchestrator.store.update_status import ON_REQUEST, is_automatic_rollback, is_paused
+
+
+def create_service(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, ids: IdSource) -> list[Change]:
+    """Expects a valid `spec`. Raises AlreadyExists, NotFound (network), InvalidArgument."""
+    check_name_free(snapshot, spec.name)
+    check_kernel_names(spec, known=types_pb2.ServiceSpec())
+    stored = with_object_ids(snapshot, spec)
+    check_published_ports(snapshot, stored, service_id="")
+    check_routes(snapshot, stored, types_pb2.ServiceSpec())
+    check_writers(snapshot, stored)
+    check_virtual_ips(snapshot, stored)
+    check_dependencies(snapshot, stored, known=())
+    service_id, revision_id = ids(), ids()
+    return [
+        Create(types_pb2.ServiceRevision(id=revision_id, service_id=service_id, number=1, spec=stored)),
+        Create(types_pb2.Service(id=service_id, spec=stored, revision_id=revision_id, waiting=bool(stored.depends_on))),
+    ]
+
+
+def update_service(
+    snapshot: Snapshot, service: types_pb2.Service, spec: types_pb2.ServiceSpec, version: int, *, ids: IdSource
+) -> list[Change]:
+    """Expects a valid `spec`. Raises Conflict (the service changed since it was read), FailedPrecondition (it is being
+    removed), InvalidArgument (name or mode changed), AlreadyExists (port), NotFound (network)."""
+    check_updatable(service, version)
+    if service.spec.task.HasField("one_off"):
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" is a command of `service run`; wait for it, or remove it'
+        )
+    if spec.name != service.spec.name:
+        raise InvalidArgument(f'name: service "{service.spec.name}" cannot be renamed to "{spec.name}"; create another')
+    if mode_name(spec) != mode_name(service.spec):
+        raise InvalidArgument(
+            f'mode: service "{spec.name}" is {mode_name(service.spec)} and cannot change that; create another'
+        )
+    check_kernel_names(spec, known=service.spec)
+    stored = with_object_ids(snapshot, spec)
+    check_published_ports(snapshot, stored, service_id=service.id)
+    check_routes(snapshot, stored, service.spec)
+    check_writers(snapshot, stored)
+    check_virtual_ips(snapshot, stored)
+    check_dependencies(snapshot, stored, known=[each.service for each in service.spec.depends_on])
+    current = snapshot.revisions.get(service.revision_id)
+    changed = copy_of(service)
+    changed.spec.CopyFrom(stored)
+    if current is not None and current.spec.task == stored.task:
+        if stored.ports != service.spec.ports and is_paused(service):
+            changed.ClearField("update_status")  # a paused update would keep the new ports from the tasks
+        rolled_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_COMPLETED
+        if rolled_back and replicas_of(stored) == replicas_of(service.spec):
+            # The user requested the spec that runs, so the rollback is no problem any more.
+            changed.ClearField("update_status")
+        return [Update(changed)] if changed != service else []
+    number = 1 + max((revision.number for revision in snapshot.revisions.of_service(service.id)), default=0)
+    revision = types_pb2.ServiceRevision(id=ids(), service_id=service.id, number=number, spec=stored)
+    written: Change = Create(revision)
+    if (tried := snapshot.revisions.get(service.canary.revision_id)) is not None and tried.spec.task == stored.task:
+        revision = copy_of(tried)  # the canary is promoted
+        revision.spec.CopyFrom(stored)
+        written = Update(revision)
+    changed.ClearField("canary")
+    changed.previous_revision_id = last_served(snapshot, service)
+    changed.served_revisions[:] = with_served(snapshot, service, changed.previous_revision_id)
+    changed.revision_id = revision.id
+    changed.waiting = bool(stored.depends_on)
+    changed.ClearField("update_status")  # a new update begins, even if the last one was paused
+    return [*(remember_routes(current, service) if current else ()), written, Update(changed)]
+
+
+def roll_back_service(
+    snapshot: Snapshot, service: types_pb2.Service, version: int, now: float, number: int = 0
+) -> list[Change]:
+    """Restores the task spec of revision `number`, or of the previous revision if `number` is 0. It ends a canary,
+    and without a number it then does nothing else.
+
+    `restored_spec` says what else it restores. Raises FailedPrecondition, Conflict, NotFound."""
+    check_updatable(service, version or service.meta.version)
+    if service.HasField("canary"):
+        service = copy_of(service)
+        service.ClearField("canary")
+        if number in (0, snapshot.revisions[service.revision_id].number):
+            return [Update(service)]
+    if not number and _went_back_unasked(snapshot, service):
+        return []
+    previous = _numbered(snapshot, service, number) if number else snapshot.revisions.get(service.previous_revision_id)
+    if previous is None:
+        name = service.spec.name
+        if len(snapshot.revisions.of_service(service.id)) > 1:
+            reason = (
+                "went back already, because its update failed"
+                if is_automatic_rollback(service)
+                else "has no previous revision that served"
+            )
+            raise FailedPrecondition(
+                f'service "{name}" {reason}; choose a revision with --to (`swarmctl service history {name}` lists them)'
+            )
+        raise FailedPrecondition(
+            f'service "{name}" has no previous version to return to; update it to what it should be '
+            "(ports, for example, with --publish-add and --publish-rm)"
+        )
+    changed = copy_of(service)
+    restored, problem = restored_spec(snapshot, service, previous)
+    changed.spec.CopyFrom(restored)
+    gone = snapshot.missing(previous.spec.task)
+    which = f"revision {number}" if number else "its previous version"
+    if gone or problem:
+        reason = f"{gone} that it used was removed" if gone else problem
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" cannot return to {which}: {reason}; update the service to what it should be'
+        )
+    check_writers(snapshot, changed.spec)
+    served = last_served(snapshot, service)
+    changed.served_revisions[:] = with_served(snapshot, service, served)
+    changed.revision_id, changed.previous_revision_id = previous.id, "" if served == previous.id else served
+    if served == previous.id:
+        changed.waiting = False  # it has served, so a dependency that failed since must not hold it back
+    changed.update_status.CopyFrom(
+        types_pb2.UpdateStatus(
+            state=types_pb2.UPDATE_STATE_ROLLBACK_STARTED,
+            started_at=timestamp(now),
+            message=f"rolling back{ON_REQUEST}",
+        )
+    )
+    return [Update(changed)]
+
+
+def _went_back_unasked(snapshot: Snapshot, service: types_pb2.Service) -> bool:
+    """Whether the swarm's defaults or the service's stack have done what `deploy || service rollback` asks for.
+
+    The service's own `failure_action: rollback` does not count: scripts know a further rollback as an error."""
+    if is_paused(service):
+        return False
+    has_asked = service.spec.update.failure_action == types_pb2.FAILURE_ACTION_ROLLBACK
+    for failed, last in pairwise(snapshot.releases.of_stack(service.spec.labels.get(STACK_LABEL, ""))[-2:]):
+        is_restored = any(each.revision_id == service.revision_id for each in last.services)
+        if is_restored and last.source == stacks_pb2.RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
+            return not (has_asked and failed.failed_service == service.spec.name)
+    return is_automatic_rollback(service) and not has_asked
+
+
+def _numbered(snapshot: Snapshot, service: types_pb2.Service, number: int) -> types_pb2.ServiceRevision:
+    name = service.spec.name
+    for revision in snapshot.revisions.of_service(service.id):
+        if revision.number == number:
+            if revision.id == service.revision_id:
+                raise FailedPrecondition(f'service "{name}" is at revision {number} already')
+            return revision
+    raise NotFound(f'service "{name}" has no revision {number}; `swarmctl service history {name}` shows which it has')
+
+
+def remove_service(service: types_pb2.Service) -> list[Change]:
+    """Marks a service for removal. The reaper stops its tasks and then removes it."""
+    if service.removing:
+        return []
+    changed = copy_of(service)
+    changed.removing = True
+    return [Update(changed)]
+
+
+def check_updatable(service: types_pb2.Service, version: int) -> None:
+    if service.removing:
+        raise FailedPrecondition(f'service "{service.spec.name}" is being removed and cannot change any more')
+    if version != service.meta.version:
+        raise Conflict(
+            f'service "{service.spec.name}" changed since it was read (it is at version {service.meta.version}, '
+            f"not {version}); read it again and repeat"
+        )

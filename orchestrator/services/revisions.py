@@ -1,0 +1,48 @@
+"""Compares the revisions of a service."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from swarm.specs.modes import is_job
+from swarm.specs.secret_variables import secrets_of
+from swarm.specs.task_parts import containers_of
+from swarm.v1.types_pb2 import ServiceRevision, TaskSpec
+
+KEPT_REVISIONS = 10  # newest revisions of each service, for `service history` and `service rollback --to`
+
+
+def replaces(new: ServiceRevision, old: ServiceRevision) -> bool:
+    """Whether the revisions differ so that new tasks must replace the old ones."""
+    after, before = _to_compare(new), _to_compare(old)
+    if after != before:
+        after = _without_new_declarations(after, before)
+    if after == before or before.placement.platforms or not after.placement.platforms:
+        return after != before
+    # If the only change is that the image's platforms are now known, the old tasks may stay.
+    filled = deepcopy(before)
+    filled.placement.platforms.extend(after.placement.platforms)
+    return after != filled
+
+
+def _without_new_declarations(after: TaskSpec, before: TaskSpec) -> TaskSpec:
+    """`after` without new declarations of volumes that the tasks use already."""
+    mounts = list(zip(after.container.mounts, before.container.mounts, strict=False))
+    if not any(mount.HasField("declared") and not old.HasField("declared") for mount, old in mounts):
+        return after
+    copy = deepcopy(after)
+    for mount, (_, old) in zip(copy.container.mounts, mounts, strict=False):
+        if not old.HasField("declared"):
+            mount.ClearField("declared")
+    return copy
+
+
+def _to_compare(revision: ServiceRevision) -> TaskSpec:
+    """The task spec. For a job without the versions of secrets, because a new password must not repeat what is done."""
+    spec = revision.spec
+    if not is_job(spec) or not secrets_of(*containers_of(spec.task)):
+        return spec.task
+    task = deepcopy(spec.task)
+    for secret in secrets_of(*containers_of(task)):
+        secret.ClearField("id")
+    return task
