@@ -32,10 +32,10 @@ from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.volumes.on_nodes import NodeVolumes
 from orchestrator.consensus import Consensus
-from orchestrator.images.trust import check_trust
+from orchestrator.releases.carrying import Carrier
+from orchestrator.services.gate import check_transaction
 from orchestrator.store import Change, Snapshot, Store, StoreObject, Transactions
 from orchestrator.store.threads import in_thread
-from orchestrator.teams.admission import check_changes
 from orchestrator.teams.sight import seen_by
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
@@ -92,6 +92,7 @@ class Calls(ControlServicer):
     def __post_init__(self) -> None:
         self._volumes = NodeVolumes(self.agent_channel)
         self._writing = asyncio.Lock()
+        self.releases = Carrier(self.store, self.transactions, self._writing, self.clock, self.ids)
 
     async def _read(self) -> Snapshot:
         """A snapshot that contains everything that was committed before the call. Raises Unavailable."""
@@ -128,8 +129,8 @@ class Calls(ControlServicer):
             changes = decide(self.store.snapshot())
             if not changes:
                 return ()
-            self._admit(changes)
-            check_trust(self.store.snapshot(), changes)
+            caller = current_peer()
+            check_transaction(self.store.snapshot(), changes, caller.deploys if is_member(caller) else None)
             return (await self.transactions.commit(changes, request_id=request_id, timeout=WRITE_TIMEOUT)).objects
 
         async with self._writing:
@@ -138,11 +139,6 @@ class Calls(ControlServicer):
                 return known[0]
             objects = await retry(attempt, backoff=CONFLICTS, rng=self.rng, on=(Conflict,))
         return next((obj for obj in objects if isinstance(obj, kind)), None)
-
-    def _admit(self, changes: Sequence[Change]) -> None:
-        """Raises PermissionDenied if the caller is a member who may not make these changes."""
-        if is_member(caller := current_peer()):
-            check_changes(self.store.snapshot(), changes, caller.deploys)
 
     def _seen(self) -> Snapshot:
         """The objects that the caller sees, for reading."""

@@ -13,9 +13,9 @@ from dataclasses import replace
 from itertools import count, islice
 from typing import TypeVar
 
-from swarm.clock import timestamp
 from swarm.v1.types_pb2 import (
     FAILURE_ACTION_ROLLBACK,
+    UPDATE_CAUSE_FAILURE,
     UPDATE_STATE_PAUSED,
     UPDATE_STATE_ROLLBACK_COMPLETED,
     UPDATE_STATE_UPDATING,
@@ -32,6 +32,7 @@ from orchestrator.services.update_defaults import failure_action
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.store.states import is_serving
 from orchestrator.store.task_table import SlotKey
+from orchestrator.store.update_status import set_status
 
 StateT = TypeVar("StateT", bound=ServiceState)
 
@@ -89,13 +90,11 @@ def _failed(view: ServiceView, what: str) -> Service:
     if failure_action(view.snapshot, service.spec) != FAILURE_ACTION_ROLLBACK:
         service.canary.failure = what
         return service
-    status = UpdateStatus(
-        state=UPDATE_STATE_ROLLBACK_COMPLETED,
-        started_at=service.canary.started_at,
-        completed_at=timestamp(view.now),
-        message=f"canary rolled back: {what}",
+    set_status(
+        view.snapshot, service, UPDATE_STATE_ROLLBACK_COMPLETED, view.now, cause=UPDATE_CAUSE_FAILURE, reason=what
     )
-    service.update_status.CopyFrom(status)
+    service.update_status.started_at.CopyFrom(service.canary.started_at)
+    service.update_status.message = f"canary {service.update_status.message}"
     service.ClearField("canary")
     service.previous_revision_id = ""  # as after a failed update: a late `service rollback` must not go back further
     return service

@@ -1,4 +1,4 @@
-"""Measures the progress of a service after a change, and decides whether the change succeeded.
+"""Measures the progress of a service after a change, up to its outcome. `services.verdicts` says what has failed.
 
 A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task
 completed and is not restarted. A change has converged when all slots have, no update is in progress, and the tasks have run
@@ -29,19 +29,14 @@ from swarm.v1.control_pb2 import (
 )
 from swarm.v1.types_pb2 import (
     NODE_STATE_DOWN,
-    RESTART_CONDITION_NONE,
     TASK_STATE_COMPLETE,
     TASK_STATE_NEW,
     TASK_STATE_PENDING,
-    TASK_STATE_REJECTED,
     TASK_STATE_RUNNING,
-    TASK_STATE_STARTING,
     UPDATE_STATE_PAUSED,
     UPDATE_STATE_ROLLBACK_COMPLETED,
     UPDATE_STATE_ROLLBACK_PAUSED,
     UPDATE_STATE_ROLLBACK_STARTED,
-    UPDATE_STATE_UPDATING,
-    RestartPolicy,
     Service,
     Task,
     UpdateStatus,
@@ -56,17 +51,16 @@ from orchestrator.controllers.service_view import ServiceState, Slot
 from orchestrator.controllers.slots import policy_of
 from orchestrator.controllers.stall_reason import is_of_earlier_run, remark_on, stall_reason
 from orchestrator.controllers.updates import failures
-from orchestrator.services.restarts import exited_by_itself, failures_up_to, restart_at
+from orchestrator.services.restarts import exited_by_itself, restart_at
 from orchestrator.services.update_defaults import monitor_period
+from orchestrator.services.verdicts import start_failure
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_ended, is_healthy, is_live, is_wanted
 from orchestrator.store.task_table import slot_key
-from orchestrator.store.update_status import is_paused, was_rolled_back
+from orchestrator.store.update_status import IN_PROGRESS, is_paused, reason_of, was_rolled_back
 
-MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot exit in a row, which takes at least 7 s
 MAX_EXAMINED = 100  # slots with the newest troubled tasks; one reason is enough
 MAX_PROBLEM = 300  # characters; short because lists show a problem for each service
-_IN_PROGRESS = (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED)
 _FAILED_UPDATES = {
     UPDATE_STATE_PAUSED: (OUTCOME_PAUSED, "the update of service {} is paused"),
     UPDATE_STATE_ROLLBACK_PAUSED: (OUTCOME_PAUSED, "the rollback of service {} is paused"),
@@ -187,8 +181,9 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
     name, progress = service.spec.name, RolloutProgress()
     state = canary_state(ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now))
     if state is None and was_rolled_back(service):
-        reason = service.update_status.message.partition(": ")[2]
-        return RolloutProgress(OUTCOME_ROLLED_BACK, f"the canary of service {name} was rolled back: {reason}")
+        return RolloutProgress(
+            OUTCOME_ROLLED_BACK, f"the canary of service {name} was rolled back: {reason_of(service)}"
+        )
     if state is None or service.removing:
         return RolloutProgress(OUTCOME_FAILED, f"the canary of service {name} was ended by another command")
     mode = mode_of(service)
@@ -254,9 +249,8 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
     is_new = (status.state, status.started_at) != (before.state, before.started_at)
     if is_new and not requested and status.state in _FAILED_UPDATES:
         outcome, sentence = _FAILED_UPDATES[status.state]
-        what, _, reason = status.message.partition(": ")  # `update paused: web.1: exit code 3`
-        return outcome, ": ".join(filter(None, (sentence.format(name), reason or what)))
-    if status.state in _IN_PROGRESS:
+        return outcome, ": ".join(filter(None, (sentence.format(name), reason_of(service) or status.message)))
+    if status.state in IN_PROGRESS:
         return OUTCOME_UNSPECIFIED, ""
     failure = _failure(state, progress)
     if failure:
@@ -311,32 +305,10 @@ def _failure(state: ServiceState, progress: RolloutProgress) -> str:
     """Why the change has failed. Empty if it may still succeed."""
     if has_timed_out(state) and not state.service.stopped:
         return "its run exceeded the job's timeout and was stopped"
-    for task in progress.pending:
-        if task.status.state == TASK_STATE_STARTING and task.status.error and not state.is_dirty(task):
-            return f"task {task_name(task.service_name, task.slot, task.node_id)} is {task.status.error}"
-    restarting = [
+    pending = [
         task
         for task in progress.pending
-        if exited_by_itself(task)
-        and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW
-        and not is_of_earlier_run(state.service, task)
-        and (is_paused(state.service) or not state.is_dirty(task))  # otherwise the update replaces it
+        if not is_of_earlier_run(state.service, task)
+        if not state.is_dirty(task) or (is_paused(state.service) and is_ended(task))  # otherwise the update replaces it
     ]
-    if restarting:
-        failed, rest = restarting, f"{failures_up_to(restarting[0])} times in a row; the swarm keeps restarting it"
-    elif progress.failed and not progress.pending:
-        failed, rest = progress.failed, f"and is not restarted: {_why_not(policy_of(state, progress.failed[0]))}"
-    else:
-        return ""
-    first, others = failed[0], len(failed) - 1
-    verb = "was rejected" if first.status.state == TASK_STATE_REJECTED else "ended"
-    reason = first.status.error or f"exit code {first.status.container.exit_code}"
-    more = f" (and {_tasks(others)} more)" if others else ""
-    return f"task {task_name(first.service_name, first.slot, first.node_id)} {verb} ({reason}) {rest}{more}"
-
-
-def _why_not(policy: RestartPolicy) -> str:
-    if policy.condition == RESTART_CONDITION_NONE:
-        return "its restart condition is none"
-    attempts = "restart attempt" if policy.max_attempts == 1 else f"{policy.max_attempts} restart attempts"
-    return f"it has used up its {attempts}"
+    return start_failure(state.snapshot, state.service, pending, [] if progress.pending else progress.failed)

@@ -25,14 +25,18 @@ from swarm.specs.schedules import catch_up_of, next_firing
 from swarm.v1.types_pb2 import (
     CONCURRENCY_POLICY_ALLOW,
     CONCURRENCY_POLICY_REPLACE,
+    NODE_STATE_DOWN,
+    TASK_STATE_ASSIGNED,
     UPDATE_STATE_ROLLBACK_STARTED,
     JobRun,
     Service,
+    Task,
 )
 
 from orchestrator.controllers.service_view import ServiceState
-from orchestrator.controllers.updates import end_rollback
 from orchestrator.store import Snapshot, copy_of, earliest
+from orchestrator.store.states import is_ended
+from orchestrator.store.update_status import end_rollback
 
 MAX_CONCURRENT_RUNS = 20  # keeps a job that never ends from filling the cluster
 
@@ -50,6 +54,18 @@ def last_run(service: Service) -> JobRun | None:
 
 def is_scheduled(service: Service) -> bool:
     return bool(service.spec.schedule.cron)
+
+
+def running_task(snapshot: Snapshot, service: Service) -> Task | None:
+    """A task that a node runs for a job without a schedule, such as a migration. It may be stopping."""
+    if not service.runs or is_scheduled(service) or service.spec.task.HasField("one_off"):
+        return None
+    for task in snapshot.tasks.of_service(service.id):
+        node = snapshot.nodes.get(task.node_id)
+        is_up = node is not None and node.status.state != NODE_STATE_DOWN
+        if is_up and task.status.state >= TASK_STATE_ASSIGNED and not is_ended(task):
+            return task
+    return None
 
 
 def open_runs(service: Service) -> list[JobRun]:
@@ -113,7 +129,7 @@ def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) 
     elif is_scheduled(service):
         wake_at = _follow_schedule(state, service)
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:  # no running task changes
-        end_rollback(service.update_status, state.now)
+        end_rollback(state.snapshot, service, state.now)
     over = [run for run in service.runs if run.HasField("ended_at") and run.number != service.runs[-1].number]
     for run in over[: max(0, len(over) + 1 - keep)]:
         service.runs.remove(run)

@@ -20,6 +20,7 @@ from orchestrator.findings.nodes import node_findings
 from orchestrator.findings.paths import path_findings, reported_paths
 from orchestrator.findings.plugins import plugin_findings
 from orchestrator.findings.proxies import proxy_findings
+from orchestrator.findings.releases import release_findings
 from orchestrator.findings.services import service_findings
 from orchestrator.findings.sites import site_findings
 from orchestrator.findings.subnets import subnet_findings
@@ -43,6 +44,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *path_findings(snapshot, reported_paths(snapshot, now)),
         *encryption_findings(snapshot, now),
         *service_findings(snapshot, now),
+        *release_findings(snapshot, now),
         *listener_findings(snapshot),
         *traffic_findings(snapshot, observed.failing),
         *proxy_findings(snapshot),

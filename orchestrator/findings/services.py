@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from swarm import task_causes
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
 from swarm.feature_levels import level_of_node
@@ -17,13 +18,15 @@ from orchestrator.controllers.runs import is_skipped
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.outages import start_timeout, why_down
+from orchestrator.findings.releases import crashing_finding, paused_advice
 from orchestrator.findings.volumes import has_conflict, other_contents
 from orchestrator.scheduler.volumes import placement, remedies
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.services.restarts import STABLE_AFTER, exited_by_itself, failures_up_to, running_seconds
+from orchestrator.services.verdicts import crashing_release, has_crashed
 from orchestrator.store import Snapshot
 from orchestrator.store.states import has_run, is_live, is_wanted
-from orchestrator.store.update_status import OF_ITS_STACK, is_paused, was_rolled_back
+from orchestrator.store.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
 
 CRASHES = 3  # failures in a row from which a service counts as crashing
 RESTARTS = 3  # failures of tasks that had been running for a while, within RESTART_WINDOW
@@ -56,7 +59,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             name,
             "update-paused",
             f"has stopped changing: {service.update_status.message}",
-            f"correct it with `swarmctl service update`, or return: swarmctl service rollback {name}",
+            paused_advice(snapshot, service, now),
             severity=severity,
             since=seconds_of(service.update_status.completed_at),
         )
@@ -67,6 +70,8 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
         problem = f"waits for its data ({_running(found)}): {where}"
         yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=waits_since)
+    elif release := crashing_release(snapshot, service):
+        yield crashing_finding(snapshot, service, release, _running(found), severity)
     elif not is_skipped(snapshot, service) and (failed := _crashing(tasks, now)):
         why, newest = failed
         yield finding(
@@ -172,12 +177,12 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
             f"swarmctl service logs --all {name}",
         )
     since = seconds_of(update.completed_at)
-    if was_rolled_back(service) and now - since < ROLLED_BACK_FOR and not update.message.endswith(OF_ITS_STACK):
+    if was_rolled_back(service) and now - since < ROLLED_BACK_FOR and cause_of(service) != types.UPDATE_CAUSE_STACK:
         yield finding(
             "service",
             name,
             "rolled-back",
-            f"runs its previous version, because the update failed: {update.message.partition(': ')[2]}",
+            f"runs its previous version, because the update failed: {reason_of(service)}",
             f"correct the update and repeat it. To stay with this version: swarmctl service update {name}",
             since=since,
         )
@@ -267,8 +272,7 @@ def _failures(task: types.Task, now: float) -> int:
 
 def _failed_after_a_while(task: types.Task) -> bool:
     """Leaves out failures from a restart of the host, which are no fault of the service."""
-    failed = task.status.state == types.TASK_STATE_FAILED and "the host restarted" not in task.status.error
-    return failed and running_seconds(task) >= STABLE_AFTER
+    return has_crashed(task) and running_seconds(task) >= STABLE_AFTER
 
 
 def _exited_at(task: types.Task) -> float:
@@ -276,7 +280,7 @@ def _exited_at(task: types.Task) -> float:
 
 
 def _is_updating(service: types.Service) -> bool:
-    return service.update_status.state in (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
+    return service.update_status.state in IN_PROGRESS
 
 
 def _is_stalled(service: types.Service, tasks: Sequence[types.Task], now: float) -> bool:
@@ -295,10 +299,10 @@ def _advice(snapshot: Snapshot, service: types.Service, failed: types.Task | Non
     name = service.spec.name
     if failed is None or failed.status.state != types.TASK_STATE_REJECTED:
         return f"swarmctl service logs --all {name}"
-    if "the registry refused access" in failed.status.error:
+    if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_DENIED:
         correct = f"swarmctl service update --image IMAGE {name}"
         return f"swarmctl login {_registry(snapshot, service)}. If the image's name is wrong: {correct}"
-    if "was not found" in failed.status.error:
+    if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_NOT_FOUND:
         return f"push the image, or correct its name: swarmctl service update --image IMAGE {name}"
     return f"swarmctl service ps --no-trunc {name}"
 

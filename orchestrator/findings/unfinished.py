@@ -28,6 +28,6 @@ def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
             )
             yield finding("service", name, "restore-unfinished", problem, advice, severity=CRITICAL)
         elif UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
-            problem = "has no tasks until a deploy has replaced its network"
+            problem = "has no tasks until a deploy has replaced its network or handed over its volume"
             advice = "if `swarmctl stack deploy` was interrupted, repeat it"
             yield finding("service", name, "deploy-unfinished", problem, advice, severity=CRITICAL)

@@ -155,8 +155,8 @@ class Manager:
             self._prepare_to_lead,
             {
                 "scheduling": self._control_loop,
-                "releases": self._control.carry_out_releases,
-                "release history": self._control.reap_releases,
+                "releases": self._control.releases.run,
+                "release history": self._control.releases.reap,
                 "leader event": self._record_leadership,
                 "roles": RoleKeeper(self.store, self._transactions, self.consensus, self._node_id).run,
                 "feature level": self._make_feature_keeper().run,

@@ -1,48 +1,121 @@
-"""The leader's loop that carries out releases. Its writes queue with those of the API's calls."""
+"""Carries out releases on the leader, each in a task of its own. So the errors of one release delay no other."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 
 from swarm.audit.calls import acting_for
-from swarm.errors import AlreadyExists, Conflict, OutcomeUnknown, Unavailable
+from swarm.clock import Clock
+from swarm.errors import OutcomeUnknown, SwarmError, Unavailable
+from swarm.ids import IdSource
+from swarm.rpc.cancellation import first_failure
 
-from orchestrator.api.calls import WRITE_TIMEOUT, Calls
 from orchestrator.releases.history import Commits, reap
-from orchestrator.releases.progression import RECHECK, advance, unfinished_stacks
-from orchestrator.store import kinds
+from orchestrator.releases.progression import RECHECK, Advance, advance, give_up, needs_leader
+from orchestrator.stacks.states import is_finished
+from orchestrator.store import Store, Transactions, kinds
 from orchestrator.store.threads import in_thread
+
+log = logging.getLogger(__name__)
 
 PAUSE = 0.02  # seconds between two rounds, at least
 PAUSE_FACTOR = 4  # times the duration of a round, so that a large update leaves the leader time for other work
 IDLE_PAUSE = 1.0  # seconds between two searches for garbage
+MAX_ATTEMPTS = 12  # of one step, which take about 7 s; the control loop causes a few conflicts
 
 
-class ReleaseLoops(Calls):
-    """A part of `ControlService`."""
+@dataclass(eq=False)
+class Carrier:
+    """`writing` is the API's lock, so the writes of releases queue with those of its calls."""
 
-    async def carry_out_releases(self) -> None:
+    store: Store
+    transactions: Transactions
+    writing: asyncio.Lock
+    clock: Clock
+    ids: IdSource
+    _failures: dict[str, int] = field(default_factory=dict)  # in a row, by the id of the release
+
+    async def run(self) -> None:
         """Runs until cancelled."""
-        while True:
-            with self.store.changes(kinds.RELEASE) as watch:
-                while not unfinished_stacks(self.store.snapshot()):
+        tasks: dict[str, asyncio.Task[None]] = {}
+        with self.store.changes(kinds.RELEASE) as watch:
+            async with first_failure() as group:
+                while True:
+                    snapshot, now = self.store.snapshot(), self.clock.wall()
+                    tasks = {id_: task for id_, task in tasks.items() if not task.done()}
+                    for release in snapshot.releases:
+                        if release.id not in tasks and needs_leader(snapshot, release, now):
+                            tasks[release.id] = group.create_task(self._follow(release.id))
                     await watch.next()
-            with self.store.changes(kinds.RELEASE, kinds.SERVICE, kinds.TASK) as watch:
-                began, waits = self.clock.monotonic(), [RECHECK]
-                waits += [await self._advance(name) for name in unfinished_stacks(self.store.snapshot())]
-                await asyncio.sleep(min(RECHECK, max(PAUSE, PAUSE_FACTOR * (self.clock.monotonic() - began))))
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(min(waits)):
-                        await watch.next()
 
-    async def reap_releases(self) -> None:
+    async def _follow(self, release_id: str) -> None:
+        while release := self.store.snapshot().releases.get(release_id):
+            if not needs_leader(self.store.snapshot(), release, self.clock.wall()):
+                break
+            if is_finished(release):
+                await asyncio.sleep(await self.advance(release_id))
+                continue
+            with self.store.changes(kinds.RELEASE, kinds.SERVICE, kinds.TASK) as watch:
+                began = self.clock.monotonic()
+                wait = await self.advance(release_id)
+                pause = max(
+                    PAUSE * 2 ** self._failures.get(release_id, 0), PAUSE_FACTOR * (self.clock.monotonic() - began)
+                )
+                await asyncio.sleep(min(RECHECK, pause))
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(0 if release_id in self._failures else wait):
+                        await watch.next()
+        self._failures.pop(release_id, None)
+
+    async def advance(self, release_id: str) -> float:
+        """Takes all steps that are due, and raises nothing. Returns the seconds until the next look."""
+        try:
+            while (step := await self._take(release_id, advance)).commits:
+                self._failures.pop(release_id, None)
+        except (OutcomeUnknown, Unavailable):  # the managers have a problem, and the release has none
+            return RECHECK
+        except Exception as error:  # noqa: BLE001 – it ends this release, and no other
+            await self._count(release_id, error)
+            return RECHECK
+        self._failures.pop(release_id, None)
+        return step.wait
+
+    async def _count(self, release_id: str, error: Exception) -> None:
+        failures = self._failures[release_id] = min(MAX_ATTEMPTS, self._failures.get(release_id, 0) + 1)
+        if failures < MAX_ATTEMPTS:
+            log.debug("a step of release %s failed, and is repeated: %s", release_id, error)
+            return
+        trace = None if isinstance(error, SwarmError) else error
+        log.error("release %s cannot continue: %s", release_id, error, exc_info=trace)
+        with suppress(SwarmError):  # the next attempt tries both again
+            await self._take(release_id, partial(give_up, error=error))
+
+    async def _take(self, release_id: str, decide: Callable[..., Advance]) -> Advance:
+        async with self.writing:
+            snapshot = self.store.snapshot()
+            if (release := snapshot.releases.get(release_id)) is None:
+                return Advance([])
+            step = await in_thread(snapshot, partial(decide, release=release, now=self.clock.wall(), ids=self.ids))
+            with acting_for(release.actor):
+                await self.commit(step.commits)
+            return step
+
+    async def commit(self, commits: Commits, request_id: str = "") -> None:
+        """The caller holds `writing`."""
+        for changes in commits:
+            await self.transactions.commit(changes, request_id=request_id if changes is commits[-1] else "")
+
+    async def reap(self) -> None:
         """Runs until cancelled."""
         watched = (kinds.RELEASE, kinds.RELEASE_FILE, kinds.SERVICE, kinds.NETWORK, kinds.SECRET, kinds.CONFIG)
         with self.store.changes(*watched) as watch:
             while True:
-                async with self._writing:
+                async with self.writing:
                     decision = await in_thread(self.store.snapshot(), partial(reap, now=self.clock.wall()))
                     with suppress(OutcomeUnknown, Unavailable):  # the next leader repeats it
                         await self.transactions.commit_in_parts(decision.changes)
@@ -50,22 +123,3 @@ class ReleaseLoops(Calls):
                 with suppress(TimeoutError):
                     async with asyncio.timeout(decision.wake_at and decision.wake_at - self.clock.wall()):
                         await watch.next()
-
-    async def _advance(self, name: str) -> float:
-        """Takes all steps that are due. Returns the seconds until the next look."""
-        with suppress(AlreadyExists, Conflict, OutcomeUnknown, Unavailable):  # the next round decides again
-            while True:
-                async with self._writing:
-                    decide = partial(advance, name=name, now=self.clock.wall(), ids=self.ids)
-                    commits, wait = await in_thread(self.store.snapshot(), decide)
-                    for release in self.store.snapshot().releases.of_stack(name)[-1:]:
-                        with acting_for(release.actor):
-                            await self._commit(commits)
-                if not commits:
-                    return wait
-        return RECHECK
-
-    async def _commit(self, commits: Commits, request_id: str = "") -> None:
-        for changes in commits:
-            is_last = changes is commits[-1]
-            await self.transactions.commit(changes, request_id=request_id if is_last else "", timeout=WRITE_TIMEOUT)

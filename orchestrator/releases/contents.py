@@ -7,6 +7,7 @@ from copy import deepcopy
 from typing import Any
 
 from swarm.errors import NotFound
+from swarm.names import STACK_LABEL
 from swarm.v1.stacks_pb2 import Release, StackContents
 from swarm.v1.types_pb2 import Service
 
@@ -36,6 +37,12 @@ def present_of(snapshot: Snapshot) -> Present:
 def service_named(snapshot: Snapshot, name: str) -> Service | None:
     """A service that is being removed has given up its name."""
     return next((service for service in snapshot.services.named(name) if not service.removing), None)
+
+
+def services_of(snapshot: Snapshot, stack: str) -> list[Service]:
+    """Without those that are being removed."""
+    found = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack and not each.removing)
+    return sorted(found, key=lambda service: service.spec.name)
 
 
 def captured(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) -> Stack:
@@ -69,12 +76,12 @@ def stack_of(snapshot: Snapshot, release: Release) -> Stack:
     return loaded(snapshot, release.stack, release.contents)
 
 
-def differences(old: Stack, new: Stack) -> Iterator[str]:
-    """As in `Release.changes`."""
+def differences(old: Stack, new: Stack, *, ignored: Collection[str] = ()) -> Iterator[str]:
+    """As in `Release.changes`. `ignored`: names of services."""
     for kind in _RECORDED:
         before, after = by_name(old, kind), by_name(new, kind)
         for name in sorted({*before, *after}):
-            if before.get(name) != after.get(name):
+            if before.get(name) != after.get(name) and not (kind == "service" and name in ignored):
                 sign = "+" if name not in before else "-" if name not in after else ""
                 yield sign + ("" if kind == "service" else f"{kind} ") + name.removeprefix(f"{new.name}_")
 

@@ -7,35 +7,33 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarm.errors import AlreadyExists, Conflict, InUse
+from swarm.errors import AlreadyExists, Conflict, InUse, SwarmError
 from swarm.ids import IdSource
+from swarm.names import UNFINISHED_DEPLOY
 from swarm.packing import packed
+from swarm.specs.modes import is_job
 from swarm.specs.routes import needs_default_port
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import UpdateObjectRequest, UpdateServiceRequest
+from swarm.v1.control_pb2 import UpdateObjectRequest
 from swarm.v1.stacks_pb2 import Release, ReleasedService
 
-from orchestrator.controllers.downtime import downtime_warnings
-from orchestrator.images.trust import check_trust
+from orchestrator.controllers.modes.stopped import with_stopped
 from orchestrator.objects import networks, plain
 from orchestrator.objects.logins import with_service_login
 from orchestrator.releases.contents import service_named
+from orchestrator.releases.data import former_writer
 from orchestrator.releases.history import TRANSACTION_BYTES
-from orchestrator.releases.outcomes import is_held_back
+from orchestrator.releases.outcomes import is_broken
 from orchestrator.releases.reverting import as_rollback
 from orchestrator.services import changes as services
-from orchestrator.services.canaries import canary_warnings
-from orchestrator.services.guard_warnings import guard_warnings
-from orchestrator.services.quotas import check_quotas
-from orchestrator.services.routes import release_routes
-from orchestrator.services.single_writers import writer_warnings
-from orchestrator.services.splits import split_warnings
+from orchestrator.services.gate import Admitted, check_transaction
+from orchestrator.services.verdicts import is_held_back
 from orchestrator.stacks import plan
-from orchestrator.stacks.execution import execute
+from orchestrator.stacks.execution import execute, remove_objects
+from orchestrator.stacks.model import Present, Stack
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.store.changes import to_action
 from orchestrator.store.hidden import values_at
-from orchestrator.teams.admission import check_changes
 
 
 class TransactionFull(Exception):
@@ -43,7 +41,7 @@ class TransactionFull(Exception):
 
 
 class StillHeld(InUse):
-    """Old tasks still hold a network, or the allocator a port. The step may work soon."""
+    """Old tasks still hold a network or a volume, or the allocator a port. The step may work soon."""
 
 
 @dataclass
@@ -65,8 +63,25 @@ class Draft:
         """Raises SwarmError or TransactionFull. The steps before that one stay in the draft."""
         try:
             self._run(steps)
-        finally:  # the store would refuse the transaction again and again
-            check_quotas(self.base, self.snapshot, self.changes)
+        finally:
+            self._check()
+
+    def remove_objects(self, stack: Stack, present: Present) -> None:
+        """Removes what it can of the networks, secrets and configs that `stack` does not name. Raises like `run`."""
+        try:
+            for line in remove_objects(self, stack, present):
+                self.release.steps.append(line)
+        finally:
+            self._check()
+
+    def _check(self) -> None:
+        """Empties the draft if its transaction is refused. A rollback has its images verified after the trial."""
+        teams = [self.release.team] if self.release.team else None
+        try:
+            check_transaction(self.base, self.changes, teams, has_signatures=not self.is_trial)
+        except SwarmError:
+            self.snapshot, self.changes = self.base, []
+            raise
 
     def _run(self, steps: Sequence[plan.Step]) -> None:
         reported = {each.name for each in self.release.services}  # by an earlier transaction
@@ -114,7 +129,7 @@ class Draft:
             spec = edit(service.spec)
             if not needs_default_port(spec):
                 del spec.image_ports[:]
-            self._add(services.update_service(self.snapshot, service, spec, service.meta.version, ids=self.ids))
+            self._add(services.update_service(self.snapshot, service, spec, service.meta.version, ids=self.ids).changes)
 
     def remove(self, step: plan.Remove) -> None:
         if step.kind == "service":
@@ -135,53 +150,66 @@ class Draft:
         return Create(new)
 
     def _write_service(self, step: plan.Create | plan.Update) -> bool:
-        spec, before = deepcopy(step.spec), self.snapshot
-        taken = release_routes(before, spec) if step.taken else []
-        snapshot = before.with_changes(taken)
+        spec, snapshot = deepcopy(step.spec), self.snapshot
         for kind, reference in kinds.references(spec.task):
             if snapshot.get(kind, reference.id) is None:
                 reference.id = ""  # the version is gone, and an earlier step has restored its content
         old = service_named(snapshot, spec.name) or types.Service()
-        if old.update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED and old.spec.mode != spec.mode:
-            old = copy_of(old)
-            old.ClearField("update_status")  # services that wait for its new replicas would take that for a failure
-        if old.id:
-            changes = services.update_service(snapshot, old, spec, old.meta.version, ids=self.ids)
-        else:
-            changes = services.create_service(snapshot, spec, ids=self.ids)
+        if not self.is_trial and (held := former_writer(snapshot, old.spec, spec)):
+            raise InUse(
+                f'service "{spec.name}" cannot write to {held[1]} while a task of service "{held[0]}" may still do so'
+            )
+        changes, warnings = self._admitted(old, spec, take_routes=bool(step.taken))
         if self.release.restores:
             changes = as_rollback(snapshot, spec.name, changes, self.release, self.now)
+        if old.stopped and spec.name in self.release.awaited:  # a user has stopped the job for this release
+            (new,) = snapshot.with_changes(changes).services.named(spec.name)
+            changes = merge_changes([*changes, Update(with_stopped(new, False))])
         for each in self.release.logins:
             if each.service == spec.name:
                 changes = with_service_login(snapshot, changes, old.id, each.login)
-        if not self.is_trial:  # a rollback has its images verified after the trial
-            check_trust(snapshot, changes)
-        self._add([*taken, *changes])
+        self._add(changes)
         (new,) = self.snapshot.services.named(spec.name)
-        self._record(before, old, new)
+        self._record(old, new, warnings)
         return new.spec != old.spec
 
-    def _record(self, before: Snapshot, old: types.Service, new: types.Service) -> None:
+    def _admitted(self, old: types.Service, spec: types.ServiceSpec, *, take_routes: bool) -> Admitted:
+        if not old.id:
+            return services.create_service(self.snapshot, spec, ids=self.ids, take_routes=take_routes)
+        if old.update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED and old.spec.mode != spec.mode:
+            old = copy_of(old)
+            old.ClearField("update_status")  # services that wait for its new replicas would take that for a failure
+        return services.update_service(
+            self.snapshot, old, spec, old.meta.version, ids=self.ids, take_routes=take_routes
+        )
+
+    def _record(self, old: types.Service, new: types.Service, warnings: Sequence[str]) -> None:
         known = (each for each in self.release.services if each.name == new.spec.name)
         entry: ReleasedService = next(known, None) or self.release.services.add(name=new.spec.name)
         entry.id, entry.revision_id = new.id, new.revision_id
+        is_still_paused = is_held_back(self.snapshot, new)
         # If the same files are deployed again, as when CI retries, their earlier pause fails this release too.
-        if new.spec != old.spec or not is_held_back(self.snapshot, new):
+        if new.spec != old.spec or not is_still_paused:
             entry.before.CopyFrom(new.update_status)
         entry.decides |= new.spec != old.spec or new.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED
         entry.routes_changed |= bool(old.id) and new.spec.routes != old.spec.routes
-        warnings = [*writer_warnings(before, new.spec, old.spec), *guard_warnings(before, old, new)]
-        warnings += split_warnings(self.snapshot, new)
-        warnings += canary_warnings(old, new, UpdateServiceRequest())
-        if is_held_back(self.snapshot, new):
-            warnings.append(f"the update of service {new.spec.name} is still paused; correct it, or roll it back")
-        if new.revision_id != old.revision_id:
-            warnings += downtime_warnings(before, new.spec)
-        self.release.warnings.extend(each for each in warnings if each not in self.release.warnings)
+        if self.release.restores and old.id and new.revision_id != old.revision_id and self._has_worked(old):
+            entry.worked_revision_id = old.revision_id
+        if is_still_paused:
+            warnings = [
+                *warnings,
+                f"the update of service {new.spec.name} is still paused; correct it, or roll it back",
+            ]
+        self.release.warnings.extend(each for each in dict.fromkeys(warnings) if each not in self.release.warnings)
+
+    def _has_worked(self, old: types.Service) -> bool:
+        """Whether the service may return to this revision if the rollback breaks it. That happens only once."""
+        failed = self.base.releases.undone_by(self.release) or Release()
+        if failed.restores or failed.failed_service == old.spec.name or is_job(old.spec):
+            return False
+        return UNFINISHED_DEPLOY not in old.spec.task.placement.constraints and not is_broken(self.base, old, self.now)
 
     def _add(self, changes: list[Change]) -> None:
-        if self.release.team:
-            check_changes(self.snapshot, changes, {self.release.team})
         after = self.snapshot.with_changes(changes)
         size = self._size + sum(to_action(change).ByteSize() for change in changes)
         merged = merge_changes([*self.changes, *changes])

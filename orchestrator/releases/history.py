@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
 from typing import Any
 
 from swarm.clock import seconds_of
@@ -11,20 +12,20 @@ from swarm.ids import IdSource
 from swarm.names import STACK_LABEL
 from swarm.specs.task_parts import image_users
 from swarm.v1 import stacks_pb2 as stacks
-from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.stacks_pb2 import Release, ReleaseFile
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.controllers.progress import measure
-from orchestrator.releases.contents import captured, differences, stack_of
+from orchestrator.releases.contents import captured, differences, present_of, services_of, stack_of
+from orchestrator.releases.outcomes import serves
+from orchestrator.releases.scope import changed_by, keep_objects, named_by, taken_from
 from orchestrator.services.rollbacks import restored_spec
-from orchestrator.services.served import last_served
+from orchestrator.services.verdicts import last_served
+from orchestrator.stacks.checks import left_over
 from orchestrator.stacks.messages import as_contents
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_failed, has_outcome, has_served, is_finished
-from orchestrator.store import Change, Create, Decision, Remove, Snapshot, Update, copy_of, earliest, kinds
+from orchestrator.store import Change, Create, Decision, Remove, Snapshot, Update, copy_of, earliest, features, kinds
 from orchestrator.store.changes import split_changes
-from orchestrator.store.update_status import is_paused
 
 KEPT_RELEASES = 10  # the newest of each stack
 KEPT_SERVED = 3  # deployments that served, however many have failed since
@@ -36,12 +37,11 @@ Commits = list[list[Change]]  # transactions in order; the state is valid after 
 
 
 class History:
-    """Collects changes of the stack's releases. Callers may change `last`."""
+    """Collects changes of the stack's releases. Callers change only what `edit` and `add` return."""
 
     def __init__(self, snapshot: Snapshot, name: str, ids: IdSource) -> None:
         self.snapshot, self.name, self.ids = snapshot, name, ids  # the snapshot also gets the new files
         self.releases = snapshot.releases.of_stack(name)
-        self.releases[-1:] = map(copy_of, self.releases[-1:])
         self._new_files: list[Change] = []
 
     @property
@@ -52,75 +52,99 @@ class History:
     def served(self) -> list[Release]:
         return list(filter(has_served, self.releases))
 
+    @property
+    def unfinished(self) -> list[Release]:
+        return [release for release in self.releases if not is_finished(release)]
+
+    def edit(self, release: Release) -> Release:
+        """The copy of a release that `commits` stores."""
+        place = [each.id for each in self.releases].index(release.id)
+        if self.releases[place] is self.snapshot.releases.get(release.id):
+            self.releases[place] = copy_of(release)
+        return self.releases[place]
+
     def served_stack(self) -> Stack:
         """The last release that served. Empty if none has."""
-        return stack_of(self.snapshot, self.served[-1]) if self.served else Stack(self.name)
+        return self.as_served(self.served[-1]) if self.served else Stack(self.name)
 
-    def add(self, release: Release, stack: Stack) -> None:
-        """The release before it never writes again."""
+    def as_served(self, release: Release) -> Stack:
+        """The stack of a release that served, without what other releases had changed beside it and that has not served."""
+        stack, earlier = (
+            stack_of(self.snapshot, release),
+            [each for each in self.releases if each.number < release.number],
+        )
+        for name in sorted({name for each in earlier for name in changed_by(each)} - _vouched_by(release)):
+            served = [each for each in earlier if has_served(each)]
+            source = next((each for each in reversed(served) if name in _vouched_by(each)), None)
+            if served and any(spec.name == name for spec in stack.services):
+                stack.services = [spec for spec in stack.services if spec.name != name]
+                for spec in (each for each in (source or served[0]).contents.services if each.name == name):
+                    stack.services.append(deepcopy(spec))
+                    keep_objects(self.snapshot, stack, spec)
+        return stack
+
+    def add(self, release: Release, stack: Stack) -> Release:
+        """Makes it the last release, and supersedes those that have nothing left of their own."""
         release.id, release.stack, release.state = self.ids(), self.name, stacks.RELEASE_STATE_PENDING
         release.number = self.last.number + 1 if self.releases else 1
-        if self.releases:
-            self.last.ClearField("pruning")
-            if not has_outcome(self.last):
-                self.end(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"release {release.number} began"))
+        touched = {spec.name for spec in stack.services}
+        if release.pruning:
+            touched.update(left_over(stack, present_of(self.snapshot)))
+        may_overlap = features.level_of(self.snapshot.cluster) >= features.PARALLEL_RELEASES
+        for other in self.unfinished:
+            own = changed_by(other) - taken_from(other, self.releases).keys()
+            if not may_overlap or (own and own <= touched):
+                self.edit(other).ClearField("pruning")
+                if not has_outcome(other):
+                    end(self.edit(other), stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"release {release.number} began"))
         self.releases.append(release)
-        self._set_contents(stack)
+        self.set_contents(release, stack)
+        return release
 
-    def written(self, stack: Stack) -> None:
-        """Records what the stack consists of with the last release."""
-        self._set_contents(stack)
-        self.last.changes[:] = differences(self.served_stack(), stack)
-        self.last.state = stacks.RELEASE_STATE_UPDATING
-        self.last.ClearField("logins")
-
-    def end(self, state: stacks.ReleaseState.ValueType, error: SwarmError) -> None:
-        self.last.state, self.last.error, self.last.error_kind = state, str(error)[:MAX_ERROR], error.kind
-        self.last.ClearField("pruning")
-        self.last.ClearField("logins")
+    def written(self, release: Release, stack: Stack) -> None:
+        """Records what the stack consists of with this release."""
+        self.set_contents(release, stack)
+        release.state = stacks.RELEASE_STATE_UPDATING
+        others = {spec.name for spec in stack.services} - _vouched_by(release)
+        release.changes[:] = differences(self.served_stack(), stack, ignored=others)
+        release.ClearField("logins")
 
     def adopt(self, now: float) -> None:
         """Records the present state as a release if none describes it, so that a rollback can return to it."""
-        if self.releases and not is_finished(self.last):
+        if self.unfinished:
             return
-        services = [each for each in self.snapshot.services if Stack(self.name).owns(each.spec) and not each.removing]
+        services = services_of(self.snapshot, self.name)
         # A paused release was accepted, so a later failure must not undo its other services.
         is_broken = self.releases and has_failed(self.last) and self.last.state != stacks.RELEASE_STATE_PAUSED
-        if is_broken and not all(self._serves(each, now) for each in services):
+        if is_broken and not all(serves(self.snapshot, each, now) for each in services):
             return
-        stack = captured(self.snapshot.with_changes(self._as_served(services)), self.name)
+        stack = captured(self.snapshot.with_changes(self._without_unserved(services)), self.name)
         if (stack.services or self.served) and any(differences(self.served_stack(), stack)):
-            self.add(Release(source=stacks.RELEASE_SOURCE_ADOPTED), stack)
-            self.written(stack)
-            self.last.state = stacks.RELEASE_STATE_SERVED
+            release = self.add(Release(source=stacks.RELEASE_SOURCE_ADOPTED), stack)
+            self.written(release, stack)
+            release.state = stacks.RELEASE_STATE_SERVED
 
     def commits(self, writes: Sequence[Change] = ()) -> Commits:
         """`writes` change the stack's objects, and stay together, as do the releases. Usually all is one transaction."""
         deployed = [release for release in self.served if not release.restores]
-        kept = {each.id for each in (*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:])}
+        kept = (*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:], *self.unfinished)
         stored = self.snapshot.table(kinds.STACK).by_name(self.name)
         stack = copy_of(stored) if stored else stacks.Stack(id=self.ids(), spec=stacks.StackSpec(name=self.name))
         stack.last_release = self.last.number
         records = _saved(stored, stack)
         for release in self.releases:
-            is_kept = release.id in kept
-            records += (
-                _saved(self.snapshot.releases.get(release.id), release)
-                if is_kept
-                else [Remove(kinds.RELEASE, release.id)]
-            )
+            if any(release is each for each in kept):
+                records += _saved(self.snapshot.releases.get(release.id), release)
+            else:
+                records.append(Remove(kinds.RELEASE, release.id))
         whole = list(split_changes([*self._new_files, *writes, *records], TRANSACTION_BYTES))
         if len(whole) <= 1:
             return whole
         return list(filter(None, [*split_changes(self._new_files, TRANSACTION_BYTES), list(writes), records]))
 
-    def _serves(self, service: Service, now: float) -> bool:
-        progress = measure(self.snapshot, service, service.update_status, now)
-        return progress.outcome == OUTCOME_CONVERGED and not is_paused(service)
-
-    def _as_served(self, services: Sequence[Service]) -> Iterator[Change]:
-        """Leaves out updates that have not served."""
-        released = {each.revision_id for release in self.served[-1:] for each in release.services}
+    def _without_unserved(self, services: Sequence[Service]) -> Iterator[Change]:
+        """Takes back the updates that have not served."""
+        released = {each.revision_id for each in self.served[-1].services} if self.served else set()
         for service in (each for each in services if each.revision_id not in released):
             revision = self.snapshot.revisions.get(last_served(self.snapshot, service))
             if revision and revision.id != service.revision_id and not self.snapshot.missing(revision.spec.task):
@@ -128,7 +152,7 @@ class History:
                 earlier.spec.CopyFrom(restored_spec(self.snapshot, service, revision)[0])
                 yield Update(earlier)
 
-    def _set_contents(self, stack: Stack) -> None:
+    def set_contents(self, release: Release, stack: Stack) -> None:
         ids = {file.data: file.id for file in reversed(self.snapshot.table(kinds.RELEASE_FILE).named(self.name))}
         new: list[Change] = []
 
@@ -138,13 +162,26 @@ class History:
                 new.append(Create(ReleaseFile(id=ids[data], stack=self.name, data=data)))
             return ids[data]
 
-        self.last.contents.CopyFrom(as_contents(stack, store))
+        release.contents.CopyFrom(as_contents(stack, store))
         self.snapshot = self.snapshot.with_changes(new)
         self._new_files += new
-        del self.last.images[:]
+        del release.images[:]
         containers = (each for spec in stack.services for each in image_users(spec.task))
         for name, digest, in_swarm in sorted({(c.image, c.image_digest, c.image_in_swarm) for c in containers}):
-            self.last.images.add(name=name, digest=digest, in_swarm=in_swarm)
+            release.images.add(name=name, digest=digest, in_swarm=in_swarm)
+
+
+def end(release: Release, state: stacks.ReleaseState.ValueType, error: SwarmError) -> None:
+    release.state, release.error, release.error_kind = state, str(error)[:MAX_ERROR], error.kind
+    release.ClearField("pruning")
+    release.ClearField("logins")
+
+
+def _vouched_by(release: Release) -> set[str]:
+    """The services whose specs have served if this release has."""
+    if release.source == stacks.RELEASE_SOURCE_ADOPTED:
+        return {spec.name for spec in release.contents.services}
+    return named_by(release)
 
 
 def _saved(stored: Any, obj: Any) -> list[Change]:

@@ -1,70 +1,100 @@
-"""Judges a written release by the services that it changed. A service that was broken before cannot fail it."""
+"""Sums up the outcomes of the services that a release changed. A service that was broken before cannot fail it."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from swarm.clock import seconds_of
 from swarm.errors import Conflict, DeadlineExceeded, SwarmError
-from swarm.listeners import STARTED_ALTHOUGH
 from swarm.specs.modes import is_job
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK
+from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK, OUTCOME_UNSPECIFIED
 
 from orchestrator.controllers.progress import RolloutProgress, measure
+from orchestrator.releases.scope import taken_from
 from orchestrator.services.update_defaults import failure_action
+from orchestrator.services.verdicts import is_held_back, last_crash
 from orchestrator.store import Snapshot, earliest
-from orchestrator.store.states import is_serving, is_wanted
-from orchestrator.store.update_status import is_automatic_rollback, is_paused
-
-JOB_GRACE_PERIOD = 600.0  # seconds from its start in which no rollback interrupts a job, such as a migration
+from orchestrator.store.states import is_unplaceable
+from orchestrator.store.update_status import is_automatic_rollback, is_paused, reason_of
 
 
 class Outcome(NamedTuple):
+    """ROLLED_BACK means that a rollback is due."""
+
     state: stacks.ReleaseState.ValueType = stacks.RELEASE_STATE_UPDATING
     error: SwarmError | None = None
-    service: str = ""  # that failed
+    failed: Sequence[str] = ()  # names of services; the error is about the first
     stable_in: float | None = None  # seconds until the next monitor period ends
 
 
+class _Measured(NamedTuple):
+    entry: stacks.ReleasedService
+    service: types.Service
+    progress: RolloutProgress
+
+
 def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outcome:
-    """ROLLED_BACK means that the failure action asks for a rollback."""
-    measured: list[tuple[types.Service, RolloutProgress]] = []
-    for entry in (each for each in release.services if each.decides):
-        service = snapshot.services.get(entry.id)
-        if service is None or service.removing:
-            return Outcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"another command removed service {entry.name}"))
-        if service.revision_id == entry.revision_id:
-            measured.append((service, measure(snapshot, service, entry.before, now)))
-        elif is_automatic_rollback(service):
-            reason = service.update_status.message.partition(": ")[2]
-            message = f"the update of service {entry.name} failed and was rolled back: {reason}"
-            measured.append((service, RolloutProgress(OUTCOME_ROLLED_BACK, message)))
-        else:
-            return Outcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"another command changed service {entry.name}"))
-    open_ = [service for service, progress in measured if not progress.outcome]
-    failed = [(service, each) for service, each in measured if each.outcome and each.outcome != OUTCOME_CONVERGED]
-    rolls_back = any(_rolls_back(snapshot, release, service.spec) for service, _ in failed)
-    if any(_is_at_work(snapshot, service, now) for service in open_) if rolls_back else open_:
-        return Outcome(stable_in=earliest(progress.stable_in or None for _, progress in measured))
+    taken = taken_from(release, snapshot.releases.named(release.stack))
+    deciding = [entry for entry in release.services if entry.decides]
+    try:
+        measured = [_measure(snapshot, entry, now) for entry in deciding if entry.name not in taken]
+    except Conflict as error:
+        return Outcome(stacks.RELEASE_STATE_SUPERSEDED, error)
+    if failure := _failure(snapshot, release, measured):
+        return failure
+    if any(each.progress.outcome != OUTCOME_CONVERGED for each in measured):
+        return Outcome(stable_in=earliest(each.progress.stable_in or None for each in measured))
+    for name in (entry.name for entry in deciding if entry.name in taken):
+        return Outcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"release {taken[name]} replaced service {name}"))
+    is_partial = any(is_held_back(snapshot, each.service) for each in measured)
+    return Outcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED)
+
+
+def _measure(snapshot: Snapshot, entry: stacks.ReleasedService, now: float) -> _Measured:
+    """Raises Conflict if the service is no longer that of the release."""
+    service = snapshot.services.get(entry.id)
+    if service is None or service.removing:
+        raise Conflict(f"another command removed service {entry.name}")
+    if service.revision_id == entry.revision_id:
+        return _Measured(entry, service, measure(snapshot, service, entry.before, now))
+    if not is_automatic_rollback(service):
+        raise Conflict(f"another command changed service {entry.name}")
+    message = f"the update of service {entry.name} failed and was rolled back: {reason_of(service)}"
+    return _Measured(entry, service, RolloutProgress(OUTCOME_ROLLED_BACK, message))
+
+
+def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Measured]) -> Outcome | None:
+    """None if no service has failed, or if the others may continue first."""
+    failed = sorted((each for each in measured if _has_failed(each.progress)), key=lambda each: each.service.waiting)
     if not failed:
-        is_partial = any(is_held_back(snapshot, service) for service, _ in measured)
-        return Outcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED)
-    cause, progress = min(failed, key=lambda each: each[0].waiting)
+        return None
+    awaited = [each for each in measured if not each.progress.outcome]
+    if release.restores:  # it has to learn of all services that it breaks
+        rolls_back = any(each.entry.worked_revision_id for each in failed)
+        awaited = [each for each in awaited if not any(map(is_unplaceable, each.progress.pending))]
+    elif rolls_back := any(_rolls_back(snapshot, release, each.service.spec) for each in failed):
+        awaited = []
     state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
-    return Outcome(state, DeadlineExceeded(progress.message), cause.spec.name)
+    error = DeadlineExceeded(failed[0].progress.message)
+    return None if awaited else Outcome(state, error, [each.entry.name for each in failed])
 
 
-def is_held_back(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether a paused update has left tasks that are old or do not work. Otherwise restarts have completed it."""
-    tasks = filter(is_wanted, snapshot.tasks.of_service(service.id))
-    return is_paused(service) and not all(task.revision_id == service.revision_id and _works(task) for task in tasks)
+def _has_failed(progress: RolloutProgress) -> bool:
+    return progress.outcome not in (OUTCOME_UNSPECIFIED, OUTCOME_CONVERGED)
 
 
-def _works(task: types.Task) -> bool:
-    return is_serving(task) and not task.verdict.failure and STARTED_ALTHOUGH not in task.status.message
+def serves(snapshot: Snapshot, service: types.Service, now: float) -> bool:
+    """Whether a service has converged and stays up."""
+    progress = measure(snapshot, service, service.update_status, now)
+    return progress.outcome == OUTCOME_CONVERGED and not is_paused(service) and not last_crash(snapshot, service, now)
+
+
+def is_broken(snapshot: Snapshot, service: types.Service, now: float) -> bool:
+    """Whether its present spec is known to fail. One that still starts neither serves nor is broken."""
+    progress = measure(snapshot, service, service.update_status, now)
+    return _has_failed(progress) or is_held_back(snapshot, service) or last_crash(snapshot, service, now) is not None
 
 
 def any_rolls_back(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bool:
@@ -75,8 +105,3 @@ def _rolls_back(snapshot: Snapshot, release: stacks.Release, failed: types.Servi
     """Jobs have no updates, so they follow the services of their stack."""
     follows = is_job(failed) and not failed.update.failure_action
     return any_rolls_back(snapshot, release.contents.services if follows else [failed])
-
-
-def _is_at_work(snapshot: Snapshot, service: types.Service, now: float) -> bool:
-    is_recent = any(now < seconds_of(run.started_at) + JOB_GRACE_PERIOD for run in service.runs[-1:])
-    return is_recent and bool(snapshot.tasks.running(service.id)[0])

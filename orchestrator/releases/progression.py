@@ -1,26 +1,32 @@
-"""Takes the last release of a stack one step further: writes its objects, judges it, rolls it back or prunes."""
+"""Takes a release one step further: writes its objects, judges it, rolls it back or prunes."""
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from swarm.clock import seconds_of
-from swarm.errors import SwarmError
+from swarm.errors import InternalError, SwarmError
 from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.releases.contents import by_name, captured, present_of, stack_of
+from orchestrator.releases.contents import by_name, captured, present_of
+from orchestrator.releases.crashes import is_watched, reassess
+from orchestrator.releases.data import interrupted_jobs, is_opening_data, keep_databases
 from orchestrator.releases.draft import Draft, StillHeld, TransactionFull
-from orchestrator.releases.history import Commits, History
-from orchestrator.releases.outcomes import any_rolls_back, outcome_of
-from orchestrator.releases.submission import add_rollback
-from orchestrator.stacks.execution import leave_timeout, remove_objects, service_removals
+from orchestrator.releases.history import Commits, History, end
+from orchestrator.releases.outcomes import Outcome, any_rolls_back, outcome_of
+from orchestrator.releases.rollbacks import recover, undo
+from orchestrator.releases.scope import named_by, wanted_by
+from orchestrator.stacks.execution import leave_timeout, service_removals
+from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import plan
 from orchestrator.stacks.states import has_outcome, is_finished
-from orchestrator.store import Change, Snapshot
+from orchestrator.store import Change, Snapshot, copy_of
 
 RECHECK = 1.0  # seconds after which an unfinished release is looked at without an event
+CRASH_CHECK = 2.0  # seconds between two looks at one that has served
 
 
 class Advance(NamedTuple):
@@ -28,80 +34,143 @@ class Advance(NamedTuple):
     wait: float = RECHECK  # seconds
 
 
-def unfinished_stacks(snapshot: Snapshot) -> list[str]:
-    return sorted({release.stack for release in snapshot.releases if not is_finished(release)})
+def needs_leader(snapshot: Snapshot, release: Release, now: float) -> bool:
+    """Whether `advance` may change it."""
+    return not is_finished(release) or is_watched(snapshot, release, now)
 
 
-def advance(snapshot: Snapshot, name: str, now: float, *, ids: IdSource) -> Advance:
+def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) -> Advance:
     """Call it again after the commits. `now` is the wall-clock time."""
-    history = History(snapshot, name, ids)
-    if not history.releases or is_finished(release := history.last):
-        return Advance([])
+    history = History(snapshot, release.stack, ids)
+    if is_finished(release):
+        if is_watched(snapshot, release, now):
+            reassess(history, release, now)
+        return Advance(history.commits(), CRASH_CHECK)
+    release = history.edit(release)
     if release.state == stacks.RELEASE_STATE_PENDING:
-        return Advance(history.commits(_write(history, now)))
+        return Advance(history.commits(_write(history, release, now)))
     if has_outcome(release) or release.pruning == stacks.PRUNING_WHEN_WRITTEN:
-        commits = history.commits(_prune(history, now))
+        commits = history.commits(_prune(history, release, now))
         if commits or has_outcome(release):
             return Advance(commits)
     outcome = outcome_of(snapshot, release, now)
-    release.failed_service = outcome.service
-    if outcome.error is None:
-        release.state = outcome.state
-    else:
-        _fail(history, outcome.state, outcome.error)
+    _conclude(history, release, outcome)
     return Advance(history.commits(), min(RECHECK, outcome.stable_in or RECHECK))
 
 
-def _write(history: History, now: float) -> list[Change]:
+def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, error: Exception) -> Advance:
+    """Ends a release whose step keeps raising this error. Nothing rolls back, because that may be the step."""
+    history = History(snapshot, release.stack, ids)
+    if not is_finished(release):
+        kind = type(error) if isinstance(error, SwarmError) else InternalError
+        state = release.state if has_outcome(release) else stacks.RELEASE_STATE_FAILED
+        advice = f"look at `swarmctl stack ps {release.stack}`, and deploy again"
+        end(history.edit(release), state, kind(f"the managers cannot continue the release: {error}; {advice}"))
+    return Advance(history.commits())
+
+
+def _conclude(history: History, release: Release, outcome: Outcome) -> None:
+    release.failed_service = next(iter(outcome.failed), "")
+    if outcome.error is None:
+        release.state = outcome.state
+    elif outcome.state != stacks.RELEASE_STATE_ROLLED_BACK:
+        end(release, outcome.state, outcome.error)
+    elif release.restores:
+        recover(history, release, outcome.error, outcome.failed)
+    elif history.served_stack().services:
+        undo(history, release, outcome.error)
+    else:
+        end(release, stacks.RELEASE_STATE_FAILED, outcome.error)
+
+
+def _write(history: History, release: Release, now: float) -> list[Change]:
     """Plans again each time, and takes as many steps as fit into one transaction."""
-    snapshot, release = history.snapshot, history.last
-    stack, present = stack_of(snapshot, release), present_of(snapshot)
-    planned, draft = plan(stack, present, prune=bool(release.pruning)), Draft(snapshot, release, now, history.ids)
+    snapshot = history.snapshot
+    stack, present = wanted_by(snapshot, release), present_of(snapshot)
+    is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, present)
+    if _is_queued(history, release) or not _has_settled_databases(history, release, stack, now, is_late=is_late):
+        return []
+    planned, draft = (
+        plan(stack, present, prune=bool(release.pruning)),
+        Draft(snapshot, copy_of(release), now, history.ids),
+    )
+    is_whole = False
     try:
         draft.run(planned.steps)
+        is_whole = True
     except TransactionFull:
-        return draft.changes
+        pass
     except SwarmError as error:
-        is_in_time = now < seconds_of(release.meta.updated_at) + leave_timeout(stack, present)
-        if isinstance(error, StillHeld) and (draft.changes or is_in_time):
-            return draft.changes
-        del release.steps[len(snapshot.releases[release.id].steps) :]
-        rolls_back = any_rolls_back(snapshot, stack.services)
-        _fail(history, stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED, error)
+        if not isinstance(error, StillHeld) or (is_late and not draft.changes):
+            rolls_back = not release.restores and any_rolls_back(snapshot, stack.services)
+            state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
+            _conclude(history, release, Outcome(state, error))
+            return []
+    if _waits_for_jobs(release, draft, [step.stored.spec.name for step in planned.pruned if step.kind == "service"]):
         return []
-    result = captured(draft.snapshot, stack.name, without={step.stored.id for step in planned.pruned})
-    served, written = by_name(history.served_stack(), "service"), by_name(result, "service")
-    for service in release.services:
-        service.decides |= served.get(service.name) != written.get(service.name)
-    history.written(result)
-    if not planned.pruned:
-        release.ClearField("pruning")
+    release.CopyFrom(draft.release)
+    if is_whole:
+        _mark_written(history, release, draft.snapshot, [step.stored.id for step in planned.pruned])
     return draft.changes
 
 
-def _fail(history: History, state: stacks.ReleaseState.ValueType, error: SwarmError) -> None:
-    if state != stacks.RELEASE_STATE_ROLLED_BACK:
-        history.end(state, error)
-    elif history.last.restores or not history.served_stack().services:
-        history.end(stacks.RELEASE_STATE_FAILED, error)
-    else:
-        history.end(state, error)
-        wanted = stacks.Release(team=history.last.team, actor=history.last.actor)
-        add_rollback(history, history.served[-1], stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK, wanted)
+def _mark_written(history: History, release: Release, after: Snapshot, pruned: Sequence[str]) -> None:
+    result = captured(after, release.stack, without=pruned)
+    served, written = by_name(history.served_stack(), "service"), by_name(result, "service")
+    for service in release.services:
+        service.decides |= served.get(service.name) != written.get(service.name)
+    history.written(release, result)
+    if not pruned:
+        release.ClearField("pruning")
 
 
-def _prune(history: History, now: float) -> list[Change]:
-    snapshot, release = history.snapshot, history.last
-    stack, present = stack_of(snapshot, release), present_of(snapshot)
-    draft = Draft(snapshot, release, now, history.ids)
+def _is_queued(history: History, release: Release) -> bool:
+    """Whether an earlier release has yet to write one of its services."""
+    earlier = (each for each in history.releases if each.number < release.number)
+    return any(each.state == stacks.RELEASE_STATE_PENDING and named_by(each) & named_by(release) for each in earlier)
+
+
+def _has_settled_databases(history: History, release: Release, stack: Stack, now: float, *, is_late: bool) -> bool:
+    """Makes the rollback of a deployment keep the versions that have opened their data. False while that is not known."""
+    failed = history.snapshot.releases.undone_by(release)
+    if failed is None or failed.restores:
+        return True
+    if is_opening_data(history.snapshot, stack, now, is_late=is_late):
+        return False
+    if warnings := keep_databases(history.snapshot, stack):
+        release.kept.extend(warnings)
+        release.warnings.extend(warnings.values())
+        history.set_contents(release, stack)
+    return True
+
+
+def _waits_for_jobs(release: Release, draft: Draft, pruned: Collection[str] = ()) -> bool:
+    """Whether the draft would interrupt a running job. Tells the user, once for each job."""
+    jobs = interrupted_jobs(draft.base, draft.snapshot, release.stack, pruned)
+    for name in (name for name in jobs if name not in release.awaited):
+        release.awaited.append(name)
+        release.warnings.append(
+            f"release {release.number} waits until the job {name} has finished;\n"
+            f"  to interrupt it: swarmctl service stop {name}"
+        )
+    return bool(jobs)
+
+
+def _prune(history: History, release: Release, now: float) -> list[Change]:
+    snapshot = history.snapshot
+    stack, present = wanted_by(snapshot, release), present_of(snapshot)
+    draft = Draft(snapshot, copy_of(release), now, history.ids)
     try:
-        with suppress(TransactionFull):
-            if steps := service_removals(stack, present):
-                draft.run(steps)
-            else:
-                for line in remove_objects(draft, stack, present):
-                    release.steps.append(line)
-                release.ClearField("pruning")
+        if steps := service_removals(stack, present):
+            draft.run(steps)
+        else:
+            draft.remove_objects(stack, present)
+            draft.release.ClearField("pruning")
+    except TransactionFull:
+        pass
     except SwarmError as error:
-        history.end(release.state, error)
+        end(draft.release, release.state, error)
+    if _waits_for_jobs(release, draft):
+        return []
+    release.CopyFrom(draft.release)
     return draft.changes

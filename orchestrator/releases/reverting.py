@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from swarm.clock import timestamp
 from swarm.specs.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
@@ -10,7 +9,7 @@ from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
 from orchestrator.controllers.runs import skip_run
 from orchestrator.releases.contents import service_named
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, merge_changes
-from orchestrator.store.update_status import OF_ITS_STACK, ON_REQUEST, is_paused
+from orchestrator.store.update_status import OF_ITS_STACK, is_paused, set_status
 
 
 def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: Release, now: float) -> list[Change]:
@@ -18,18 +17,19 @@ def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: R
     old = service_named(snapshot, name)
     (new,) = map(copy_of, snapshot.with_changes(changes).services.named(name))
     if old is not None:
+        is_automatic = release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK
         new.waiting = False
-        if release.source != RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
+        if not is_automatic:
             new.ClearField("canary")
         if new.revision_id != old.revision_id:
-            same = [each for each in snapshot.revisions.of_service(old.id) if each.spec.task == new.spec.task]
-            if same:
-                new.revision_id = max(same, key=lambda revision: revision.number).id
+            if earlier := _revision_like(snapshot, new):
+                new.revision_id = earlier.id
                 changes = [change for change in changes if not isinstance(change, Create)]
-            if release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or new.previous_revision_id == new.revision_id:
+            if is_automatic or new.previous_revision_id == new.revision_id:
                 new.previous_revision_id = ""
         if new.revision_id != old.revision_id or is_paused(old):
-            new.update_status.CopyFrom(_started(snapshot, name, release, now))
+            cause, reason = _cause(snapshot, name, release)
+            set_status(snapshot, new, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=cause, reason=reason)
         elif old.HasField("update_status"):
             new.update_status.CopyFrom(old.update_status)
     if is_job(new.spec):
@@ -37,19 +37,21 @@ def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: R
     return [] if new == old else merge_changes([*changes, Update(new)])
 
 
-def _started(snapshot: Snapshot, name: str, release: Release, now: float) -> types.UpdateStatus:
-    message = f"rolling back{ON_REQUEST}"
-    if release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
-        message = f"rolling back: {_cause(name, snapshot.releases.of_stack(release.stack)[-2], release)}"
-    return types.UpdateStatus(state=types.UPDATE_STATE_ROLLBACK_STARTED, started_at=timestamp(now), message=message)
+def _revision_like(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
+    """The newest stored revision with the same task spec. Its tasks may still run, and then stay."""
+    same = (each for each in snapshot.revisions.of_service(service.id) if each.spec.task == service.spec.task)
+    return max(same, key=lambda revision: revision.number, default=None)
 
 
-def _cause(name: str, failed: Release, rollback: Release) -> str:
+def _cause(snapshot: Snapshot, name: str, rollback: Release) -> tuple[types.UpdateCause.ValueType, str]:
     """If the service that failed goes back too, the others only refer to it. So `status` shows one problem."""
+    failed = snapshot.releases.undone_by(rollback)
+    if failed is None:
+        return types.UPDATE_CAUSE_REQUEST, ""
     bad, good = (
         [spec.task for spec in each.contents.services if spec.name == failed.failed_service]
         for each in (failed, rollback)
     )
     if name != failed.failed_service and good and good != bad:
-        return f"{failed.failed_service} failed in release {failed.number}{OF_ITS_STACK}"
-    return failed.error
+        return types.UPDATE_CAUSE_STACK, f"{failed.failed_service} failed in release {failed.number}{OF_ITS_STACK}"
+    return types.UPDATE_CAUSE_FAILURE, failed.error

@@ -1,15 +1,14 @@
-"""Begins a release: a deployment or a rollback. A release that is still in progress is superseded."""
+"""Begins a release: a deployment or a rollback."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from copy import deepcopy
 from typing import NamedTuple
 
 from swarm.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
 from swarm.ids import IdSource
-from swarm.names import some_of
-from swarm.specs.routes import route_secrets
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import TaskSpec
@@ -17,16 +16,14 @@ from swarm.v1.types_pb2 import TaskSpec
 from orchestrator.releases.contents import captured, differences, present_of, service_named, stack_of
 from orchestrator.releases.draft import Draft, StillHeld
 from orchestrator.releases.history import Commits, History
-from orchestrator.stacks import checks
+from orchestrator.releases.rollbacks import return_to
+from orchestrator.releases.scope import changed_by
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import size_problem
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.plan import plan
-from orchestrator.stacks.restoring import keep_volumes, restored_stack
+from orchestrator.stacks.plan import Remove, plan
 from orchestrator.stacks.states import has_failed, has_outcome, has_served
-from orchestrator.store import Snapshot, copy_of, kinds
-
-MAX_NAMED = 3  # routes in a warning
+from orchestrator.store import Snapshot, copy_of
 
 
 class Submitted(NamedTuple):
@@ -43,20 +40,29 @@ def deploy(snapshot: Snapshot, stack: Stack, wanted: Release, now: float, *, ids
     history.adopt(now)
     stack = _with_retries(snapshot, stack)
     trial = _try(snapshot, stack, wanted, now, ids)
-    if trial is not None and history.releases and _repeats_last(history, trial):
-        shown = trial.release
+    if trial.is_whole and not trial.pruned and history.releases and _repeats_last(history, trial.draft, stack):
+        shown = trial.draft.release
         shown.stack, shown.number, shown.state = stack.name, history.last.number, history.last.state
         shown.pruning = history.last.pruning
-        return Submitted(history.commits(trial.changes), shown, is_new=False)
-    history.add(copy_of(wanted), stack)
-    history.last.source = stacks.RELEASE_SOURCE_DEPLOY
-    return Submitted(history.commits(), history.last)
+        return Submitted(history.commits(trial.draft.changes), shown, is_new=False)
+    release = history.add(copy_of(wanted), stack)
+    release.source = stacks.RELEASE_SOURCE_DEPLOY
+    return Submitted(history.commits(), release)
 
 
 def roll_back(
-    snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, wanted: Release | None = None
+    snapshot: Snapshot,
+    name: str,
+    number: int,
+    now: float,
+    *,
+    ids: IdSource,
+    wanted: Release | None = None,
+    dry_run: bool = False,
 ) -> Submitted:
-    """Returns to release `number`, or with 0 to the last one that served. `wanted` says who asks. Raises SwarmError."""
+    """Returns to release `number`, or with 0 to the last one that served. `wanted` says who asks. Raises SwarmError.
+
+    After a dry run, the release has the lines and warnings that it would get."""
     check_size(snapshot, Stack(name))
     history = History(snapshot, name, ids)
     if number or not (history.releases and has_failed(history.last)):
@@ -66,34 +72,15 @@ def roll_back(
     target = _numbered(history, number) if number else _previous(history)
     if target is None:
         return Submitted([], history.last, is_new=False)
-    add_rollback(history, target, stacks.RELEASE_SOURCE_ROLLBACK, wanted or Release())
-    _try(snapshot, stack_of(history.snapshot, history.last), history.last, now, ids)
-    return Submitted(history.commits(), history.last)
-
-
-def add_rollback(history: History, target: Release, source: stacks.ReleaseSource.ValueType, wanted: Release) -> None:
-    snapshot, present = history.snapshot, present_of(history.snapshot)
-    states = [*(stack_of(snapshot, each) for each in history.releases), captured(snapshot, history.name)]
-    stack, guarded = restored_stack(stack_of(snapshot, target), states, present)
-    for spec in stack.services:
-        for secret in route_secrets(spec.routes):
-            secret.id = ""
-        if source == stacks.RELEASE_SOURCE_ROLLBACK:  # external secrets may have been rotated since
-            for _, reference in kinds.references(spec.task):
-                reference.id = ""
-    release = Release(
-        source=source,
-        restores=target.restores or target.number,
-        commit=target.commit,
-        pruning=stacks.PRUNING_WHEN_SERVED,
-    )
-    release.MergeFrom(wanted)
-    for last in history.served[-1:]:
-        release.warnings.extend(keep_volumes(stack, stack_of(snapshot, last)))
-    release.warnings.extend(checks.warnings(stack, present))
-    if guarded:
-        release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
-    history.add(release, stack)
+    release = return_to(history, target, wanted or Release())
+    trial = _try(snapshot, stack_of(history.snapshot, release), release, now, ids)
+    if not dry_run:
+        return Submitted(history.commits(), release)
+    shown = trial.draft.release
+    if not trial.is_whole:
+        shown.steps.append("Continuing when the old tasks have stopped")
+    shown.steps.extend(f"Removing {step.kind} {step.stored.spec.name}" for step in trial.pruned)
+    return Submitted([], shown)
 
 
 def check_size(snapshot: Snapshot, stack: Stack) -> None:
@@ -112,8 +99,14 @@ def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:
     return stack
 
 
-def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> Draft | None:
-    """Raises what the steps would raise. Returns None if the release prunes, or if a step has to wait for old tasks."""
+class _Trial(NamedTuple):
+    draft: Draft
+    pruned: Sequence[Remove]
+    is_whole: bool  # false if a step has to wait for old tasks
+
+
+def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> _Trial:
+    """Raises what the steps would raise."""
     planned = plan(stack, present_of(snapshot), prune=bool(release.pruning))
     closing = "Nothing was rolled back." if release.restores else NOTHING_DEPLOYED
     refuse(planned.refusals, closing)
@@ -121,16 +114,19 @@ def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: Id
     try:
         with suppress(StillHeld):
             draft.run(planned.steps)
-            return None if planned.pruned else draft
+            return _Trial(draft, planned.pruned, is_whole=True)
     except SwarmError as error:
         refuse([error], closing)
-    return None
+    return _Trial(draft, planned.pruned, is_whole=False)
 
 
-def _repeats_last(history: History, trial: Draft) -> bool:
+def _repeats_last(history: History, trial: Draft, stack: Stack) -> bool:
     last = history.last
     if has_failed(last) or last.state == stacks.RELEASE_STATE_PENDING:
         return False
+    names = {spec.name for spec in stack.services}
+    if any(each is not last or not changed_by(each) <= names for each in history.unfinished):
+        return False  # its client would wait for the release of another
     before, after = (captured(each, history.name) for each in (trial.base, trial.snapshot))
     has_same_volumes = present_of(trial.base).volumes == present_of(trial.snapshot).volumes
     return has_same_volumes and before == after and not any(differences(stack_of(history.snapshot, last), after))

@@ -12,7 +12,8 @@ from swarm.specs.volumes import volume_mounts
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateServiceRequest
 
-from orchestrator.services.single_writers import check_writers
+from orchestrator.services.gate import Admitted
+from orchestrator.services.single_writers import check_writers, writer_warnings
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of
 
 _UNFINISHED = (
@@ -25,7 +26,7 @@ _UNFINISHED = (
 
 def as_canary(
     snapshot: Snapshot, service: types.Service, update: Sequence[Change], request: UpdateServiceRequest, now: float
-) -> list[Change]:
+) -> Admitted:
     """Turns the changes of an update into those that give its new revision to a canary. Other settings, such as labels,
     change as usual. Raises InvalidArgument, FailedPrecondition."""
     after = snapshot.with_changes(update)
@@ -33,8 +34,10 @@ def as_canary(
     revision = after.revisions[updated.revision_id]
     _check_service(service, request)
     _check_change(service, updated)
+    together = deepcopy(updated.spec)
+    together.mode.replicated.replicas += request.canary_tasks
     try:
-        check_writers(snapshot, with_canary_tasks(updated.spec, request.canary_tasks))
+        check_writers(snapshot, together)
     except FailedPrecondition:
         raise FailedPrecondition(
             f'service "{service.spec.name}": a canary would be a second writer of a volume that allows a single one; '
@@ -55,7 +58,8 @@ def as_canary(
     canary.tasks = request.canary_tasks
     if request.HasField("canary_percent"):
         canary.percent = request.canary_percent
-    return [*(change for change in update if isinstance(change, Create)), Update(changed)]
+    changes: list[Change] = [*(change for change in update if isinstance(change, Create)), Update(changed)]
+    return Admitted(changes, writer_warnings(snapshot, together, service.spec))
 
 
 def _check_service(service: types.Service, request: UpdateServiceRequest) -> None:
@@ -104,14 +108,6 @@ def _check_change(service: types.Service, updated: types.Service) -> None:
             )
 
 
-def with_canary_tasks(spec: types.ServiceSpec, tasks: int) -> types.ServiceSpec:
-    """The spec with the canary's tasks among its replicas, for the checks of volumes."""
-    larger = deepcopy(spec)
-    if tasks:
-        larger.mode.replicated.replicas += tasks
-    return larger
-
-
 def as_promoted(snapshot: Snapshot, service: types.Service) -> types.Service:
     """The service with the task spec of its canary. Raises FailedPrecondition if it has none."""
     revision, name = snapshot.revisions.get(service.canary.revision_id), service.spec.name
@@ -129,13 +125,3 @@ def _with_tasks_of(spec: types.ServiceSpec, other: types.ServiceSpec) -> types.S
     merged.task.CopyFrom(other.task)
     merged.image_ports[:] = other.image_ports or spec.image_ports
     return merged
-
-
-def canary_warnings(before: types.Service, after: types.Service, request: UpdateServiceRequest) -> list[str]:
-    """Warns if an update has ended a canary on the side."""
-    canary = before.canary
-    if not canary.tasks or after.HasField("canary") or request.rollback or after.revision_id == canary.revision_id:
-        return []
-    return [
-        f'this update ends the canary of service "{before.spec.name}" (revision {canary.revision}) without promoting it'
-    ]

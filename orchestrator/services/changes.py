@@ -1,4 +1,4 @@
-"""Decides the changes for creating, updating, rolling back and removing a service.
+"""Decides the changes for creating, updating, rolling back and removing a service. Each new spec passes the `gate`.
 
 A service gets a new revision only if its task spec changes. The new revision causes the replacement of its tasks. All other
 settings, for example replicas, labels and ports, change without a new revision.
@@ -6,48 +6,43 @@ settings, for example replicas, labels and ports, change without a new revision.
 
 from __future__ import annotations
 
-from itertools import pairwise
-
-from swarm.clock import timestamp
 from swarm.errors import Conflict, FailedPrecondition, InvalidArgument, NotFound
 from swarm.ids import IdSource
-from swarm.names import STACK_LABEL
 from swarm.specs.modes import mode_name, replicas_of
-from swarm.v1 import stacks_pb2, types_pb2
+from swarm.v1 import types_pb2
 
-from orchestrator.services.checks import check_dependencies, check_kernel_names, check_name_free, check_published_ports
+from orchestrator.services.databases import is_database
+from orchestrator.services.gate import Admitted, Proposal, admit
 from orchestrator.services.references import with_object_ids
 from orchestrator.services.rollbacks import remember_routes, restored_spec
-from orchestrator.services.routes import check_routes
-from orchestrator.services.served import last_served, with_served
-from orchestrator.services.single_writers import check_writers
-from orchestrator.services.virtual_ips import check_virtual_ips
+from orchestrator.services.routes import release_routes
+from orchestrator.services.verdicts import last_served, with_served
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of
-from orchestrator.store.update_status import ON_REQUEST, is_automatic_rollback, is_paused
+from orchestrator.store.update_status import is_automatic_rollback, is_paused, set_status
 
 
-def create_service(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, ids: IdSource) -> list[Change]:
-    """Expects a valid `spec`. Raises AlreadyExists, NotFound (network), InvalidArgument."""
-    check_name_free(snapshot, spec.name)
-    check_kernel_names(spec, known=types_pb2.ServiceSpec())
+def create_service(
+    snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, ids: IdSource, take_routes: bool = False
+) -> Admitted:
+    """Expects a valid `spec`. `take_routes`: from other services of its stack. Raises NotFound, and what the gate raises."""
     stored = with_object_ids(snapshot, spec)
-    check_published_ports(snapshot, stored, service_id="")
-    check_routes(snapshot, stored, types_pb2.ServiceSpec())
-    check_writers(snapshot, stored)
-    check_virtual_ips(snapshot, stored)
-    check_dependencies(snapshot, stored, known=())
-    service_id, revision_id = ids(), ids()
-    return [
-        Create(types_pb2.ServiceRevision(id=revision_id, service_id=service_id, number=1, spec=stored)),
-        Create(types_pb2.Service(id=service_id, spec=stored, revision_id=revision_id, waiting=bool(stored.depends_on))),
-    ]
+    service = types_pb2.Service(id=ids(), spec=stored, revision_id=ids(), waiting=bool(stored.depends_on))
+    revision = types_pb2.ServiceRevision(id=service.revision_id, service_id=service.id, number=1, spec=stored)
+    taken = release_routes(snapshot, stored) if take_routes else ()
+    return admit(snapshot, Proposal(types_pb2.Service(), service, [Create(revision)], taken))
 
 
 def update_service(
-    snapshot: Snapshot, service: types_pb2.Service, spec: types_pb2.ServiceSpec, version: int, *, ids: IdSource
-) -> list[Change]:
-    """Expects a valid `spec`. Raises Conflict (the service changed since it was read), FailedPrecondition (it is being
-    removed), InvalidArgument (name or mode changed), AlreadyExists (port), NotFound (network)."""
+    snapshot: Snapshot,
+    service: types_pb2.Service,
+    spec: types_pb2.ServiceSpec,
+    version: int,
+    *,
+    ids: IdSource,
+    take_routes: bool = False,
+) -> Admitted:
+    """Like `create_service`. Also raises Conflict (the service changed since it was read), FailedPrecondition (it is being
+    removed), InvalidArgument (name or mode changed)."""
     check_updatable(service, version)
     if service.spec.task.HasField("one_off"):
         raise FailedPrecondition(
@@ -59,13 +54,8 @@ def update_service(
         raise InvalidArgument(
             f'mode: service "{spec.name}" is {mode_name(service.spec)} and cannot change that; create another'
         )
-    check_kernel_names(spec, known=service.spec)
     stored = with_object_ids(snapshot, spec)
-    check_published_ports(snapshot, stored, service_id=service.id)
-    check_routes(snapshot, stored, service.spec)
-    check_writers(snapshot, stored)
-    check_virtual_ips(snapshot, stored)
-    check_dependencies(snapshot, stored, known=[each.service for each in service.spec.depends_on])
+    taken = release_routes(snapshot, stored) if take_routes else ()
     current = snapshot.revisions.get(service.revision_id)
     changed = copy_of(service)
     changed.spec.CopyFrom(stored)
@@ -76,7 +66,7 @@ def update_service(
         if rolled_back and replicas_of(stored) == replicas_of(service.spec):
             # The user requested the spec that runs, so the rollback is no problem any more.
             changed.ClearField("update_status")
-        return [Update(changed)] if changed != service else []
+        return admit(snapshot, Proposal(service, changed, taken=taken))
     number = 1 + max((revision.number for revision in snapshot.revisions.of_service(service.id)), default=0)
     revision = types_pb2.ServiceRevision(id=ids(), service_id=service.id, number=number, spec=stored)
     written: Change = Create(revision)
@@ -90,41 +80,27 @@ def update_service(
     changed.revision_id = revision.id
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
-    return [*(remember_routes(current, service) if current else ()), written, Update(changed)]
+    remembered = remember_routes(current, service) if current else []
+    return admit(snapshot, Proposal(service, changed, [*remembered, written], taken))
 
 
 def roll_back_service(
     snapshot: Snapshot, service: types_pb2.Service, version: int, now: float, number: int = 0
-) -> list[Change]:
+) -> Admitted:
     """Restores the task spec of revision `number`, or of the previous revision if `number` is 0. It ends a canary,
     and without a number it then does nothing else.
 
     `restored_spec` says what else it restores. Raises FailedPrecondition, Conflict, NotFound."""
     check_updatable(service, version or service.meta.version)
-    if service.HasField("canary"):
-        service = copy_of(service)
-        service.ClearField("canary")
-        if number in (0, snapshot.revisions[service.revision_id].number):
-            return [Update(service)]
+    changed = copy_of(service)
+    changed.ClearField("canary")
+    if service.HasField("canary") and number in (0, snapshot.revisions[service.revision_id].number):
+        return Admitted([Update(changed)])
     if not number and _went_back_unasked(snapshot, service):
-        return []
+        return Admitted([], [f"service {service.spec.name} went back already; --to chooses an earlier revision"])
     previous = _numbered(snapshot, service, number) if number else snapshot.revisions.get(service.previous_revision_id)
     if previous is None:
-        name = service.spec.name
-        if len(snapshot.revisions.of_service(service.id)) > 1:
-            reason = (
-                "went back already, because its update failed"
-                if is_automatic_rollback(service)
-                else "has no previous revision that served"
-            )
-            raise FailedPrecondition(
-                f'service "{name}" {reason}; choose a revision with --to (`swarmctl service history {name}` lists them)'
-            )
-        raise FailedPrecondition(
-            f'service "{name}" has no previous version to return to; update it to what it should be '
-            "(ports, for example, with --publish-add and --publish-rm)"
-        )
-    changed = copy_of(service)
+        raise FailedPrecondition(_without_previous(snapshot, service))
     restored, problem = restored_spec(snapshot, service, previous)
     changed.spec.CopyFrom(restored)
     gone = snapshot.missing(previous.spec.task)
@@ -134,20 +110,31 @@ def roll_back_service(
         raise FailedPrecondition(
             f'service "{service.spec.name}" cannot return to {which}: {reason}; update the service to what it should be'
         )
-    check_writers(snapshot, changed.spec)
     served = last_served(snapshot, service)
     changed.served_revisions[:] = with_served(snapshot, service, served)
     changed.revision_id, changed.previous_revision_id = previous.id, "" if served == previous.id else served
     if served == previous.id:
         changed.waiting = False  # it has served, so a dependency that failed since must not hold it back
-    changed.update_status.CopyFrom(
-        types_pb2.UpdateStatus(
-            state=types_pb2.UPDATE_STATE_ROLLBACK_STARTED,
-            started_at=timestamp(now),
-            message=f"rolling back{ON_REQUEST}",
+    set_status(snapshot, changed, types_pb2.UPDATE_STATE_ROLLBACK_STARTED, now, cause=types_pb2.UPDATE_CAUSE_REQUEST)
+    return admit(snapshot, Proposal(service, changed, is_rollback=True))
+
+
+def _without_previous(snapshot: Snapshot, service: types_pb2.Service) -> str:
+    name = service.spec.name
+    if len(snapshot.revisions.of_service(service.id)) == 1:
+        return (
+            f'service "{name}" has no previous version to return to; update it to what it should be '
+            "(ports, for example, with --publish-add and --publish-rm)"
         )
-    )
-    return [Update(changed)]
+    if is_automatic_rollback(service):
+        reason = "went back already, because its update failed"
+    elif (
+        is_paused(service) and is_database(snapshot, service) and last_served(snapshot, service) == service.revision_id
+    ):
+        reason = "has opened its data with the new version, and an earlier one may not read it"
+    else:
+        reason = "has no previous revision that served"
+    return f'service "{name}" {reason}; choose a revision with --to (`swarmctl service history {name}` lists them)'
 
 
 def _went_back_unasked(snapshot: Snapshot, service: types_pb2.Service) -> bool:
@@ -157,10 +144,10 @@ def _went_back_unasked(snapshot: Snapshot, service: types_pb2.Service) -> bool:
     if is_paused(service):
         return False
     has_asked = service.spec.update.failure_action == types_pb2.FAILURE_ACTION_ROLLBACK
-    for failed, last in pairwise(snapshot.releases.of_stack(service.spec.labels.get(STACK_LABEL, ""))[-2:]):
-        is_restored = any(each.revision_id == service.revision_id for each in last.services)
-        if is_restored and last.source == stacks_pb2.RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
-            return not (has_asked and failed.failed_service == service.spec.name)
+    last = snapshot.releases.last_of(service)
+    failed = last and snapshot.releases.undone_by(last)
+    if last and failed and any(each.revision_id == service.revision_id for each in last.services):
+        return not (has_asked and failed.failed_service == service.spec.name)
     return is_automatic_rollback(service) and not has_asked
 
 

@@ -32,10 +32,12 @@ def check_kernel_names(spec: ServiceSpec, *, known: ServiceSpec) -> None:
             )
 
 
-def check_name_free(snapshot: Snapshot, name: str) -> None:
+def check_name_free(snapshot: Snapshot, name: str, *, own: Service) -> None:
     """Raises AlreadyExists if another service has the same name. Ignores case, because DNS does.
 
     The store's own rule respects case, because older versions allowed names that differ only in case."""
+    if own.id:
+        return
     for service in snapshot.services.named_in_any_case(name):
         if service.spec.name == name:
             raise AlreadyExists(f'service "{name}" exists already; choose another name, or update it')
@@ -45,12 +47,17 @@ def check_name_free(snapshot: Snapshot, name: str) -> None:
         )
 
 
-def check_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: Sequence[str]) -> None:
+def check_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> None:
     """Raises NotFound if a dependency does not exist, and InvalidArgument if services would wait for each other.
 
-    `known` contains the earlier dependencies of the service. These may have been removed since."""
+    The dependencies in `known`, the stored spec, may have been removed since."""
+    earlier = {each.service for each in known.depends_on}
     for each in spec.depends_on:
-        if each.service not in known and each.service != spec.name and snapshot.services.by_name(each.service) is None:
+        if (
+            each.service not in earlier
+            and each.service != spec.name
+            and snapshot.services.by_name(each.service) is None
+        ):
             raise NotFound(
                 f'service "{spec.name}" depends on service "{each.service}", which does not exist; create it first'
             )

@@ -1,4 +1,4 @@
-"""The quotas of teams. The store checks each transaction as a whole, so requests that race cannot exceed them together.
+"""The quotas of teams. Each transaction is checked as a whole, under the API's write lock, so requests cannot race past them.
 
 Only growth is refused. A team above its quota can still update and shrink its services, and failed updates roll back.
 """
@@ -6,7 +6,7 @@ Only growth is refused. A team above its quota can still update and shrink its s
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection
 
 from swarm.errors import FailedPrecondition
 from swarm.specs.quotas import MEASURES, unlimited, usage_of
@@ -20,12 +20,14 @@ from orchestrator.store.snapshot import Snapshot
 from orchestrator.store.update_status import is_automatic_rollback
 
 
-def check_quotas(before: Snapshot, after: Snapshot, changes: Iterable[Change]) -> None:
-    """`changes` lead from `before` to `after`. Raises FailedPrecondition."""
-    if not (teams := after.teams):
+def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
+    """Raises FailedPrecondition."""
+    written = sorted({id_ for kind, id_ in map(key_of_change, changes) if kind is kinds.SERVICE})
+    if not (written and (teams := before.teams)):
         return
+    after = before.with_changes(changes)
     growths: dict[str, Counter[str]] = {}
-    for id_ in sorted({id_ for kind, id_ in map(key_of_change, changes) if kind is kinds.SERVICE}):
+    for id_ in written:
         old, new = before.services.get(id_), after.services.get(id_)
         if new is None or (team := teams.owner_of(new.spec.name)) is None:
             continue

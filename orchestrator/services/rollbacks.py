@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator
 from copy import deepcopy
 
 from swarm.errors import InvalidArgument
-from swarm.names import STACK_LABEL
 from swarm.specs.proxies import publishes_proxy_port
 from swarm.specs.route_conflicts import route_conflicts
 from swarm.specs.route_guards import changed_guards, guards_of, prefix_of, table_with, with_guards_of
@@ -57,9 +56,9 @@ def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.Va
     """While its stack rolls back: the service's order for updates.
 
     It may be healthy, and must not stop because another failed."""
-    for release in snapshot.releases.of_stack(service.spec.labels.get(STACK_LABEL, ""))[-1:]:
-        if release.restores and release.state in (RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING):
-            return service.spec.update.order
+    release = snapshot.releases.last_of(service)
+    if release is not None and release.restores and release.state in (RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING):
+        return service.spec.update.order
     return UPDATE_ORDER_UNSPECIFIED
 
 

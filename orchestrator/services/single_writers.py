@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.errors import FailedPrecondition
-from swarm.specs.modes import mode_name
+from swarm.specs.modes import is_job, mode_name
 from swarm.specs.volumes import binds, has_primary, is_directory, is_single_writer, volume_mounts
+from swarm.specs.writers import written_volumes
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.scheduler.volumes.remedies import volume_named
@@ -62,9 +63,27 @@ def check_declaration(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
         raise FailedPrecondition(f'volume "{volume.name}" cannot have a single writer: {why}; change that first')
 
 
-def writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec | None) -> list[str]:
+def check_regained_volumes(snapshot: Snapshot, service: types.Service, restored: types.ServiceSpec) -> None:
+    """Raises FailedPrecondition if a rollback would write to a volume that another service has taken over since."""
+    regained = written_volumes(restored) - written_volumes(service.spec)
+    if not regained or is_job(restored):
+        return
+    given_up_at = snapshot.revisions[service.revision_id].meta.created_index
+    for other in snapshot.services:
+        if other.removing or is_job(other.spec):
+            continue
+        earlier = (each for each in snapshot.revisions.of_service(other.id) if each.meta.created_index < given_up_at)
+        shared = {name for revision in earlier for name in written_volumes(revision.spec)}
+        for name in sorted(regained & written_volumes(other.spec) - shared):
+            raise FailedPrecondition(
+                f'service "{restored.name}" has handed the volume "{name}" over to service "{other.spec.name}"; '
+                "remove that service first, or roll back the whole stack"
+            )
+
+
+def writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> list[str]:
     """Warns of second writers that the service did not have `before`."""
-    known = set() if before is None else set(_warnings(snapshot, before))
+    known = set(_warnings(snapshot, before))
     return [warning for warning in _warnings(snapshot, spec) if warning not in known]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from copy import deepcopy
+from pathlib import PurePosixPath
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.mesh import asks_for_encryption
@@ -15,9 +16,10 @@ from swarm.specs.route_secrets import check_contents
 from swarm.specs.volumes import asks_to_spread, binds, plugin_of
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.stacks.handover import overlap, port_conflicts
+from orchestrator.stacks.handover import overlap, port_conflicts, taken_data
 from orchestrator.stacks.model import Present, Stack, becomes_attachable
 
+MAX_LEFT_OVER = 20  # services that a warning names
 _PRUNE = "the files no longer name that one, so --prune removes it"
 
 
@@ -25,6 +27,8 @@ def refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmEr
     """An error for each reason why the stack cannot be deployed."""
     yield from _volume_refusals(stack, present)
     yield from _service_refusals(stack, present, prune=prune)
+    if not prune:
+        yield from _second_writers(stack, present)
     for kind, name in dict.fromkeys(stack.external):
         if name not in present.by_name(kind):
             yield NotFound(
@@ -86,6 +90,29 @@ def _service_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterato
             yield InvalidArgument(f'service "{spec.name}": {error}')
 
 
+def _second_writers(stack: Stack, present: Present) -> Iterator[SwarmError]:
+    stored = {name: service.spec for name, service in present.by_name("service").items()}
+    for holder in left_over(stack, present):
+        for source, spec in taken_data(stored[holder], stack.services, stored):
+            yield AlreadyExists(
+                f'service "{spec.name}" would write to {source} while service "{holder}" still does; '
+                "the files no longer name that one, so --prune stops it first. If both should, deploy them together"
+            )
+
+
+def left_over(stack: Stack, present: Present) -> list[str]:
+    """The names of the stack's services that its files do not name."""
+    return [service.spec.name for service in present.unused(stack, "service") if not service.removing]
+
+
+def left_over_warnings(stack: Stack, present: Present) -> list[str]:
+    """For a deployment that does not prune."""
+    if not (names := left_over(stack, present)):
+        return []
+    stay, them = ("stays", "it") if len(names) == 1 else ("stay", "them")
+    return [f"{some_of(names, MAX_LEFT_OVER)} {stay}, although the files do not name {them}; --prune removes {them}"]
+
+
 def _network_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:
     networks = present.by_name("network")
     for spec in stack.networks:
@@ -144,14 +171,27 @@ def replaced_secrets(stack: Stack, present: Present, changed: Collection[str]) -
         )
 
 
-def _unmounted_volumes(stack: Stack, present: Present) -> Iterator[str]:
+def _lost_mounts(stack: Stack, present: Present) -> Iterator[tuple[types.ServiceSpec, types.Mount]]:
     services = present.by_name("service")
-    users: dict[tuple[str, str], list[str]] = {}
     for spec in stack.services:
         kept = {mount.source for mount in _volume_mounts(spec)}
         for mount in _volume_mounts(services.get(spec.name, types.Service()).spec):
             if mount.source not in kept and binds(mount.volume.spec):
-                users.setdefault((mount.source, mount.target), []).append(spec.name)
+                yield spec, mount
+
+
+def replaced_volumes(stack: Stack, present: Present) -> Iterator[tuple[str, types.Mount, types.Mount]]:
+    """The paths that get another volume: the name of each service, with its old and its new mount."""
+    for spec, old in _lost_mounts(stack, present):
+        for new in spec.task.container.mounts:
+            if new.type == types.MOUNT_TYPE_VOLUME and PurePosixPath(new.target) == PurePosixPath(old.target):
+                yield spec.name, old, new
+
+
+def _unmounted_volumes(stack: Stack, present: Present) -> Iterator[str]:
+    users: dict[tuple[str, str], list[str]] = {}
+    for spec, mount in _lost_mounts(stack, present):
+        users.setdefault((mount.source, mount.target), []).append(spec.name)
     for (volume, target), names in users.items():
         verb = "gets" if len(names) == 1 else "get"
         yield f"{' and '.join(names)} no longer {verb} the volume {volume} at {target}; the data stays in that volume"

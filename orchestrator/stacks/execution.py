@@ -40,7 +40,7 @@ def execute(target: PlanTarget, steps: Iterable[Step]) -> Iterator[str]:
         match step:
             case Create():
                 target.create(step)
-                yield f"Creating {step.kind} {step.spec.name}"
+                yield f"{'Updating' if step.is_used else 'Creating'} {step.kind} {step.spec.name}"
             case Update():
                 if target.update(step):
                     yield f"Updating {step.kind} {step.spec.name}"
@@ -75,7 +75,7 @@ def remove_objects(target: PlanTarget, stack: Stack, present: Present) -> Iterat
 
 
 def leave_timeout(stack: Stack, present: Present) -> float:
-    """Seconds for which a step may wait until old tasks have freed a network or a port."""
+    """Seconds for which a step may wait until old tasks have freed a network, a port or a volume."""
     containers = (service.spec.task.container for service in present.services if stack.owns(service.spec))
     return LEAVE_TIMEOUT + 2 * max((seconds_of(each.stop_grace_period) for each in containers), default=0.0)
 

@@ -1,20 +1,23 @@
-"""Ports, routes and subnets that a stack needs and that other objects still hold.
+"""Ports, routes, subnets and volumes that a stack needs and that other objects still hold.
 
 The managers refuse a port or a route until its holder releases it. So a service that releases one is updated before the one
 that takes it. If no order achieves that, or a network must be removed first, services get an interim spec. The next plan
 replaces an interim spec like any other, so an interrupted deployment can be repeated.
+
+A volume has a holder too: the service that writes to it and gives it up. Its tasks stop before the new writer starts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network
 
 from swarm.names import UNFINISHED_DEPLOY
-from swarm.specs.modes import mode_name
+from swarm.specs.modes import is_job, mode_name
 from swarm.specs.ports import PortKey, port_key
 from swarm.specs.proxies import PROXY_PORTS
 from swarm.specs.route_conflicts import RouteConflict, route_conflicts
+from swarm.specs.writers import common_data, source_of, written_data
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 
@@ -30,6 +33,19 @@ def port_conflicts(
         for port in holder.ports if holder.name != spec.name else ():
             if port_key(port) in wanted and {port.mode, wanted[port_key(port)]} != {types.PUBLISH_MODE_HOST}:
                 yield port_key(port), holder
+
+
+def taken_data(
+    holder: types.ServiceSpec, wanted: Sequence[types.ServiceSpec], stored: Mapping[str, types.ServiceSpec]
+) -> Iterator[tuple[str, types.ServiceSpec]]:
+    """The volumes and paths that `holder` gives up, each with a service that begins to write to it.
+
+    Jobs neither hold nor take data: they prepare it, or back it up."""
+    kept = {source for spec in wanted if spec.name == holder.name for source in written_data(spec)}
+    for spec in wanted:
+        if spec.name != holder.name and not (is_job(holder) or is_job(spec)):
+            had = written_data(stored.get(spec.name, types.ServiceSpec()))
+            yield from ((source, spec) for source in sorted(common_data(holder, spec) - had - kept))
 
 
 def overlap(first: str, second: str) -> bool:
@@ -77,10 +93,12 @@ def interim(
     ports: Collection[PortKey],
     network_ids: Collection[str],
     conflicts: Collection[RouteConflict] = (),
+    data: Collection[str] = (),
 ) -> types.ServiceSpec:
-    """The spec without these ports and networks, and without the routes and certificates that cause the conflicts.
+    """The spec without these ports, networks and data, and without the routes and certificates that cause the conflicts.
 
-    A service that leaves a network has no tasks meanwhile. They would lack their peers, or land on the default network."""
+    A service that leaves a network has no tasks meanwhile. They would lack their peers, or land on the default network.
+    Nor has one that gives up data."""
     made = types.ServiceSpec()
     made.CopyFrom(stored)
     del made.ports[:]
@@ -92,7 +110,12 @@ def interim(
     for route in made.routes:
         if route in differing:
             clear_certificate(route)
-    if uses(stored, network_ids):
+    if data:
+        del made.task.container.mounts[:], made.task.pre_start[:]
+        made.task.container.mounts.extend(
+            mount for mount in stored.task.container.mounts if source_of(stored, mount) not in data
+        )
+    if data or uses(stored, network_ids):
         del made.task.networks[:], made.depends_on[:]
         made.task.networks.extend(config for config in stored.task.networks if config.network not in network_ids)
         made.task.placement.constraints.append(UNFINISHED_DEPLOY)

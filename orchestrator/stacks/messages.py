@@ -9,26 +9,38 @@ from typing import Any
 from swarm.specs.files import keyed_digest
 from swarm.v1.control_pb2 import CheckStackRequest
 from swarm.v1.stacks_pb2 import StackContents
-from swarm.v1.types_pb2 import FileSpec
+from swarm.v1.types_pb2 import FileSpec, ServiceSpec
 
 from orchestrator.stacks.model import KINDS, Present, Stack
 from orchestrator.stacks.plan import Create, DropRoutes, Plan, Remove, Vacate
 
 MAX_SPEC_BYTES = 300 << 10  # with their ids and lines, two releases must fit into one entry of the log
-_BYTES_PER_FILE = 200  # its name, labels and id
+_BYTES_PER_OBJECT = 100  # besides its spec: an id and a line. Those of services fit into the rest of the entry
 
 
 def size_problem(stack: Stack, present: Present) -> str:
     """Empty unless the stack is too large for a release, before or after its deployment."""
-    before = {name: each.spec for name, each in present.by_name("service").items() if stack.owns(each.spec)}
-    after = before | {spec.name: spec for spec in stack.services}
-    files = _BYTES_PER_FILE * (len(stack.secrets) + len(stack.configs))
-    if files + max(sum(spec.ByteSize() for spec in specs.values()) for specs in (before, after)) <= MAX_SPEC_BYTES:
+    before = {
+        (kind, name): _stored_size(each.spec)
+        for kind in KINDS
+        for name, each in present.by_name(kind).items()
+        if stack.owns(each.spec)
+    }
+    after = before | {(kind, spec.name): _stored_size(spec) for kind in KINDS for spec in stack.specs(kind)}
+    if max(sum(before.values()), sum(after.values())) <= MAX_SPEC_BYTES:
         return ""
     return (
         f'stack "{stack.name}" has more than {MAX_SPEC_BYTES >> 10} KiB of specs, so it gets no history and cannot roll '
         "back as a whole; split it, or move large variables into configs"
     )
+
+
+def _stored_size(spec: Any) -> int:
+    """The data of a file is stored apart from the release."""
+    size: int = spec.ByteSize()
+    if isinstance(spec, ServiceSpec):
+        return size
+    return size + _BYTES_PER_OBJECT - (len(spec.data) if isinstance(spec, FileSpec) else 0)
 
 
 def as_contents(stack: Stack, store: Callable[[bytes], str]) -> StackContents:

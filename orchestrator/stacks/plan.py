@@ -19,12 +19,21 @@ from swarm.specs.route_guards import Prefix
 from swarm.specs.routes import needs_default_port, route_secrets, without_routes
 from swarm.specs.secret_variables import secrets_of
 from swarm.specs.task_parts import configs_of, containers_of
+from swarm.specs.volumes import volume_mounts
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 
 from orchestrator.stacks import checks
 from orchestrator.stacks.guards import Transition
-from orchestrator.stacks.handover import deployment_order, interim, overlap, port_conflicts, proxy_ports, uses
+from orchestrator.stacks.handover import (
+    deployment_order,
+    interim,
+    overlap,
+    port_conflicts,
+    proxy_ports,
+    taken_data,
+    uses,
+)
 from orchestrator.stacks.model import Kind, Present, Stack, becomes_attachable
 
 BUILT = "com.docker.stack.built"  # label with the id of an image that stays on the host that built it
@@ -35,6 +44,7 @@ class Create:
     kind: Kind
     spec: Any
     taken: Sequence[Prefix] = ()  # routes that a service takes from others of its stack
+    is_used: bool = False  # of a volume: services mount it already, and it only gets a declaration
 
 
 @dataclass(frozen=True)
@@ -60,17 +70,18 @@ class Update:
 
 @dataclass(frozen=True)
 class Vacate:
-    """Takes ports, routes and networks from a service until its own update, because earlier steps need them."""
+    """Takes ports, routes, networks and data from a service until its own update, because other steps need them."""
 
     kind: ClassVar[Kind] = "service"
     stored: types.Service
     ports: Collection[PortKey]
     network_ids: Collection[str]
     conflicts: Collection[RouteConflict] = ()
+    data: Collection[str] = ()  # volumes and paths
     placeholders: Sequence[Route] = ()
 
     def applied_to(self, stored: types.ServiceSpec) -> types.ServiceSpec:
-        return _with_routes(interim(stored, self.ports, self.network_ids, self.conflicts), self.placeholders)
+        return _with_routes(interim(stored, self.ports, self.network_ids, self.conflicts, self.data), self.placeholders)
 
     @property
     def spec(self) -> types.ServiceSpec:
@@ -78,7 +89,7 @@ class Vacate:
 
     @property
     def stops_tasks(self) -> bool:
-        return uses(self.stored.spec, self.network_ids)
+        return bool(self.data) or uses(self.stored.spec, self.network_ids)
 
 
 @dataclass(frozen=True)
@@ -207,13 +218,14 @@ def _handover(
     unused: Sequence[Remove],
     routes: Transition,
 ) -> Iterator[Step]:
-    """Frees the ports, routes and subnets that the stack's old objects hold."""
+    """Frees the ports, routes, subnets and data that the stack's old objects hold."""
     networks = [
         step
         for step in unused
         if step.kind == "network" and any(overlap(spec.subnet, step.stored.subnet) for spec in stack.networks)
     ]
     network_ids = {step.stored.id for step in networks}
+    stored = {name: service.spec for name, service in services.items()}
 
     def needed_ports(holder: types.Service, specs: Sequence[types.ServiceSpec]) -> set[PortKey]:
         needed = {port for spec in specs for port, _ in port_conflicts(spec, [holder.spec])}
@@ -224,7 +236,8 @@ def _handover(
 
     def vacate(holder: types.Service, specs: Sequence[types.ServiceSpec]) -> Vacate | None:
         conflicts = [each for spec in specs for each in route_conflicts(spec, [holder.spec])]
-        found = Vacate(holder, needed_ports(holder, specs), network_ids, conflicts)
+        data = {source for source, _ in taken_data(holder.spec, ordered, stored)}
+        found = Vacate(holder, needed_ports(holder, specs), network_ids, conflicts, data)
         return found if found.ports or conflicts or found.stops_tasks else None
 
     def guarded(step: Vacate) -> Vacate:
@@ -256,7 +269,8 @@ def _object_steps(stack: Stack, present: Present) -> Iterator[Step]:
         stored = volumes.get(volume.name)
         spec = _merged_volume(volume, types.VolumeSpec() if stored is None else stored.spec)
         if stored is None:
-            yield Create("volume", spec)
+            mounts = (mount for service in present.services for mount in volume_mounts(service.spec.task))
+            yield Create("volume", spec, is_used=any(mount.source == spec.name for mount in mounts))
         elif spec != stored.spec:
             yield Update("volume", stored, spec, spec)
     yield from _file_steps("secret", stack, present)

@@ -1,9 +1,20 @@
-"""The states of a release.
+"""The states of a release, and who may change them. Only the leader writes them.
 
-    PENDING ──► UPDATING ──► SERVED or PAUSED
-       └───────────┴───────► FAILED, ROLLED_BACK or SUPERSEDED
+    from               to           by                         when
+    –                  PENDING      `releases.submission`      a user deploys or rolls back
+    –                  PENDING      `releases.rollbacks`       another release becomes ROLLED_BACK
+    –                  SERVED       `releases.history`         it adopts what other commands made
+    PENDING            UPDATING     `releases.progression`     all its objects are written
+    PENDING, UPDATING  SUPERSEDED   `releases.history`         a new release names all services that it changes
+    UPDATING           SUPERSEDED   `releases.outcomes`        a later release or another command changed one of them
+    UPDATING           SERVED       `releases.outcomes`        they have converged
+    UPDATING           PAUSED       `releases.outcomes`        they have, but an earlier update is still paused
+    PENDING, UPDATING  ROLLED_BACK  `releases.progression`     it failed, and there is something to return to
+    PENDING, UPDATING  FAILED       `releases.progression`     it failed otherwise, or a step keeps raising an error
+    SERVED             FAILED       `releases.crashes`         its tasks keep crashing in their first minutes
+    FAILED             SERVED       `releases.crashes`         those tasks have recovered
 
-A rollback is a release too. It never rolls back itself.
+A rollback is a release too. If it breaks a service that worked, it is ROLLED_BACK for that service alone.
 """
 
 from __future__ import annotations

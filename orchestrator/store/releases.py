@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.v1.stacks_pb2 import Release, ReleaseFile
+from swarm.names import STACK_LABEL
+from swarm.v1.stacks_pb2 import RELEASE_STATE_ROLLED_BACK, Release, ReleaseFile
+from swarm.v1.types_pb2 import Service
 
 from orchestrator.store.tables import IndexKey, Table
 
@@ -17,6 +19,16 @@ class ReleaseTable(Table[Release]):
     def of_stack(self, name: str) -> list[Release]:
         """Oldest first."""
         return sorted(self.named(name), key=lambda release: release.number)
+
+    def last_of(self, service: Service) -> Release | None:
+        """The newest release that has written the service."""
+        releases = reversed(self.of_stack(service.spec.labels.get(STACK_LABEL, "")))
+        return next((each for each in releases if any(entry.id == service.id for entry in each.services)), None)
+
+    def undone_by(self, rollback: Release) -> Release | None:
+        """The failed release, if `rollback` is an automatic one."""
+        failed = (each for each in self.named(rollback.stack) if each.state == RELEASE_STATE_ROLLED_BACK)
+        return next((each for each in failed if (each.undone_by or each.number + 1) == rollback.number), None)
 
     def with_image(self, digest: str) -> tuple[Release, ...]:
         return self._find("image", digest)

@@ -18,7 +18,6 @@ from typing import Any
 from swarm.errors import InternalError, SwarmError
 from swarm.v1.store_pb2 import Command, CommandResult
 
-from orchestrator.services.quotas import check_quotas
 from orchestrator.store import features, persistence
 from orchestrator.store.audit import AuditLog, records_of
 from orchestrator.store.changes import from_action
@@ -27,6 +26,7 @@ from orchestrator.store.encoding import wrap_key
 from orchestrator.store.events import events_of
 from orchestrator.store.history import History
 from orchestrator.store.kinds import Key, Kind, key_of
+from orchestrator.store.level6_quotas import check_level6_quotas
 from orchestrator.store.persistence import Request
 from orchestrator.store.snapshot import ObjectChange, Snapshot, Stamp, apply_changes
 from orchestrator.store.watch import DEFAULT_WATCH_LIMIT, Watch
@@ -98,7 +98,8 @@ class Store:
         try:
             changes = [from_action(action) for action in entry.actions]
             snapshot, effects = apply_changes(self._snapshot, changes, Stamp(index, entry.at))
-            check_quotas(self._snapshot, snapshot, changes)
+            if entry.schema < features.LEADER_CHECKS_QUOTAS:
+                check_level6_quotas(self._snapshot, snapshot, changes)
             features.check_cluster(snapshot.cluster)
         except SwarmError as error:
             if isinstance(error, InternalError):

@@ -15,6 +15,8 @@ CURRENT = "current"
 def outcome_of(release: stacks.Release, releases: Sequence[stacks.Release]) -> str:
     if has_served(release) and release.number == releases[0].number:
         return CURRENT
+    if release.is_crashing:
+        return "crashing"
     return words.enum_word(stacks.ReleaseState.DESCRIPTOR, release.state).replace("-", " ")
 
 

@@ -91,7 +91,7 @@ def check_widget_spec(spec: Any) -> None:
         raise InvalidArgument("colour: a widget needs one")
 
 
-# 4. orchestrator/api/generic.py
+# 4. orchestrator/objects/plain.py
 CHECKS = Checks(spec=check_widget_spec, filters={"colour": lambda widget, value: widget.spec.colour == value})
 
 

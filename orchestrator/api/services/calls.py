@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
 from functools import partial
 
 from swarm.errors import InvalidArgument, SwarmError
@@ -35,7 +34,6 @@ from orchestrator.api.services.one_offs import create_one_off
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.traffic import read_traffic
 from orchestrator.api.volumes import moves as moving
-from orchestrator.controllers.downtime import downtime_warnings
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.progress import TaskCounts, measure, measure_canary
 from orchestrator.controllers.stall_reason import SLOW
@@ -47,10 +45,10 @@ from orchestrator.images.trust import added_to
 from orchestrator.objects.logins import with_service_login
 from orchestrator.objects.networks import create_network
 from orchestrator.services import changes as services
-from orchestrator.services.canaries import as_promoted, canary_warnings, with_canary_tasks
-from orchestrator.services.guard_warnings import guard_warnings, removal_warnings
+from orchestrator.services.canaries import as_promoted
+from orchestrator.services.gate import Admitted
+from orchestrator.services.guard_warnings import removal_warnings
 from orchestrator.services.routes import check_routes, check_secrets, release_routes
-from orchestrator.services.single_writers import writer_warnings
 from orchestrator.services.update_defaults import default_order
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.lookup import find_service
@@ -61,18 +59,6 @@ from orchestrator.teams.sight import seen_by, seen_service_ids
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
 WATCH_DELAY_PER_TASK = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
 SpecRequest = control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest
-
-
-def _writer_warnings(snapshot: Snapshot, request: control_pb2.UpdateServiceRequest) -> list[str]:
-    with suppress(SwarmError):  # the update itself reports it, on the newest state
-        service = find_service(snapshot, request.reference)
-        spec = request.spec if request.version else requests.scaled_spec(service, request.spec)
-        return (
-            []
-            if request.rollback
-            else writer_warnings(snapshot, with_canary_tasks(spec, request.canary_tasks), service.spec)
-        )
-    return []
 
 
 def _released(snapshot: Snapshot, request: SpecRequest) -> Snapshot:
@@ -107,24 +93,16 @@ class ServiceCalls(TrustCalls):
         self, request: control_pb2.CreateServiceRequest, context: Context
     ) -> control_pb2.CreateServiceResponse:
         self._check_spec(request.spec)
+        create = partial(services.create_service, spec=request.spec, ids=self.ids, take_routes=request.take_routes)
         warnings = []
         if self._replayed(types_pb2.Service, request.request_id) is None:  # find errors before asking the registry
             await self._add_team_network(request.spec)
-            snapshot = _released(self.store.snapshot(), request)
-            services.create_service(snapshot, request.spec, ids=self.ids)
-            await check_ports_free(snapshot, request.spec.ports, self.agent_channel)
+            create(self.store.snapshot())
+            await check_ports_free(self.store.snapshot(), request.spec.ports, self.agent_channel)
             warnings += await self._check_routes(request, types_pb2.ServiceSpec())
         warnings += self._check_login(request)
         warnings += await self._pin(request, None)
-        warnings += writer_warnings(self.store.snapshot(), request.spec, None)
-
-        def decide(snapshot: Snapshot) -> list[Change]:
-            changes = services.create_service(snapshot, request.spec, ids=self.ids)
-            return with_service_login(snapshot, changes, "", request.login) if request.login.name else changes
-
-        snapshot = self.store.snapshot()
-        service = require_written(await self._write_spec(request, decide))
-        warnings += guard_warnings(snapshot, types_pb2.Service(), service)
+        service = require_written(await self._write_spec(request, "", create, warnings))
         return control_pb2.CreateServiceResponse(service=service, warnings=warnings)
 
     async def CreateOneOff(
@@ -169,32 +147,16 @@ class ServiceCalls(TrustCalls):
             new_ports = [port for port in request.spec.ports if port not in current.spec.ports]
             await check_ports_free(self.store.snapshot(), new_ports, self.agent_channel)
         now = self.clock.wall()
+        change = partial(requests.change_service, request=request, now=now, ids=self.ids)
         if request.rollback or request.promote:
-            change = partial(requests.change_service, request=request, now=now, ids=self.ids)
-            warnings += await self._admit_changes(request.request_id, change)
-        warnings += _writer_warnings(self.store.snapshot(), request)
-        before = self.store.snapshot()
-        of_guards = partial(guard_warnings, before, current, rollback=request.rollback)
+            warnings += await self._admit_changes(request.request_id, lambda snapshot: change(snapshot).changes)
         if request.dry_run:
             preview = partial(requests.preview_change, request=request, now=now, ids=self.ids)
-            response = await in_thread(_released(await self._read(), request), preview)
-            warnings += of_guards(response.service)
-            warnings += [] if request.canary_tasks else downtime_warnings(before, response.service.spec)
-            response.warnings.extend([*warnings, *canary_warnings(current, response.service, request)])
+            response = await in_thread(await self._read(), preview)
+            response.warnings[:] = [*warnings, *response.warnings]
             return response
-
-        def decide(snapshot: Snapshot) -> list[Change]:
-            changes = requests.change_service(snapshot, request, now, ids=self.ids)
-            service_id = find_service(snapshot, request.reference).id
-            return with_service_login(snapshot, changes, service_id, request.login) if request.login.name else changes
-
-        written = await self._write_spec(request, decide)
+        written = await self._write_spec(request, current.id, change, warnings)
         service = written or find_service(self.store.snapshot(), request.reference)
-        warnings += [*of_guards(service), *canary_warnings(current, service, request)]
-        if service.revision_id != current.revision_id and not request.rollback:
-            warnings += downtime_warnings(before, service.spec)
-        if request.rollback and written is None:
-            warnings.append(f"service {service.spec.name} went back already; --to chooses an earlier revision")
         if service.spec.routes != current.spec.routes:
             await self.until_served(service.spec)
         return control_pb2.UpdateServiceResponse(service=service, warnings=warnings)
@@ -276,18 +238,19 @@ class ServiceCalls(TrustCalls):
         check_service_spec(spec)
 
     async def _write_spec(
-        self, request: SpecRequest, decide: Callable[[Snapshot], list[Change]]
+        self, request: SpecRequest, service_id: str, change: Callable[[Snapshot], Admitted], warnings: list[str]
     ) -> types_pb2.Service | None:
-        """Like `_write`. Other services lose the routes that the request takes in the same transaction."""
-        if not request.take_routes:
-            return await self._write(types_pb2.Service, request.request_id, decide)
+        """Like `_write`, with the request's login. Adds the gate's warnings. `service_id` is empty for a new service."""
+        latest: list[str] = []
 
-        def take(snapshot: Snapshot) -> list[Change]:
-            released = release_routes(snapshot, request.spec)
-            return [*released, *decide(snapshot.with_changes(released))]
+        def decide(snapshot: Snapshot) -> list[Change]:
+            changes, latest[:] = change(snapshot)
+            return with_service_login(snapshot, changes, service_id, request.login) if request.login.name else changes
 
-        await self._write(types_pb2.Service, request.request_id, take)  # returns a service that lost a route
-        return self.store.snapshot().services.by_name(request.spec.name)
+        written = await self._write(types_pb2.Service, request.request_id, decide)
+        warnings += latest
+        # With `take_routes`, `written` may be a service that lost a route.
+        return self.store.snapshot().services.by_name(request.spec.name) if request.take_routes else written
 
     async def _check_routes(self, request: SpecRequest, before: types_pb2.ServiceSpec) -> list[str]:
         """Returns warnings."""

@@ -35,7 +35,7 @@ def create_one_off(snapshot: Snapshot, request: CreateOneOffRequest, *, ids: IdS
     if (node := _node_with_data(snapshot, service)) is not None:
         spec.task.placement.constraints.append(f"node.id=={node.id}")
     check_service_spec(spec)
-    changes = create_service(snapshot, spec, ids=ids)
+    changes = create_service(snapshot, spec, ids=ids).changes
     job = snapshot.with_changes(changes).services.by_name(spec.name)
     if job is not None and (own := snapshot.table(kinds.SERVICE_LOGINS).get(service.id)) is not None:
         changes.append(Create(types.ServiceLogins(id=job.id, logins=own.logins)))

@@ -18,7 +18,8 @@ from orchestrator.controllers.preview import preview
 from orchestrator.controllers.rebalancing import Move, Plan, plan_moves
 from orchestrator.services.canaries import as_canary, as_promoted
 from orchestrator.services.changes import check_updatable, roll_back_service, update_service
-from orchestrator.services.served import outcomes
+from orchestrator.services.gate import Admitted
+from orchestrator.services.verdicts import outcomes
 from orchestrator.store import Change, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.lookup import find
 from orchestrator.store.tables import node_name
@@ -41,7 +42,7 @@ def scaled_spec(service: types_pb2.Service, spec: types_pb2.ServiceSpec) -> type
 
 def change_service(
     snapshot: Snapshot, request: control_pb2.UpdateServiceRequest, now: float, *, ids: IdSource
-) -> list[Change]:
+) -> Admitted:
     """The changes for an UpdateService request. It asks for a rollback, a promotion, a new spec, or only other replicas."""
     service = find(snapshot, kinds.SERVICE, request.reference)
     if request.rollback:
@@ -50,10 +51,14 @@ def change_service(
         promoted = as_promoted(snapshot, service).spec
         return update_service(snapshot, service, promoted, request.version or service.meta.version, ids=ids)
     if request.version or request.canary_tasks:
-        changes = update_service(snapshot, service, request.spec, request.version, ids=ids)
+        update = update_service(
+            snapshot, service, request.spec, request.version, ids=ids, take_routes=request.take_routes
+        )
         if request.canary_tasks:
-            return as_canary(snapshot, service, changes, request, now)
-        return [Update(copy_of(service))] if request.always_write and not changes else changes
+            return as_canary(snapshot, service, update.changes, request, now)
+        if request.always_write and not update.changes:
+            update.changes.append(Update(copy_of(service)))
+        return update
     scaled = scaled_spec(service, request.spec)
     check_service_spec(scaled)
     return update_service(snapshot, service, scaled, service.meta.version, ids=ids)
@@ -64,7 +69,8 @@ def preview_change(
 ) -> control_pb2.UpdateServiceResponse:
     """Shows the effects of `change_service` without committing anything. A new canary is shown in the service's spec."""
     service_id = find(snapshot, kinds.SERVICE, request.reference).id
-    after = snapshot.with_changes(change_service(snapshot, request, now, ids=ids))
+    changes, warnings = change_service(snapshot, request, now, ids=ids)
+    after = snapshot.with_changes(changes)
     found = preview(after, service_id, now)
     shown = control_pb2.UpdatePreview(
         replaced=fitting(found.replaced, MAX_PREVIEWED),
@@ -73,7 +79,9 @@ def preview_change(
     )
     service = after.services[service_id]
     return control_pb2.UpdateServiceResponse(
-        service=as_promoted(after, service) if request.canary_tasks and service.canary.tasks else service, preview=shown
+        service=as_promoted(after, service) if request.canary_tasks and service.canary.tasks else service,
+        preview=shown,
+        warnings=warnings,
     )
 
 

@@ -32,7 +32,6 @@ from orchestrator.api.stacks.checks import check_stack
 from orchestrator.controllers.progress import measure
 from orchestrator.images.trust import added_to, has_rules
 from orchestrator.releases import submission
-from orchestrator.releases.carrying import ReleaseLoops
 from orchestrator.releases.contents import captured, drift, loaded, present_of, service_named, stack_of
 from orchestrator.releases.history import forget_stack
 from orchestrator.releases.submission import Submitted
@@ -51,7 +50,7 @@ MAX_PINNING = 8  # images that are looked up at the same time
 _COMMIT = re.compile(r"([0-9a-f]{7,64}(-dirty)?)?")
 
 
-class StackCalls(ServiceCalls, ReleaseLoops):
+class StackCalls(ServiceCalls):
     """A part of `ControlService`."""
 
     async def CheckStack(self, request: control.CheckStackRequest, context: Context) -> control.CheckStackResponse:
@@ -106,6 +105,9 @@ class StackCalls(ServiceCalls, ReleaseLoops):
         snapshot = await self._read()
         wanted = stacks.Release(team=self._acting_team(request.name), actor=current_call().actor)
         decide = partial(submission.roll_back, name=request.name, number=request.number, wanted=wanted)
+        if request.dry_run:
+            made = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True))
+            return control.ReleaseProgress(release=shown(made.release, listed=True), is_new=made.is_new)
         if has_rules(snapshot) and not self._submitted_by(request.request_id):
             trial = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
             for spec in trial.release.contents.services if trial.is_new else ():
@@ -121,7 +123,7 @@ class StackCalls(ServiceCalls, ReleaseLoops):
             if not releases and present == Stack(name):
                 raise NotFound(f"nothing found in stack: {name}")
             response = control.GetStackResponse(releases=[shown(release, listed=True) for release in releases])
-            if releases and has_served(releases[0]) and is_finished(releases[0]):
+            if releases and has_served(releases[0]) and all(map(is_finished, releases)):
                 response.drift.extend(drift(stack_of(snapshot, releases[0]), present))
             return response
 
@@ -186,7 +188,7 @@ class StackCalls(ServiceCalls, ReleaseLoops):
             if release := self._submitted_by(request_id):
                 return Submitted([], release)
             made = await in_thread(self.store.snapshot(), partial(decide, now=self.clock.wall(), ids=self.ids))
-            await self._commit(made.commits, request_id if made.is_new else "")
+            await self.releases.commit(made.commits, request_id if made.is_new else "")
             return made
 
         async with self._writing:
@@ -201,7 +203,7 @@ class StackCalls(ServiceCalls, ReleaseLoops):
 
     async def _begun(self, release: stacks.Release) -> control.ReleaseProgress:
         """Takes the first steps at once, which saves the client a call."""
-        await self._advance(release.stack)
+        await self.releases.advance(release.id)
         release = _find(self.store.snapshot(), release.stack, release.number)
         await self._until_routes_served(release)
         return await self._progress(release, is_new=True)

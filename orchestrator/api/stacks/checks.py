@@ -19,7 +19,7 @@ from swarm.v1 import control_pb2, types_pb2
 from orchestrator.api import generic
 from orchestrator.objects import networks, plain
 from orchestrator.services import changes as services
-from orchestrator.services.routes import check_secrets, release_routes
+from orchestrator.services.routes import check_secrets
 from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds
 from orchestrator.validation.files import MAX_CONFIG_BYTES
 from orchestrator.validation.networks import check_network_spec
@@ -43,7 +43,7 @@ def check_stack(
     def attempt(part: control_pb2.CheckStackRequest.File | types_pb2.NetworkSpec | types_pb2.ServiceSpec) -> None:
         nonlocal snapshot
         try:
-            snapshot = snapshot.with_changes(_changes(snapshot, part, ids))
+            snapshot = snapshot.with_changes(_changes(snapshot, part, ids, take_routes=request.take_routes))
         except SwarmError as error:
             response.problems.append(str(error))
 
@@ -69,8 +69,6 @@ def check_stack(
         except SwarmError as error:
             response.problems.append(str(error))
         else:
-            if request.take_routes:
-                snapshot = snapshot.with_changes(release_routes(snapshot, service))
             attempt(service)
     return response
 
@@ -89,6 +87,8 @@ def _changes(
     snapshot: Snapshot,
     part: control_pb2.CheckStackRequest.File | types_pb2.NetworkSpec | types_pb2.ServiceSpec,
     ids: IdSource,
+    *,
+    take_routes: bool,
 ) -> list[Change]:
     if isinstance(part, control_pb2.CheckStackRequest.File):
         spec = types_pb2.FileSpec()
@@ -101,11 +101,13 @@ def _changes(
     check_service_spec(part)
     present = snapshot.services.by_name(part.name)
     if present is None or present.removing:
-        return services.create_service(snapshot, part, ids=ids)
+        return services.create_service(snapshot, part, ids=ids, take_routes=take_routes).changes
     # The allocator will release the ports that the spec no longer has. Only those that it chose need to stay in the list.
     present = copy_of(present)
     named = {port_key(port) for port in present.spec.ports}
     kept = [port for port in present.published_ports if port_key(port) not in named]
     del present.published_ports[:]
     present.published_ports.extend(kept)
-    return services.update_service(snapshot, present, part, present.meta.version, ids=ids)
+    return services.update_service(
+        snapshot, present, part, present.meta.version, ids=ids, take_routes=take_routes
+    ).changes

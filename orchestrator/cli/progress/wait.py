@@ -16,6 +16,7 @@ from types import FrameType
 from typing import TYPE_CHECKING
 
 from swarm.errors import DeadlineExceeded, NotFound, Unavailable
+from swarm.names import STACK_LABEL
 from swarm.specs.modes import is_job
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -103,8 +104,7 @@ def wait(
         raise NotFound(f"service {name} was removed while it was waited for")
     message = tracker.latest.message or f"service {name} converged"
     if tracker.latest.outcome == control.OUTCOME_PAUSED:
-        update = "update --canary N" if canary else "update"
-        message += f"; correct it with `swarmctl service {update}`, or return with `swarmctl service rollback {name}`"
+        message += f"; {_after_pause(tracker.latest.summary.service, canary=canary)}"
     if not tracker.latest.converged:
         explain()
         raise NotConverged(message)
@@ -116,6 +116,14 @@ def wait(
             output.line(f"Compare the revisions:  swarmctl service compare {name}")
         output.line(f"Update all tasks:       swarmctl service promote {name}")
         output.line(f"Or end the canary:      swarmctl service rollback {name}")
+
+
+def _after_pause(service: types.Service, *, canary: bool) -> str:
+    command = "stack deploy" if STACK_LABEL in service.spec.labels else "service update"
+    advice = f"correct it with `swarmctl {'service update --canary N' if canary else command}`"
+    if canary or service.previous_revision_id:
+        advice += f", or return with `swarmctl service rollback {service.spec.name}`"
+    return advice
 
 
 def _is_update(tracker: Tracker) -> bool:

@@ -7,13 +7,8 @@ from functools import cached_property
 
 from swarm.specs.templates import in_slot
 from swarm.specs.volumes import volume_mounts
-from swarm.v1.types_pb2 import (
-    NODE_STATE_READY,
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_RUNNING,
-    Task,
-    TaskSpec,
-)
+from swarm.specs.writers import written_paths
+from swarm.v1.types_pb2 import NODE_STATE_READY, TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, ServiceSpec, Task, TaskSpec
 
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_confirmed_stopped, is_wanted
@@ -25,6 +20,11 @@ def volume_names(task: TaskSpec, service: str, slot: int) -> set[str]:
     return {in_slot(mount.source, service, slot) for mount in volume_mounts(task)}
 
 
+def _data_of(spec: TaskSpec, task: Task) -> set[str]:
+    """Also the paths that it writes to on its host."""
+    return volume_names(spec, task.service_name, task.slot) | written_paths(ServiceSpec(task=spec))
+
+
 class OldWriters:
     """The tasks of one snapshot that should stop and may still run. Those of lost nodes do not count."""
 
@@ -33,7 +33,7 @@ class OldWriters:
 
     def why_wait(self, task: Task, spec: TaskSpec) -> str:
         """Empty if the task need not wait. A prepared task does not start before its own slot is free."""
-        names = volume_names(spec, task.service_name, task.slot)
+        names = _data_of(spec, task)
         in_its_slot = self._snapshot.tasks.in_slot(task.service_id, slot_key(task))
         own = self._stopping(in_its_slot) if names and task.desired_state == TASK_STATE_RUNNING else ()
         for old, used in (*own, *self._of_removed_services) if names else ():
@@ -55,5 +55,5 @@ class OldWriters:
             may_run = task.status.state >= TASK_STATE_ASSIGNED and not is_confirmed_stopped(task)
             is_up = node is not None and node.status.state == NODE_STATE_READY
             if may_run and is_up and revision is not None and (removed or not is_wanted(task)):
-                found.append((task, volume_names(revision.spec.task, task.service_name, task.slot)))
+                found.append((task, _data_of(revision.spec.task, task)))
         return found

@@ -279,6 +279,7 @@ PRE_START_STEP = Record({
     "privileged": Boolean().refused(ISOLATED, False),
     "per_replica": Boolean(),
     "x-container": Record(CONTAINER),
+    "x-retry": Boolean(),
     "x-timeout": _duration(),
 })  # fmt: skip
 

@@ -38,11 +38,12 @@ def with_steps(
                 image = step.with_value(spec.task.container.image)
                 base = own and convert(key, own.with_value({**own.value, "image": image}))
                 spec.task.pre_start.append(_step_of_task(step, base or spec, project))
+                spec.retries_steps |= bool(step.get("x-retry"))
                 if not problems.errors:
                     check_service_spec(spec)
                 continue
-            if own is not None:
-                raise InvalidArgument("x-container needs per_replica: true")
+            if own is not None or step.get("x-retry"):
+                raise InvalidArgument(f"{'x-retry' if own is None else 'x-container'} needs per_replica: true")
             if spec.task.pre_start:
                 raise InvalidArgument("this step runs before those with per_replica; move it above them")
             if name in services:

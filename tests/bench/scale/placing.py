@@ -51,7 +51,7 @@ class Leader:
             getattr(spec.mode, "global").SetInParent()
         else:
             spec.mode.replicated.replicas = replicas
-        self.commit(create_service(self.snapshot, spec, ids=self.ids))
+        self.commit(create_service(self.snapshot, spec, ids=self.ids).changes)
 
 
 def decide_alone(tasks):

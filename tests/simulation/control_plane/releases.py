@@ -48,7 +48,7 @@ class ReleaseWorld(World):
         if change is not None:
             change(spec)
         request.spec.CopyFrom(spec)
-        self._api(change_service(self.snapshot, request, self.now, ids=self.new_id))
+        self._api(change_service(self.snapshot, request, self.now, ids=self.new_id).changes)
 
     def _step(self) -> None:
         for service in sorted(self.snapshot.services.routed(), key=lambda service: service.id):

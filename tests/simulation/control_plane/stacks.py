@@ -1,4 +1,4 @@
-"""A world whose leader carries out the releases of the stack `shop`."""
+"""A world whose leader carries out releases with the product's own loop. Most tests have the one stack `shop`."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.releases import submission
 from orchestrator.releases.contents import service_named
-from orchestrator.releases.history import Commits, reap
-from orchestrator.releases.progression import advance
+from orchestrator.releases.history import Commits
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import is_finished
 from orchestrator.store import Update, copy_of, kinds
+from tests.simulation.control_plane.leader import Leader
 from tests.simulation.control_plane.releases import ReleaseWorld
 
 OWN = {STACK_LABEL: "shop"}
@@ -62,7 +62,11 @@ class StackWorld(ReleaseWorld):
         cluster = copy_of(self.snapshot.cluster)
         cluster.spec.safe_updates = safe_updates
         self._api([Update(cluster)])
-        self._lead()
+        self.leader = Leader(self)
+
+    def new_leader(self, behind: float = 0.0) -> None:
+        super().new_leader(behind)
+        self.leader.restart()
 
     @property
     def releases(self) -> list[stacks.Release]:
@@ -71,12 +75,14 @@ class StackWorld(ReleaseWorld):
     def service(self, name: str) -> types.Service:
         return self.snapshot.services.by_name(f"shop_{name}")
 
-    def deploy(self, stack: Stack) -> None:
+    def deploy(self, stack: Stack, *, prune: bool = True) -> stacks.Release:
         for spec in stack.services:
             if stored := service_named(self.snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))
-        wanted = stacks.Release(pruning=stacks.PRUNING_WHEN_SERVED)
-        self._write(submission.deploy(self.snapshot, stack, wanted, self.now, ids=self.new_id).commits)
+        wanted = stacks.Release(pruning=stacks.PRUNING_WHEN_SERVED if prune else None)
+        submitted = submission.deploy(self.snapshot, stack, wanted, self.now, ids=self.new_id)
+        self._write(submitted.commits)
+        return submitted.release
 
     def roll_back_stack(self, number: int = 0) -> None:
         self._write(submission.roll_back(self.snapshot, "shop", number, self.now, ids=self.new_id).commits)
@@ -84,9 +90,11 @@ class StackWorld(ReleaseWorld):
     def finish(self) -> None:
         for _ in range(600):
             self.run(1.0)
-            if is_finished(self.releases[-1]):
+            if all(map(is_finished, self.snapshot.releases)):
                 return
-        raise AssertionError(f"the release does not finish: {self.releases[-1]}")
+        raise AssertionError(
+            f"a release does not finish: {[each for each in self.snapshot.releases if not is_finished(each)]}"
+        )
 
     def release(self, version: str, **images: str) -> None:
         self.deploy(shop(version, **images))
@@ -105,12 +113,6 @@ class StackWorld(ReleaseWorld):
         ]
         files = (self.snapshot.get(*key) for spec in specs for key in kinds.named_by(spec.task))
         return {*map(version_of, specs), *(file.spec.data.decode() for file in files)}
-
-    def _lead(self) -> None:
-        self._write(advance(self.snapshot, "shop", self.now, ids=self.new_id).commits)
-        if garbage := reap(self.snapshot, self.now).changes:
-            self._api(garbage)
-        self.after(self.rng.uniform(0.05, 0.6), self._lead)
 
     def _write(self, commits: Commits) -> None:
         for changes in commits:

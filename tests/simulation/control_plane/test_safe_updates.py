@@ -14,11 +14,11 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateServiceRequest
 
 from orchestrator.api.services.requests import change_service
-from orchestrator.controllers.downtime import downtime_warnings
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.docker.service_spec import as_sent_back, updated_spec
+from orchestrator.services.downtime import downtime_warnings
 from orchestrator.services.update_defaults import has_safe_defaults
 from orchestrator.store import Update, copy_of
 from orchestrator.store.update_status import is_paused, was_rolled_back
@@ -75,7 +75,7 @@ class Shop(World):
                 self.service.meta.version,
             )
             request = UpdateServiceRequest(reference=self.web, version=version, spec=spec, canary_tasks=1)
-            self.commit("api", change_service(self.snapshot, request, self.now, ids=self.new_id))
+            self.commit("api", change_service(self.snapshot, request, self.now, ids=self.new_id).changes)
         elif cause == "drain":
             self.set_availability(self.old.node_id, types.AVAILABILITY_DRAIN)
         else:

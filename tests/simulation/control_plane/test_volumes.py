@@ -21,11 +21,11 @@ from swarm.v1.types_pb2 import (
     ServiceSpec,
 )
 
-from orchestrator.api import generic
 from orchestrator.api.services.requests import stop_or_start
 from orchestrator.findings.services import service_findings
 from orchestrator.findings.unfinished import unfinished_findings
 from orchestrator.identity.membership import require_cluster
+from orchestrator.objects import plain
 from orchestrator.scheduler.volumes.primaries import data_on
 from orchestrator.store import Update, copy_of, kinds
 from orchestrator.store.states import is_live
@@ -71,7 +71,7 @@ def test_no_service_names_a_removed_volume_and_nodes_hold_what_their_tasks_need(
 
 
 def test_a_volume_that_is_removed_under_a_service_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(generic, "check_unused", lambda *_: None)
+    monkeypatch.setattr(plain, "check_unused", lambda *_: None)
     with pytest.raises(AssertionError, match="which was removed"):
         for seed in range(8):
             live(seed)

@@ -163,7 +163,7 @@ class World:
     def commit(self, author: str, changes: Sequence[Change]) -> CommandResult:
         self.index += 1
         self.entries += 1
-        command = Command(schema=1, proposer="m", at=timestamp(self.now))
+        command = Command(schema=features.SUPPORTED, proposer="m", at=timestamp(self.now))
         command.actions.extend(to_action(change) for change in changes)
         before = self.snapshot
         result = CommandResult.FromString(self.store.apply(self.index, command.SerializeToString()))
@@ -451,11 +451,11 @@ class World:
         service = self.snapshot.services[service_id]
         spec = copy_of(service).spec
         change(spec)
-        self._api(services.update_service(self.snapshot, service, spec, service.meta.version, ids=self.new_id))
+        self._api(services.update_service(self.snapshot, service, spec, service.meta.version, ids=self.new_id).changes)
 
     def roll_back(self, service_id: str) -> None:
         service = self.snapshot.services[service_id]
-        self._api(services.roll_back_service(self.snapshot, service, service.meta.version, self.now))
+        self._api(services.roll_back_service(self.snapshot, service, service.meta.version, self.now).changes)
 
     def set_stopped(self, service_id: str, stopped: bool) -> None:
         self._api(set_stopped(self.snapshot.services[service_id], stopped))

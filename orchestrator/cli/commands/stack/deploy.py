@@ -11,6 +11,7 @@ from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.cli.commands.stack.empty_volumes import confirm_empty_volumes
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
 from orchestrator.cli.commands.stack.following import Deadline, Follower
 from orchestrator.cli.commands.stack.images import build_images, check_images, check_pinning, note_build
@@ -26,7 +27,7 @@ from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.user_credentials import service_login
 from orchestrator.client.calls import retry_conflicts
-from orchestrator.stacks.checks import replaced_secrets
+from orchestrator.stacks.checks import left_over_warnings, replaced_secrets
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import plan
@@ -49,6 +50,9 @@ class DeployFlags(FileFlags, WaitFlags):
     with_registry_auth: Annotated[
         bool,
         typer.Option("--with-registry-auth", help="Nodes pull the images with your registry credentials"),
+    ] = False
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Do not ask if a path with data gets a new, empty volume")
     ] = False
 
     def __post_init__(self) -> None:
@@ -86,7 +90,9 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags) -> 
     if checks_first and (checked := check_with_managers(managers, stack, first, present)):
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
         show_warnings(list(replaced_secrets(stack, present, checked.changed)))
-    show_warnings(first.warnings)
+    show_warnings([*first.warnings, *([] if options.prune else left_over_warnings(stack, present))])
+    if not options.yes:
+        confirm_empty_volumes(managers, stack, present)
     built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}

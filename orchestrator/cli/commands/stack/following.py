@@ -9,6 +9,7 @@ from contextlib import suppress
 
 import typer
 from swarm.errors import DeadlineExceeded, NotFound, SwarmError, Unavailable, kind_named
+from swarm.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
@@ -111,17 +112,22 @@ class Follower:
             raise typer.Exit(first.exit_code)
 
     def _follow_rollback(self) -> None:
-        name, failed = self._release.stack, self._release.number
-        output.note(f"Release {failed} failed, so all of stack {name} rolls back.")
+        """Also follows the next one, if the rollback breaks a service."""
+        name, is_own_rollback = self._release.stack, bool(self._release.restores)
+        if not is_own_rollback:
+            output.note(f"Release {self._release.number} failed, so stack {name} rolls back.")
         if self._flags.detach:
             return
-        self._release = stacks.Release(stack=name, number=failed + 1, state=stacks.RELEASE_STATE_PENDING)
-        self._until(is_finished)
+        while self._release.state == stacks.RELEASE_STATE_ROLLED_BACK:
+            number = self._release.undone_by or self._release.number + 1
+            self._release = stacks.Release(stack=name, number=number, state=stacks.RELEASE_STATE_PENDING)
+            self._until(is_finished)
+            if self._release.error:
+                output.note(f"Error: the rollback did not finish: {self._release.error}")
         if has_served(self._release):
-            output.note(f"Stack {name} runs release {self._release.restores} again.")
+            but = f", except for {some_of(list(self._release.kept))}" if self._release.kept else ""
+            output.note(f"Stack {name} runs release {self._release.restores} again{but}.")
             output.note(DATA_STAYS)
-        if self._release.error:
-            output.note(f"Error: the rollback did not finish: {self._release.error}")
 
     def _until(self, is_reached: Callable[[stacks.Release], bool]) -> None:
         while not is_reached(self._release):

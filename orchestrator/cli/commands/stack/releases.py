@@ -24,7 +24,7 @@ from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Managers, reading, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.stacks.states import has_failed
 from orchestrator.wording import words
 from orchestrator.wording.releases import CURRENT, changes_of, commit_of, images_of, outcome_of
@@ -81,6 +81,7 @@ class RollbackFlags(WaitFlags):
             "--to", metavar="RELEASE", min=1, max=10**9, help="A release that served, as `stack history` shows it"
         ),
     ] = None
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would change, and change nothing")] = False
 
 
 @takes(RollbackFlags)
@@ -92,18 +93,31 @@ def rollback(context: typer.Context, name: StackName, *, options: RollbackFlags)
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers = session(context).control()
     _check_level(managers)
-    request = control.RollBackStackRequest(name=name, number=options.to or 0)
+    request = control.RollBackStackRequest(name=name, number=options.to or 0, dry_run=options.dry_run)
     begun = managers.call(lambda stub: stub.RollBackStack, request, timeout=SUBMIT_TIMEOUT)
+    if options.dry_run and begun.is_new:
+        _show_dry_run(begun.release)
+        return
     if begun.is_new:
         output.line(f"Rolling back stack {name} to release {begun.release.restores}")
     else:
         output.line(f"Stack {name} went back to release {begun.release.restores} already; --to chooses another")
         del begun.release.steps[:], begun.release.warnings[:]
+        if options.dry_run:
+            return
     follower = Follower(managers, begun, options)
     follower.until_written()
     follower.until_finished()
     if begun.is_new:
         output.note(DATA_STAYS)
+
+
+def _show_dry_run(release: stacks.Release) -> None:
+    output.line(f"Stack {release.stack} would roll back to release {release.restores}:")
+    for line in release.steps:
+        output.line(f"  {line}")
+    show_warnings(release.warnings)
+    output.note("No job would run again, and no volume would change. Nothing was changed.")
 
 
 def note_drift(managers: Managers, name: str) -> None:

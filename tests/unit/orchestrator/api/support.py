@@ -202,7 +202,7 @@ class ServedApi:
             add_InsideServicer_to_server(inside, self._server.server)
         self._server.listen_unix(self._socket)
         await self._server.start()
-        self._releases = asyncio.create_task(self.api.service.carry_out_releases())
+        self._releases = asyncio.create_task(self.api.service.releases.run())
 
     def __exit__(self, *_: object) -> None:
         self.session.close()

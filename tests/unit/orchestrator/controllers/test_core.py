@@ -11,8 +11,8 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api import lists
-from orchestrator.controllers.progress import MAX_FAILURES_IN_A_ROW
 from orchestrator.services.changes import update_service
+from orchestrator.services.verdicts import MAX_FAILURES_IN_A_ROW
 from orchestrator.store import SetTaskStatus, Update, copy_of
 from orchestrator.store.states import is_serving
 from tests.bench.scale.placing import Leader

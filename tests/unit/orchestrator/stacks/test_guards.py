@@ -134,7 +134,7 @@ class History:
     def request(self, service: types.Service, **fields: object) -> None:
         request = control.UpdateServiceRequest(reference=service.id, version=service.meta.version, **fields)
         with suppress(AlreadyExists, FailedPrecondition):
-            self.snapshot = self.snapshot.with_changes(change_service(self.snapshot, request, 0, ids=self._ids))
+            self.snapshot = self.snapshot.with_changes(change_service(self.snapshot, request, 0, ids=self._ids).changes)
 
     def update(self, service: types.Service) -> None:
         spec, names = deepcopy(service.spec), self.rng.sample(NAMES, self.rng.randint(0, 2))

@@ -77,19 +77,21 @@ class Swarm:
         snapshot, kind, ids = self.snapshot, KINDS[step.kind], self._ids
         if isinstance(step, DropRoutes):
             stored = snapshot.services.by_name(step.name)
-            return services.update_service(snapshot, stored, step.applied_to(stored.spec), stored.meta.version, ids=ids)
+            return services.update_service(
+                snapshot, stored, step.applied_to(stored.spec), stored.meta.version, ids=ids
+            ).changes
         stored = None if isinstance(step, Create) else snapshot.table(kind)[step.stored.id]
         match step:
             case Create(kind="network"):
                 changes = networks.create_network(snapshot, step.spec, ids=ids)
                 changes[0].object.subnet = step.spec.subnet
             case Create(kind="service"):
-                changes = services.create_service(snapshot, step.spec, ids=ids)
+                changes = services.create_service(snapshot, step.spec, ids=ids).changes
             case Create():
                 changes = plain.create_object(snapshot, kind, packed(step.spec), ids=ids)
             case Update(kind="service") | Vacate():
                 spec = step.applied_to(stored.spec) if isinstance(step, Vacate) else merged(step.spec, stored.spec)
-                changes = services.update_service(snapshot, stored, spec, stored.meta.version, ids=ids)
+                changes = services.update_service(snapshot, stored, spec, stored.meta.version, ids=ids).changes
             case Update():
                 request = control.UpdateObjectRequest(
                     reference=stored.id, spec=packed(step.spec), version=stored.meta.version

@@ -17,6 +17,7 @@ from swarm.v1.node_pb2 import InspectImageRequest, TagImageRequest
 from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 
 from orchestrator.images import catalog
+from orchestrator.services.gate import check_transaction
 from orchestrator.store import Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.teams.admission import check_opening, check_spec
 from orchestrator.teams.builds import admitted_request
@@ -226,15 +227,16 @@ def test_a_digest_that_was_pinned_before_its_image_was_published_gives_no_right(
     assert not catalog.in_repository(snapshot, "shop/web", OF_BLOG)
 
 
-async def test_the_store_keeps_a_quota_but_lets_failed_updates_roll_back() -> None:
+async def test_the_gate_keeps_a_quota_but_lets_failed_updates_roll_back() -> None:
     api = await Api().start()
     first, second = (types.Service(id=name, spec=web(name)) for name in ("shop-a", "shop-b"))
     await api.transactions.commit(
         [Create(Team(id="t", spec=TeamSpec(name="shop", quota=Quota(replicas=3)))), Create(first)]
     )
     with pytest.raises(FailedPrecondition, match="would take 4"):
-        await api.transactions.commit([Create(second)])
+        check_transaction(api.snapshot, [Create(second)], None)
     back = copy_of(api.snapshot.services["shop-a"])
     back.spec.mode.replicated.replicas, back.revision_id = 4, "earlier"
     back.update_status.state = types.UPDATE_STATE_ROLLBACK_STARTED
-    await api.transactions.commit([Update(back)])
+    check_transaction(api.snapshot, [Update(back)], None)
+    await api.transactions.commit([Create(second)])  # applying an entry knows no quota

@@ -119,7 +119,7 @@ def test_the_store_refuses_the_second_of_two_concurrent_requests(swarm: Swarm) -
     api, specs = swarm.served.api, [web("one"), web("two")]
     for spec in specs:
         spec.routes.append(parse_route("shop.test,port=80"))
-    first, second = (create_service(api.snapshot, spec, ids=api.ids) for spec in specs)
+    first, second = (create_service(api.snapshot, spec, ids=api.ids).changes for spec in specs)
     swarm.served.commit(first)
     with pytest.raises(AlreadyExists, match='already routed to service "one"'):
         swarm.served.commit(second)

@@ -222,16 +222,18 @@ def test_a_failed_change_ends_with_exit_code_7_and_the_managers_reason(script: S
         assert (result.code, result.err) == (7, "Error: web.1 failed\n")
 
 
-def test_a_paused_update_says_what_to_do(script: Script, swarmctl: Run) -> None:
+@pytest.mark.parametrize(
+    ("previous", "advice"), [("r1", ", or return with `swarmctl service rollback web`\n"), ("", "\n")]
+)
+def test_a_paused_update_says_what_to_do(script: Script, swarmctl: Run, previous: str, advice: str) -> None:
     script.answers["GetService"] = control.GetServiceResponse(summary=summary())
     script.answers["UpdateService"] = control.UpdateServiceResponse(service=service())
-    script.answers["WatchService"] = [ended(control.OUTCOME_PAUSED, "the update of service web is paused: x")]
+    paused = ended(control.OUTCOME_PAUSED, "the update of service web is paused: x")
+    paused.summary.service.previous_revision_id = previous
+    script.answers["WatchService"] = [paused]
     result = swarmctl("service", "update", "--image", "nginx:2", "web")
     assert result.code == 7
-    assert (
-        "is paused: x; correct it with `swarmctl service update`, or return with `swarmctl service rollback web`"
-        in result.err
-    )
+    assert f"is paused: x; correct it with `swarmctl service update`{advice}" in result.err
 
 
 def test_the_managers_receive_what_was_known_of_earlier_updates(script: Script, swarmctl: Run) -> None:

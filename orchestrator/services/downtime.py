@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from swarm.names import STACK_LABEL
-from swarm.specs.modes import is_job
+from swarm.specs.modes import is_job, replicas_of
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers.modes import mode_of
-from orchestrator.controllers.service_view import ServiceState
+from orchestrator.services.revisions import replaces
 from orchestrator.services.update_defaults import (
     DATABASE_PORTS,
     effective_update,
@@ -29,15 +28,9 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
     stored = snapshot.services.by_name(spec.name)
     if stored is None or is_job(spec) or spec.docker_defaults or not (spec.routes or STACK_LABEL in spec.labels):
         return []
-    if spec.update.order == types.UPDATE_ORDER_STOP_FIRST:
-        return []  # the user has chosen it
     service = types.Service(id=stored.id, spec=spec)
-    task, ports = serving_task(snapshot, service), open_ports(snapshot, service)
-    state = ServiceState(snapshot, service, types.ServiceRevision(spec=spec), 0.0)
-    if task is None or not state.is_dirty(task) or not (spec.routes or spec.ports or ports):
-        return []
-    config, slots = effective_update(snapshot, service), mode_of(service).desired(snapshot, service)
-    if config.order == types.UPDATE_ORDER_START_FIRST or not 0 < slots <= parallelism(config, slots):
+    ports = open_ports(snapshot, service)
+    if not (spec.routes or spec.ports or ports) or not _stops_all_tasks(snapshot, service):
         return []
     reason = why_not_twice(snapshot, service) or "its old task stops first"
     warning = f"service {spec.name} will be down for a moment: {reason}."
@@ -49,3 +42,15 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
         return [f"{warning}\n  To avoid that, publish its ports with `mode: ingress`."]
     line = _KEYS if STACK_LABEL in spec.labels else _FLAGS
     return [f"{warning}\n  If two of its tasks may run at once, this avoids it:\n    {line}"]
+
+
+def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:
+    """False if the user has chosen stop-first, and so knows it."""
+    spec, config = service.spec, effective_update(snapshot, service)
+    running = snapshot.revisions.get((serving_task(snapshot, service) or types.Task()).revision_id)
+    if running is None or not replaces(types.ServiceRevision(spec=spec), running):
+        return False
+    if spec.update.order or config.order == types.UPDATE_ORDER_START_FIRST:
+        return False
+    slots = snapshot.tasks.running(service.id)[0] if (replicas := replicas_of(spec)) is None else replicas
+    return 0 < slots <= parallelism(config, slots)

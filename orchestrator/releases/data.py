@@ -1,0 +1,128 @@
+"""What a release does for data: it lets migrations finish, waits for old writers, and gives no database an old version."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from copy import deepcopy
+
+from swarm.names import STACK_LABEL
+from swarm.specs.modes import is_job
+from swarm.specs.writers import written_data
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.controllers.pace import outlived_at
+from orchestrator.controllers.runs import running_task
+from orchestrator.releases.contents import service_named, services_of
+from orchestrator.releases.scope import keep_objects
+from orchestrator.services.databases import (
+    downgrade_warning,
+    has_opened_data,
+    is_database,
+    is_other_version,
+    may_be_database,
+)
+from orchestrator.services.revisions import replaces
+from orchestrator.services.verdicts import last_served
+from orchestrator.stacks.model import Stack
+from orchestrator.store import Snapshot
+from orchestrator.store.states import is_confirmed_stopped, is_healthy, is_live, is_unplaceable
+from orchestrator.store.update_status import is_paused
+
+
+def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Collection[str] = ()) -> list[str]:
+    """The running jobs that some changes would replace, or whose databases they would. `pruned`: names of services."""
+    services = services_of(before, stack)
+    jobs = [service for service in services if running_task(before, service) is not None]
+    if not jobs:
+        return []
+    replaced = [service for service in services if _is_replaced(before, after, service)]
+    names = {service.spec.name for service in replaced}
+    has_database = any(is_database(before, service) for service in replaced)
+    return [
+        job.spec.name
+        for job in jobs
+        if has_database or job.spec.name in {*names, *pruned} or names & {each.service for each in job.spec.depends_on}
+    ]
+
+
+def _is_replaced(before: Snapshot, after: Snapshot, old: types.Service) -> bool:
+    new = after.services[old.id]
+    return new.removing or replaces(after.revisions[new.revision_id], before.revisions[old.revision_id])
+
+
+def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.ServiceSpec) -> tuple[str, str] | None:
+    """A service of the stack that has given up data which `new` begins to write, but whose task may still run. Also the data.
+
+    The scheduler waits for the tasks of removed services."""
+    gained = written_data(new) - written_data(old)
+    if not gained or is_job(new):
+        return None
+    for service in services_of(snapshot, new.labels.get(STACK_LABEL, "")):
+        given_up = gained - written_data(service.spec)
+        for task in snapshot.tasks.of_service(service.id):
+            may_run = task.node_id and not task.run and not is_confirmed_stopped(task)
+            if may_run and (revision := snapshot.revisions.get(task.revision_id)):
+                for source in sorted(given_up & written_data(revision.spec)):
+                    return service.spec.name, source
+    return None
+
+
+def is_opening_data(snapshot: Snapshot, stack: Stack, now: float, *, is_late: bool) -> bool:
+    """Whether a new version of a database is on its way, so that it is too early to say if `stack` may replace it.
+
+    If it `is_late`, only a process that has started counts."""
+    for service in services_of(snapshot, stack.name):
+        is_idle = service.waiting or service.stopped or is_paused(service)
+        if is_idle or not any(is_other_version(spec, service.spec) for spec in _successors(snapshot, stack, service)):
+            continue
+        tasks = list(filter(is_live, snapshot.tasks.of_service(service.id)))
+        own = [task for task in tasks if task.revision_id == service.revision_id]
+        if is_database(snapshot, service):
+            is_open = has_opened_data(snapshot, service)
+        elif (
+            snapshot.revisions[service.revision_id].number == 1
+        ):  # it may be a renamed one, whose ports are not known yet
+            is_open = any(is_healthy(task) and outlived_at(service, task) <= now for task in own)
+        else:
+            continue
+        is_starting = any(task.status.state == types.TASK_STATE_STARTING for task in own)
+        if not is_open and (is_starting or (tasks and not is_late and not any(map(is_unplaceable, own)))):
+            return True
+    return False
+
+
+def keep_databases(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
+    """Gives the databases of `stack` the versions that have last opened their data. Returns a warning for each, by name."""
+    warnings = {}
+    for spec, opened in _downgrades(snapshot, stack):
+        networks = deepcopy(spec.task).networks  # a renamed database gets its old name again
+        spec.task.CopyFrom(opened.task)
+        del spec.task.networks[:]
+        spec.task.networks.extend(networks)
+        keep_objects(snapshot, stack, spec)
+        warnings[spec.name] = (
+            f"{spec.name} keeps its new version ({opened.task.container.image}), because that has opened its data;\n"
+            "  to return to the old one anyway, deploy files that name it"
+        )
+    return warnings
+
+
+def downgrade_warnings(snapshot: Snapshot, stack: Stack) -> list[str]:
+    return [downgrade_warning(spec) for spec, _ in _downgrades(snapshot, stack)]
+
+
+def _downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
+    """The specs of `stack` that would get the data of a database, each with the other version that has opened it."""
+    for service in services_of(snapshot, stack.name):
+        if is_database(snapshot, service) and (opened := snapshot.revisions.get(last_served(snapshot, service))):
+            for spec in _successors(snapshot, stack, service):
+                if is_other_version(spec, opened.spec):
+                    yield spec, opened.spec
+
+
+def _successors(snapshot: Snapshot, stack: Stack, service: types.Service) -> list[types.ServiceSpec]:
+    """The specs that may get the service's data: its own, or those of new services if `stack` removes it."""
+    if not may_be_database(service.spec) or ("service", service.spec.name) in stack.external:
+        return []
+    own = [spec for spec in stack.services if spec.name == service.spec.name]
+    return own or [spec for spec in stack.services if may_be_database(spec) and not service_named(snapshot, spec.name)]

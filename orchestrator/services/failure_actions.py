@@ -1,0 +1,61 @@
+"""What happens to a service whose update has failed: it rolls back, or the update pauses. Pure."""
+
+from __future__ import annotations
+
+from swarm.errors import FailedPrecondition, SwarmError
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.services.databases import endangers_data, is_database
+from orchestrator.services.gate import Proposal, admit, check_transaction
+from orchestrator.services.rollbacks import restored_spec
+from orchestrator.services.update_defaults import failure_action
+from orchestrator.services.verdicts import last_served, with_served
+from orchestrator.store import Snapshot, copy_of
+from orchestrator.store.update_status import cause_of, set_status
+
+
+def after_failure(
+    snapshot: Snapshot, service: types.Service, reason: str, now: float, *, has_old_spec: bool
+) -> types.Service:
+    """The changed service. `has_old_spec`: the tasks from before the update had another spec, and not only other ports."""
+    paused = copy_of(service)
+    if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
+        set_status(snapshot, paused, types.UPDATE_STATE_ROLLBACK_PAUSED, now, cause=cause_of(service), reason=reason)
+        return paused
+    previous = snapshot.revisions.get(service.previous_revision_id)
+    if failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK:
+        try:
+            if not has_old_spec:  # the previous revision belongs to an earlier update
+                raise FailedPrecondition("only ports changed")
+            return _rolled_back(snapshot, service, previous, reason, now)
+        except SwarmError as error:
+            reason += f"; not rolled back, because {error}"
+            if previous is not None and endangers_data(snapshot, service, previous.spec):
+                paused.previous_revision_id = ""  # so `deploy || service rollback` does not do it either
+    if is_database(snapshot, service):  # the task that has opened the data will leave the history
+        paused.served_revisions[:] = with_served(snapshot, service, last_served(snapshot, service))
+    set_status(snapshot, paused, types.UPDATE_STATE_PAUSED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
+    return paused
+
+
+def _rolled_back(
+    snapshot: Snapshot, service: types.Service, previous: types.ServiceRevision | None, reason: str, now: float
+) -> types.Service:
+    """Raises a SwarmError that says why the service cannot go back."""
+    if previous is None:
+        raise FailedPrecondition("no earlier revision has served")
+    if gone := snapshot.missing(previous.spec.task):
+        raise FailedPrecondition(f"{gone} of the previous version was removed")
+    if endangers_data(snapshot, service, previous.spec):
+        raise FailedPrecondition("the new version has opened its data")
+    back = copy_of(service)
+    restored, problem = restored_spec(snapshot, service, previous)
+    back.spec.CopyFrom(restored)
+    back.revision_id, back.previous_revision_id = previous.id, ""  # never roll back to the failed revision
+    if problem:
+        reason += f"; it keeps its routes, because {problem}"
+    set_status(
+        snapshot, back, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason
+    )
+    check_transaction(snapshot, admit(snapshot, Proposal(service, back, is_rollback=True)).changes, None)
+    return back

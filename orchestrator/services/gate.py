@@ -1,0 +1,98 @@
+"""The gate that every change of a service passes: create, update, a release, and requested and automatic rollbacks.
+
+`admit` checks one service. Whoever commits then calls `check_transaction`, because a transaction may shrink one service
+so that another can grow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from swarm.specs.volumes import volume_mounts
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.images.trust import check_trust
+from orchestrator.services import checks
+from orchestrator.services.databases import downgrade_warning, endangers_data
+from orchestrator.services.downtime import downtime_warnings
+from orchestrator.services.guard_warnings import guard_warnings
+from orchestrator.services.quotas import check_quotas
+from orchestrator.services.routes import check_routes
+from orchestrator.services.single_writers import check_regained_volumes, check_writers, writer_warnings
+from orchestrator.services.splits import split_warnings
+from orchestrator.services.virtual_ips import check_virtual_ips
+from orchestrator.store import Change, Create, Snapshot, Update
+from orchestrator.teams.admission import check_changes
+
+
+class Admitted(NamedTuple):
+    changes: list[Change]
+    warnings: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class Proposal:
+    """`old` is empty for a new service. The spec of `new` names its objects by id."""
+
+    old: Service
+    new: Service
+    revisions: Sequence[Change] = ()  # that are written with it
+    taken: Sequence[Change] = ()  # other services lose the routes that it takes
+    is_rollback: bool = False
+
+
+# Each raises a SwarmError.
+_CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
+    lambda snapshot, it: checks.check_name_free(snapshot, it.new.spec.name, own=it.old),
+    lambda snapshot, it: checks.check_kernel_names(it.new.spec, known=it.old.spec),
+    lambda snapshot, it: checks.check_published_ports(snapshot, it.new.spec, service_id=it.old.id),
+    lambda snapshot, it: check_routes(snapshot, it.new.spec, it.old.spec),
+    lambda snapshot, it: check_writers(snapshot, it.new.spec),
+    lambda snapshot, it: check_regained_volumes(snapshot, it.old, it.new.spec) if it.is_rollback else None,
+    lambda snapshot, it: check_virtual_ips(snapshot, it.new.spec),
+    lambda snapshot, it: checks.check_dependencies(snapshot, it.new.spec, known=it.old.spec),
+)
+
+
+def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
+    """Raises the error of the first check that refuses the change."""
+    old, new = proposal.old, proposal.new
+    checked = snapshot.with_changes(proposal.taken) if proposal.taken else snapshot
+    for check in _CHECKS:
+        check(checked, proposal)
+    changes = [*proposal.taken, *proposal.revisions]
+    if new != old:
+        changes.append(Update(new) if old.id else Create(new))
+    return Admitted(changes, list(_warnings(snapshot, proposal, changes)))
+
+
+def check_transaction(
+    snapshot: Snapshot, changes: Collection[Change], teams: Collection[str] | None, *, has_signatures: bool = True
+) -> None:
+    """Checks rights, signatures and quotas. Raises PermissionDenied, FailedPrecondition.
+
+    `teams`: those of a member who makes the changes; None for administrators and the managers themselves.
+    `has_signatures` is false for a trial whose images are verified afterwards."""
+    if teams is not None:
+        check_changes(snapshot, changes, teams)
+    if has_signatures:
+        check_trust(snapshot, changes)
+    check_quotas(snapshot, changes)
+
+
+def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change]) -> Iterator[str]:
+    old, new = proposal.old, proposal.new
+    yield from writer_warnings(snapshot, new.spec, old.spec)
+    yield from guard_warnings(snapshot, old, new, rollback=proposal.is_rollback)
+    if volume_mounts(new.spec.task):
+        yield from split_warnings(snapshot.with_changes(changes), new)
+    if proposal.is_rollback and endangers_data(snapshot, old, new.spec):
+        yield downgrade_warning(new.spec)
+    if proposal.is_rollback or new.revision_id == old.revision_id:
+        return
+    if old.canary.tasks and new.revision_id != old.canary.revision_id:
+        canary = f'the canary of service "{old.spec.name}" (revision {old.canary.revision})'
+        yield f"this update ends {canary} without promoting it"
+    yield from downtime_warnings(snapshot, new.spec)

@@ -1,0 +1,78 @@
+"""Runs the leader's `Carrier` of releases in a simulated world, on an event loop that follows the world's clock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+from swarm.errors import ResourceExhausted, Unavailable, kind_named
+
+from orchestrator.releases.carrying import Carrier
+from orchestrator.store import Change
+from orchestrator.store.changes import to_action
+from orchestrator.store.transactions import MAX_ENTRY_BYTES
+from tests.support.virtual_time import VirtualLoop
+
+TICK = 0.05  # seconds between two turns of the event loop
+
+
+class Leader:
+    """Also the carrier's `Transactions`."""
+
+    def __init__(self, world: Any) -> None:
+        self.world, self.loop, self.tasks = world, VirtualLoop(), []
+        self.is_replaced = True
+        RUNNING.add(self)
+        self._tick()
+
+    def restart(self) -> None:
+        """Another manager takes over, and knows only what is in the store."""
+        self.is_replaced = True
+
+    async def commit(self, changes: Sequence[Change], *, request_id: str = "") -> None:
+        world = self.world
+        if not self.is_replaced and world.rng.random() < world.loss_rate:
+            world.new_leader()
+        if self.is_replaced:
+            raise Unavailable("this manager does not lead")
+        if (size := sum(to_action(change).ByteSize() for change in changes)) > MAX_ENTRY_BYTES:
+            raise ResourceExhausted(f"a change of {size} bytes is larger than an entry of the log may be")
+        result = world.commit("api", changes)
+        if result.error_kind:
+            raise kind_named(result.error_kind)(result.error)
+        world.after(0.0, world.deliver)
+
+    async def commit_in_parts(self, changes: Sequence[Change]) -> None:
+        if changes:
+            await self.commit(changes)
+
+    def _tick(self) -> None:
+        world = self.world
+        if self.is_replaced:
+            self.stop()
+            carrier = Carrier(world.store, self, asyncio.Lock(), world.clock, world.new_id)
+            self.tasks, self.is_replaced = (
+                [self.loop.create_task(each) for each in (carrier.run(), carrier.reap())],
+                False,
+            )
+        self.loop.run_until_complete(asyncio.sleep(TICK))
+        for task in self.tasks:
+            assert not task.done(), task.result()
+        world.after(TICK, self._tick)
+
+    def stop(self) -> None:
+        for task in self.tasks:
+            task.cancel()
+        if self.tasks:
+            self.loop.run_until_complete(asyncio.wait(self.tasks))
+
+
+RUNNING: set[Leader] = set()
+
+
+def stop_leaders() -> None:
+    while RUNNING:
+        leader = RUNNING.pop()
+        leader.stop()
+        leader.loop.close()
