@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+from collections.abc import AsyncIterator, Iterable
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from agent.network.kernel.namespaces import NamespaceThreads
 from agent.runtime.interface import ExecResult
 
 MAX_RESPONSE = 64 << 10  # bytes that are read
+USER_AGENT = "swarm-check"
 
 
 async def check_url(pid: int, text: str) -> ExecResult:
@@ -39,19 +41,28 @@ def _socket_beside(pid: int, threads: NamespaceThreads) -> socket.socket:
 
 
 async def _get(connection: socket.socket, url: CheckUrl) -> tuple[bool, str]:
-    """Follows no redirect. It reads the body, because servers log an error if a client hangs up early."""
+    statuses = [status async for status in get_status(connection, url.host, url.target)]
+    status = statuses[0] if statuses else 0
+    return 200 <= status < 400, f"HTTP status {status}" if status else "no HTTP response"
+
+
+async def get_status(
+    connection: socket.socket, host: str, target: str, headers: Iterable[tuple[str, str]] = ()
+) -> AsyncIterator[int]:
+    """Yields the status of the response, if there is one. Follows no redirect. Raises OSError.
+
+    It then reads the body, because servers log an error if a client hangs up early."""
     import h11  # most nodes never need it
 
     loop, http = asyncio.get_running_loop(), h11.Connection(h11.CLIENT)
-    headers = [("Host", url.host), ("User-Agent", "swarm-check"), ("Accept", "*/*"), ("Connection", "close")]
-    await loop.sock_sendall(connection, http.send(h11.Request(method="GET", target=url.target, headers=headers)) or b"")
-    status = received = 0
+    headers = [("Host", host), ("User-Agent", USER_AGENT), ("Accept", "*/*"), ("Connection", "close"), *headers]
+    await loop.sock_sendall(connection, http.send(h11.Request(method="GET", target=target, headers=headers)) or b"")
+    received = 0
     with suppress(h11.RemoteProtocolError):
         while received < MAX_RESPONSE and not isinstance(event := http.next_event(), h11.EndOfMessage):
             if isinstance(event, h11.Response):
-                status = event.status_code
+                yield event.status_code
             elif event is h11.NEED_DATA:
                 data = await loop.sock_recv(connection, 4096)
                 received += len(data)
                 http.receive_data(data)
-    return 200 <= status < 400, f"HTTP status {status}" if status else "no HTTP response"

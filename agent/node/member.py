@@ -58,6 +58,7 @@ from agent.proxy.proxy import PROXY_DIRECTORY
 from agent.proxy.snapshot import ProxySnapshot
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
+from agent.tasks import route_checks
 from agent.tasks.closed_ports import ClosedPorts
 from agent.tasks.host import TaskHost
 from agent.tasks.records import TaskRecords
@@ -134,6 +135,7 @@ class Member:
                 node=self.description,
                 last_line=last_line,
                 listeners=lambda pid: asyncio.to_thread(read_listeners, pid),
+                ask_route=route_checks.ask,
                 counters=parts.counters,
             ),
             parts.new_rng(),

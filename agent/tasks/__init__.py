@@ -3,7 +3,8 @@
 * `machine` decides, from the events and with the commands of `events`. It is pure.
 * `worker` carries out the commands for one task, and `supervisor` keeps one worker for each assigned task.
 * `failures` gives the errors of a worker's jobs their causes.
-* `readiness` waits until a task can take requests; `ports` decides which ports it must open.
+* `readiness` waits until a task can take requests; `ports` decides which ports it must open, and `route_checks` (with `h2c`)
+  compares its responses with the old task's.
 * `closed_ports` finds running tasks that do not listen on their ports.
 * `launch`: what a task adds to the engine's start sequence, with `files` (secrets) and `sidecars`.
 * `records`: what a restarted agent must know. `host`: the dependencies.

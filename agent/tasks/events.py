@@ -124,6 +124,7 @@ class BecameUnhealthy:
 class BecameReady:
     is_checked: bool = False  # by a readiness check
     remark: str = ""  # it counts as running despite this
+    is_opening: bool = False  # its first deployment still waits for its ports
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,7 @@ from agent.network.interface import DataPlane
 from agent.session.gates import Gate
 from agent.session.objects import NamedObjects
 from agent.tasks.records import TaskRecords
+from agent.tasks.route_checks import Ask
 
 _START_SECONDS = (0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1.0, 2.0, 5.0, 15.0, 60.0)
 
@@ -61,6 +62,7 @@ class TaskHost:
     node: Callable[[], types.NodeDescription]  # the node's description, as the managers know it
     last_line: Callable[[Path], Awaitable[str]]  # reads the last line of a container's log
     listeners: Callable[[int], Awaitable[list[types.Listener] | None]]  # see `read_listeners`
+    ask_route: Ask
     counters: TaskCounters = field(default_factory=TaskCounters)
 
     @property

@@ -231,8 +231,11 @@ class TaskMachine:
     def _on_ready(self, event: BecameReady) -> list[Command]:
         self.phase = Phase.RUNNING
         health = types.HEALTH_STATE_HEALTHY if self._has_health or event.is_checked else types.HEALTH_STATE_UNSPECIFIED
-        message = f"{self._running}{STARTED_ALTHOUGH}{event.remark}" if event.remark else self._running
-        cause = types.TASK_CAUSE_PORT_CLOSED if event.remark else types.TASK_CAUSE_UNSPECIFIED
+        message, cause = self._running, types.TASK_CAUSE_UNSPECIFIED
+        if event.is_opening:
+            message, cause = "; ".join(filter(None, (message, event.remark))), types.TASK_CAUSE_OPENING_PORTS
+        elif event.remark:
+            message, cause = f"{message}{STARTED_ALTHOUGH}{event.remark}", types.TASK_CAUSE_PORT_CLOSED
         return [Report(types.TASK_STATE_RUNNING, message, health=health, urgent=True, cause=cause)]
 
     def _on_not_ready(self, event: NotReady) -> list[Command]:

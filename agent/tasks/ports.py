@@ -3,6 +3,9 @@
 The managers say whether a task must open the ports of its routes, or those of the task before it. In the second case a
 release may change its ports on purpose. So other ports will do once they have been open for a while, and fewer ones will do
 when the time is up.
+
+In a first deployment only the deployment waits for the published ports. The task serves meanwhile, because a port may be
+closed on purpose, and other services may need its other ports.
 """
 
 from __future__ import annotations
@@ -26,6 +29,10 @@ def open_ports(listeners: Iterable[types.Listener]) -> list[int]:
     return sorted({each.port for each in listeners if not is_loopback(each)})[:MAX_LISTENERS]
 
 
+def _is_watched(task: types.Task, spec: types.ServiceSpec) -> bool:
+    return not (is_job(spec) or may_forward(spec)) and bool(start_timeout(spec) and task.attachments)
+
+
 @dataclass(frozen=True)
 class AwaitedPorts:
     """False if the task need not open any."""
@@ -38,12 +45,19 @@ class AwaitedPorts:
 
     @classmethod
     def of(cls, task: types.Task, spec: types.ServiceSpec, expected: ExpectedPorts) -> AwaitedPorts:
-        if is_job(spec) or may_forward(spec) or not start_timeout(spec) or not task.attachments:
+        if not _is_watched(task, spec):
             return cls()
         has_deadline = task.expected.has_deadline
         if expected.routed and task.expected.awaits_routes:
             return cls(expected.routed, True, has_deadline, frozenset(route_ports(spec)), expected.address)
         return cls(frozenset(task.expected.ports), False, has_deadline)
+
+    @classmethod
+    def at_first(cls, task: types.Task, spec: types.ServiceSpec, expected: ExpectedPorts) -> AwaitedPorts:
+        """The ports for which a first deployment waits."""
+        return (
+            cls(expected.routed | expected.published) if task.expected.is_first and _is_watched(task, spec) else cls()
+        )
 
     def __bool__(self) -> bool:
         return bool(self.ports)

@@ -1,4 +1,4 @@
-"""Watches whether a task can take requests: first its ports (`ports`), then its readiness check.
+"""Watches whether a task can take requests: first its ports (`ports`), then its `route_checks`, then its readiness check.
 
 This begins when the container runs and is healthy. A task that is not ready within its start timeout fails if the managers
 gave it a deadline, as in an update. No other task is ever stopped for this.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from swarm.v1 import types_pb2 as types
 
@@ -18,6 +18,7 @@ from agent.tasks import events
 from agent.tasks.ports import AwaitedPorts, open_ports
 
 MIN_POLL, MAX_POLL = 0.05, 1.0  # seconds between two looks at the ports of a task that is awaited
+ROUTE_POLL = 2.0  # seconds between two route checks
 FIRST_SURVEY = 0.25  # seconds
 
 
@@ -28,22 +29,41 @@ class Readiness:
     backends: Backends
     listeners: Callable[[], Awaitable[list[types.Listener] | None]]
     awaited: Callable[[], AwaitedPorts]
+    awaited_at_first: Callable[[], AwaitedPorts]
+    route_problem: Callable[[], Awaitable[str]]
     post: Callable[[events.Event], None]
     timeout: float
     has_deadline: bool
     _posted: events.Event | None = None
 
-    async def watch(self, monitor: HealthMonitor | None, *, was_running: bool) -> None:
-        """`was_running`: an earlier agent process has seen the task become ready."""
+    async def watch(self, monitor: HealthMonitor | None) -> None:
         began = self.backends.clock.monotonic()
-        if not was_running:
-            remark, is_passed = await self._wait_for_ports(began)
-            if not is_passed:
-                return
-            if monitor is None:
-                self._say(events.BecameReady(remark=remark))
-        if monitor is not None and (was_running or await self._wait_for_check(monitor, began)):
+        remark, is_passed = await self._wait_for_ports(began)
+        if not is_passed or not await self._wait_for_routes(began):
+            return
+        if monitor is None:
+            await self._announce(events.BecameReady(remark=remark), began)
+        elif await self._wait_for_check(monitor, began):
+            await self._announce(events.BecameReady(is_checked=True), began)
             await self._follow(monitor)
+
+    async def resume(self, monitor: HealthMonitor | None, *, was_opening: bool) -> None:
+        """An earlier agent process has seen the task become ready. `was_opening`: its deployment was still waiting."""
+        if monitor is not None:
+            await self._follow(monitor)
+        elif was_opening:
+            await self._announce(events.BecameReady(), self.backends.clock.monotonic())
+
+    async def _announce(self, ready: events.BecameReady, began: float) -> None:
+        """Lets the task serve. A first deployment then waits until its ports are open, or the start timeout is over."""
+        while (awaited := self.awaited_at_first()) and (listeners := await self.listeners()) is not None:
+            problem, age = awaited.problem(listeners), self.backends.clock.monotonic() - began
+            if not problem or age >= self.timeout:
+                ready = replace(ready, remark=problem)
+                break
+            self._say(replace(ready, remark=self._waiting(problem) if age >= MAX_POLL else "", is_opening=True))
+            await self._pause(age)
+        self._say(ready)
 
     async def _wait_for_ports(self, began: float) -> tuple[str, bool]:
         """Returns what is wrong with the port of a route, and whether the task may run."""
@@ -59,9 +79,22 @@ class Readiness:
                 self._say(events.NeverReady(self._overdue(problem)))
                 break
             if now - began >= MAX_POLL:  # a quick start needs no explanation
-                self._say(events.NotReady(f"{problem}; waiting up to {self.timeout:g} s"))
-            await self.backends.sleep(min(MAX_POLL, max(MIN_POLL, (now - began) / 10)))
+                self._say(events.NotReady(self._waiting(problem)))
+            await self._pause(now - began)
         return "", not awaited
+
+    async def _pause(self, age: float) -> None:
+        await self.backends.sleep(min(MAX_POLL, max(MIN_POLL, age / 10)))
+
+    async def _wait_for_routes(self, began: float) -> bool:
+        """Only a task with a deadline has route checks."""
+        while problem := await self.route_problem():
+            if self.backends.clock.monotonic() - began >= self.timeout:
+                self._say(events.NeverReady(self._overdue(problem)))
+                return False
+            self._say(events.NotReady(self._waiting(problem)))
+            await self.backends.sleep(ROUTE_POLL)
+        return True
 
     async def _wait_for_check(self, monitor: HealthMonitor, began: float) -> bool:
         while not (result := await monitor.next_probe()).healthy:
@@ -72,7 +105,6 @@ class Readiness:
                 return False
             elif not (isinstance(self._posted, events.NotReady) and self._posted.error):
                 self._say(events.NotReady(result.summary, self._overdue(result.summary)))
-        self._say(events.BecameReady(is_checked=True))
         return True
 
     async def _follow(self, monitor: HealthMonitor) -> None:
@@ -81,6 +113,9 @@ class Readiness:
             before, result = monitor.state, await monitor.next_probe()
             if monitor.state != before:
                 self._say(events.BecameReady(is_checked=True) if result.healthy else events.NotReady(result.summary))
+
+    def _waiting(self, problem: str) -> str:
+        return f"{problem}; waiting up to {self.timeout:g} s"
 
     def _overdue(self, problem: str) -> str:
         return f"not ready after {self.timeout:g} s (--start-timeout, x-start-timeout): {problem}"

@@ -25,6 +25,7 @@ from agent.tasks.closed_ports import ExpectedPorts, ports_of
 from agent.tasks.host import TaskHost
 from agent.tasks.machine import is_stop
 from agent.tasks.records import TaskRecord
+from agent.tasks.route_checks import old_address
 from agent.tasks.sidecars import Partner, least_used
 from agent.tasks.worker import TaskWorker
 
@@ -254,6 +255,9 @@ class TaskSupervisor:
 
     def ports_of(self, task: types.Task) -> ExpectedPorts:
         return ports_of(task, self._mirror)
+
+    def old_address(self, task: types.Task, revision_id: str) -> str:
+        return old_address(task, revision_id, self._mirror)
 
     def partner(self, sidecar: types.Task, name: str) -> Partner | None:
         """A running or starting container for a sidecar. `name` is its name or id, or the name of its service.

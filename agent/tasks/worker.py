@@ -51,6 +51,7 @@ from agent.tasks.ports import AwaitedPorts
 from agent.tasks.pre_start import StepLaunch, Steps, step_spec
 from agent.tasks.readiness import Readiness
 from agent.tasks.records import TaskRecord, next_status
+from agent.tasks.route_checks import RouteChecks
 from agent.volumes import guard
 
 log = logging.getLogger(__name__)
@@ -65,6 +66,8 @@ class OtherTasks(Protocol):
     """What a worker must know of the node's other containers and of its assignments."""
 
     def ports_of(self, task: types.Task) -> ExpectedPorts: ...
+
+    def old_address(self, task: types.Task, revision_id: str) -> str: ...
 
     def partner(self, sidecar: types.Task, name: str) -> sidecars.Partner | None: ...
 
@@ -91,6 +94,7 @@ class TaskWorker:
         self._stops_with_host = False
         self._stop_index = 0  # the index at which the managers decided to stop the task
         self._host, self._backends, self._others, self._rng = host, host.backends, others, rng
+        self._route_checks = RouteChecks(host.ask_route, lambda revision_id: others.old_address(self.task, revision_id))
         self._events: asyncio.Queue[Event] = asyncio.Queue()
         self._jobs: set[asyncio.Task[None]] = set()
         self._assigned_at = host.backends.clock.monotonic()
@@ -245,6 +249,8 @@ class TaskWorker:
         def progress(message: str, delay: str) -> None:
             self._post(events.PrepareProgress(message, delay))
 
+        if self.task.desired_state == types.TASK_STATE_READY:  # the old task stops when this one is prepared
+            await self._route_checks.ask_old(self.task.expected.route_checks)
         task, find_partner = self.task, partial(self._others.partner, self.task)
         launch = TaskLaunch(task, self.spec, self._host, progress, find_partner)
         specs = [step_spec(task.id, self.spec, step) for step in self.spec.task.pre_start]
@@ -307,10 +313,23 @@ class TaskWorker:
 
     @property
     def _has_readiness(self) -> bool:
-        return self.spec is not None and (has_check(self.spec.task.container.readiness) or bool(self._awaited_ports()))
+        if self.spec is None:
+            return False
+        return has_check(self.spec.task.container.readiness) or bool(self._awaited_ports() or self._first_ports())
 
     def _awaited_ports(self) -> AwaitedPorts:
         return AwaitedPorts.of(self.task, self.spec or types.ServiceSpec(), self._others.ports_of(self.task))
+
+    def _first_ports(self) -> AwaitedPorts:
+        return AwaitedPorts.at_first(self.task, self.spec or types.ServiceSpec(), self._others.ports_of(self.task))
+
+    async def _route_problem(self) -> str:
+        awaited = self._awaited_ports()
+        return (
+            await self._route_checks.problem(self.task.expected.route_checks, awaited.address)
+            if awaited.is_routed
+            else ""
+        )
 
     def _readiness(self) -> Readiness:
         async def read() -> list[types.Listener] | None:
@@ -319,13 +338,26 @@ class TaskWorker:
 
         listeners = partial(self.container.retry, "its ports cannot be read", read)
         timeout, has_deadline = start_timeout(self.spec or types.ServiceSpec()), self.task.expected.has_deadline
-        return Readiness(self._backends, listeners, self._awaited_ports, self._post, timeout, has_deadline)
+        return Readiness(
+            self._backends,
+            listeners,
+            self._awaited_ports,
+            self._first_ports,
+            self._route_problem,
+            self._post,
+            timeout,
+            has_deadline,
+        )
 
     async def _watch_readiness(self, was_running: bool) -> None:
         assert self.spec is not None
         check = settings.readiness_check(self.spec.task.container)
         monitor = self.container.health_monitor(check, known_healthy=False) if check else None
-        await self._readiness().watch(monitor, was_running=was_running)
+        if not was_running:
+            await self._readiness().watch(monitor)
+        else:  # the managers may have missed the last status
+            was_opening = types.TASK_CAUSE_OPENING_PORTS in (self.status.cause, self.task.status.cause)
+            await self._readiness().resume(monitor, was_opening=was_opening)
 
     async def _record_ports(self) -> None:
         """The ports change no state, so they bypass the machine."""

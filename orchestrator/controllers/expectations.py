@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import islice
 
 from swarm.names import STACK_LABEL
+from swarm.routing import routed_service, task_port
 from swarm.specs.modes import is_job
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Expectation, Service, Task
+from swarm.v1.proxy_pb2 import RoutedService
+from swarm.v1.routes_pb2 import ROUTE_PROTOCOL_H2C
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Expectation, RouteCheck, Service, Task
 
 from orchestrator.services.update_defaults import (
     DATABASE_PORTS,
@@ -20,6 +25,8 @@ from orchestrator.services.update_defaults import (
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_serving
 from orchestrator.store.task_table import slot_key
+
+MAX_ROUTE_CHECKS = 8  # each task stores them
 
 
 @dataclass
@@ -49,7 +56,29 @@ class Expectations:
             expected.ports.extend(model.status.open_ports)
             if is_update and DATABASE_PORTS.isdisjoint(expected.ports):
                 expected.front_id = self._front_id
+        expected.is_first = self._is_public_in_stack and same is None and self._sibling is None
+        if self._checks_routes:
+            others = (*reversed(slot), self._sibling) if new.canary or is_update else reversed(slot)
+            old = next(
+                (task for task in others if task and task.revision_id != new.revision_id and self._serves(task)), None
+            )
+            if old is not None:
+                expected.route_checks.extend(islice(self._route_checks(new, old), MAX_ROUTE_CHECKS))
         return expected
+
+    def _route_checks(self, new: Task, old: Task) -> Iterator[RouteCheck]:
+        for route in self.service.spec.routes:
+            port, old_port = (task_port(self._routed, route, task.revision_id) for task in (new, old))
+            if port and old_port and not route.redirect:
+                yield RouteCheck(
+                    host=route.domain.replace("*", "swarm-check"),
+                    path=route.path,
+                    strip_path=route.strip_path,
+                    h2c=route.protocol == ROUTE_PROTOCOL_H2C,
+                    port=port,
+                    old_revision_id=old.revision_id,
+                    old_port=old_port,
+                )
 
     def _serves(self, task: Task) -> bool:
         node = self.snapshot.nodes.get(task.node_id)
@@ -76,6 +105,20 @@ class Expectations:
         spec = self.service.spec
         avoids_downtime = STACK_LABEL in spec.labels or spec.update.order == UPDATE_ORDER_START_FIRST
         return avoids_downtime and not spec.routes and has_safe_updates(self.snapshot, spec)
+
+    @cached_property
+    def _checks_routes(self) -> bool:
+        spec = self.service.spec
+        return bool(spec.routes) and not spec.no_route_check and has_safe_updates(self.snapshot, spec)
+
+    @cached_property
+    def _routed(self) -> RoutedService:
+        return routed_service(self.service, self.snapshot.revisions.of_service(self.service.id))
+
+    @cached_property
+    def _is_public_in_stack(self) -> bool:
+        spec = self.service.spec
+        return bool(spec.ports or spec.routes) and STACK_LABEL in spec.labels and has_safe_updates(self.snapshot, spec)
 
     @cached_property
     def _has_sidecar(self) -> bool:

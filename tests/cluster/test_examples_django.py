@@ -99,6 +99,6 @@ def test_a_release_works_or_changes_nothing(tmp_path: Path) -> None:
             shop.release("wrong", ANSWERS_500, fails_with="5xx responses")
         assert all("wrong version" in loss.reason for loss in requests.lost), requests.lost
 
-        assert "order: start-first" in shop.release("uploads", GOOD, uploads=True)
+        assert "order: start-first" not in shop.release("uploads", GOOD, uploads=True)
         shop.release("uploads-crash", CRASHES, fails_with="missing_module", uploads=True)
         assert {name: lab.running(name)[0].id for name in untouched} == untouched

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
+
 from tests.support.https.site import Site
 from tests.support.lab import temporary_lab
 from tests.support.waiting import eventually
@@ -36,3 +39,35 @@ def test_a_task_gets_traffic_only_while_it_is_ready() -> None:
         eventually(lambda: lab.run("exec", second.id, "mv", "/down", "/up").returncode == 0)
         eventually(lambda: site.request("/up").status == 200)
         assert [task.id for task in lab.running("shop")] == [second.id]
+
+
+def test_a_release_that_answers_5xx_rolls_back_without_visitors(tmp_path: Path) -> None:
+    """The new task is on a worker without a proxy, and the first old one is on another node."""
+    page = "#!/bin/sh\\necho Status: $$STATUS; echo; echo $$STATUS\\n"
+    server = (
+        f"mkdir /cgi-bin; printf '{page}' >/cgi-bin/index.cgi; chmod +x /cgi-bin/*; sleep $$WARM; exec httpd -f -h /"
+    )
+    with temporary_lab(1, 1, with_registry=False) as lab:
+        lab.import_busybox("server", "sh", "sleep", "httpd", "mkdir", "chmod", "printf")
+        site = Site("shop.test", lab.host("m1").address)
+
+        def deploy(status: int, role: str, order: str = "start-first", **keys: object) -> tuple[int, str]:
+            common = {"image": "server", "init": True, "command": ["/bin/sh", "-c", server], "x-start-timeout": "10s"}
+            update = {"monitor": "1s", "order": order, "failure_action": "rollback"}
+            placed = {"placement": {"constraints": [f"node.role=={role}"]}, "update_config": update}
+            web = {"x-domains": ["shop.test,port=80"], "environment": {"STATUS": status, "WARM": 0}, "deploy": placed}
+            slow = {"ports": ["8080:80", "8443:443"], "environment": {"STATUS": 200, "WARM": 7}}
+            services = {"web": common | web | keys, "slow": common | slow}
+            (tmp_path / "compose.yaml").write_text(json.dumps({"services": services}))
+            done = lab.run("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop", timeout=180)
+            return done.returncode, done.stdout + done.stderr
+
+        code, said = deploy(200, "manager")
+        assert code == 0 and "when shop_slow.1 started: port 443 is closed" in said, said
+        for order in ("start-first", "stop-first"):
+            code, said = deploy(500, "worker", order)
+            assert code == 7 and "answers shop.test/ with status 500" in said, said
+            eventually(lambda: site.request("/").status == 200)
+        assert deploy(404, "worker")[0] == 0
+        assert deploy(500, "worker", **{"x-route-check": False})[0] == 0
+        assert deploy(503, "manager")[0] == 0, "the old task fails too"

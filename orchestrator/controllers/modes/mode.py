@@ -9,6 +9,7 @@ from typing import ClassVar, NamedTuple
 from swarm.v1.types_pb2 import (
     RESTART_CONDITION_NONE,
     RESTART_CONDITION_ON_FAILURE,
+    TASK_CAUSE_OPENING_PORTS,
     TASK_STATE_COMPLETE,
     Service,
     Task,
@@ -50,7 +51,7 @@ class Mode(ABC):
 
     def has_arrived(self, task: Task) -> bool:
         """Whether a task has reached its goal: healthy, or for a job, complete. The service has converged when all have."""
-        return is_healthy(task)
+        return is_healthy(task) and task.status.cause != TASK_CAUSE_OPENING_PORTS
 
     def completed(self, snapshot: Snapshot, service: Service) -> int:
         """How many slots are done: their task completed, and completed tasks are not restarted. For a job, in its last run."""

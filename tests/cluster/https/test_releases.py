@@ -17,7 +17,7 @@ ONLY_CANARY = {"Swarm-Canary": "always"}
 @pytest.mark.essential
 def test_a_bad_release_rolls_back_and_canaries_get_their_share(https: HttpsLab) -> None:
     lab = https.lab
-    settings = ("--update-failure-action=rollback", "--update-monitor=0s", "--rollback-monitor=0s")
+    settings = ("--update-failure-action=rollback", "--update-monitor=0s", "--rollback-monitor=0s", "--no-route-check")
     https.deploy("shop", "--domain=shop.test,port=80", "--replicas=2", "--env=VERSION=1", *settings)
     site = https.site("shop.test")
 

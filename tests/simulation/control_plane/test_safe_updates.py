@@ -11,10 +11,11 @@ from swarm.specs.health import DEFAULT_START_TIMEOUT
 from swarm.specs.services import changed_spec, new_spec
 from swarm.specs.setting import SettingContext
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import UpdateServiceRequest
+from swarm.v1.control_pb2 import OUTCOME_CONVERGED, UpdateServiceRequest
 
 from orchestrator.api.services.requests import change_service
 from orchestrator.controllers.moves import begin_moves
+from orchestrator.controllers.progress import measure
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.docker.service_spec import as_sent_back, updated_spec
@@ -224,3 +225,57 @@ def test_a_port_that_a_sidecar_may_have_opened_is_not_expected() -> None:
     assert "uses its network" in shop.release("next")
     shop.settle()
     assert [task.HasField("expected") for task in shop.serving(shop.web)] == [False]
+
+
+@pytest.mark.parametrize(
+    ("cause", "flags"),
+    [
+        *((cause, {}) for cause in (*CAUSES, "rollback")),
+        ("update", {"mount": ["source=media,target=/media"]}),
+        ("update", {"no-route-check": True}),
+    ],
+)
+def test_only_a_task_that_replaces_another_revision_is_compared_with_it(cause: str, flags: dict) -> None:
+    domains = ["*.shop.test/api,port=80,protocol=h2c", "old.test,redirect=shop.test"]
+    shop = Shop({"domain": domains, "secret": ["key"], **flags}, {})
+    assert not shop.old.expected.route_checks
+    if cause == "rollback":
+        shop.release("next")
+        shop.settle()
+        [shop.old] = shop.serving(shop.web)
+        shop.roll_back(shop.web)
+    else:
+        shop.replace_task(cause)
+    shop.settle()
+    [new] = (task for task in shop.serving(shop.web) if task.id != shop.old.id)
+    check = types.RouteCheck(
+        host="swarm-check.shop.test", path="/api", h2c=True, port=80, old_port=80, old_revision_id=shop.old.revision_id
+    )
+    assert new.expected.route_checks == ([] if cause in MOVES or "no-route-check" in flags else [check])
+    assert new.expected.has_deadline
+    shop.container_ends(shop.agents[new.node_id], new.id)
+    shop.settle()
+    assert cause == "canary" or not shop.serving(shop.web)[-1].expected.route_checks
+
+
+def test_turning_the_route_check_off_replaces_no_task() -> None:
+    shop = Shop(DOMAIN, {})
+    shop.update_service(shop.web, lambda spec: setattr(spec, "no_route_check", True))
+    shop.settle()
+    assert shop.keeps_old_task()
+
+
+def test_only_the_first_deployment_waits_for_published_ports() -> None:
+    shop = Shop({"publish": ["80:80"]}, {}, port=0)
+    assert shop.old.expected.is_first and not shop.serving(shop.other)[0].expected.is_first
+    for cause, outcome in ((types.TASK_CAUSE_OPENING_PORTS, 0), (types.TASK_CAUSE_PORT_CLOSED, OUTCOME_CONVERGED)):
+        status = copy_of(shop.old).status
+        status.cause = cause
+        shop.report(shop.agents[shop.old.node_id], shop.old.id, status)
+        shop.run(30)
+        assert measure(shop.snapshot, shop.service, types.UpdateStatus(), shop.now).outcome == outcome
+    shop.container_ends(shop.agents[shop.old.node_id], shop.old.id)
+    for change in (lambda: None, lambda: shop.scale(shop.web, 2), lambda: shop.release("next")):
+        change()
+        shop.settle()
+        assert not any(task.expected.is_first for task in shop.serving(shop.web))

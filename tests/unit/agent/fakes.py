@@ -477,6 +477,7 @@ class FakeHost:
         self.slept: list[float] = []
         self.mount_timeout = 10.0
         self.listeners: Callable[[], list[types.Listener] | None] = lambda: None
+        self.http_status: Callable[[str], int] = lambda _: 0  # by the address of a task
         self.starts = 4  # at once
         self.volumes = VolumeStore(Directories(state, state / "run"))
 
@@ -488,6 +489,9 @@ class FakeHost:
 
     async def read_listeners(self, pid: int) -> list[types.Listener] | None:
         return self.listeners()
+
+    async def ask_route(self, address: str, port: int, check: types.RouteCheck, timeout: float) -> int:
+        return self.http_status(address)
 
     async def last_line(self, path: Path) -> str:
         return "cannot bind"
@@ -528,6 +532,7 @@ class FakeHost:
                 ),
                 last_line=self.last_line,
                 listeners=self.read_listeners,
+                ask_route=self.ask_route,
                 counters=self.counters,
             ),
             random.Random(7),

@@ -10,15 +10,19 @@ import pytest
 from swarm.addresses import split_address
 from swarm.clock import seconds_of
 from swarm.v1 import types_pb2 as types
-from swarm.v1.dispatcher_pb2 import ServiceEndpoint
+from swarm.v1.dispatcher_pb2 import Endpoint, ServiceEndpoint
 
 from agent.containers.settings import HealthCheck, readiness_check
 from agent.runtime.interface import ExecResult
+from agent.session.mirror import Mirror
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 RUNNING, FAILED = types.TASK_STATE_RUNNING, types.TASK_STATE_FAILED
+OPENING = types.TASK_CAUSE_OPENING_PORTS
 INGRESS = types.Network(id="net", spec=types.NetworkSpec(ingress=True))
+OLD = Endpoint(network_id="net", task_id="t0", service_id="s1", address="10.0.0.4", revision_id="r0", serving=True)
+COMPARED = {"has_deadline": True, "route_checks": [{"host": "shop.test", "port": 80, "old_revision_id": "r0"}]}
 CHECKED = {"readiness": {"test": ["CMD", "check"]}}
 
 
@@ -35,7 +39,13 @@ class Program(AsyncExitStack):
         task = make_task(attached=True)
         task.expected.CopyFrom(types.Expectation(**{"awaits_routes": bool(route), **(expected or {})}))
         service = ServiceEndpoint(network_id="net", service_id="s1", route_ports=[route] if route else [])
-        self.mirror = mirror_of(make_revision(types.ContainerSpec(image="web", **settings)), INGRESS, service, task)
+        self.task, self.service = task, service
+        self.revision = make_revision(types.ContainerSpec(image="web", **settings))
+        self.others: list[Endpoint] = []
+
+    @property
+    def mirror(self) -> Mirror:
+        return mirror_of(self.revision, INGRESS, self.service, self.task, *self.others)
 
     async def _check(self, *_: object, timeout: float) -> ExecResult:
         return ExecResult(self.code, b"no database")
@@ -136,3 +146,70 @@ def test_a_readiness_check_has_its_own_times() -> None:
     times = {"interval": {"seconds": 2}, "timeout": {"seconds": 1}, "retries": 7}
     check = readiness_check(types.ContainerSpec(readiness={"url": "tcp://:1", **times}))
     assert check == HealthCheck((), 2, 1, retries=7, url="tcp://:1")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "text"),
+    [
+        (200, 404, ""),
+        (302, 500, "it answers shop.test/ with status 500; the old task answered with 302"),
+        (404, 0, "it does not answer shop.test/"),
+        (503, 500, ""),
+        (0, 500, ""),
+    ],
+)
+@pytest.mark.parametrize("stops_first", [False, True])
+async def test_a_task_must_not_answer_with_5xx_unless_the_old_one_does(
+    tmp_path: Path, old: int, new: int, text: str, stops_first: bool
+) -> None:
+    async with Program(tmp_path, "0.0.0.0:80", 80, COMPARED) as program:
+        program.host.http_status, program.others = {OLD.address: old, "10.0.0.5": new}.__getitem__, [OLD]
+        program.task.desired_state = types.TASK_STATE_READY if stops_first else RUNNING
+        await program.start_agent()
+        if stops_first:
+            await program.status(lambda status: status.cause == types.TASK_CAUSE_PREPARED)
+            program.task.desired_state, program.others = RUNNING, []
+            program.tasks.apply(program.mirror)
+        status = await program.status(lambda status: status.state >= RUNNING)
+        assert status.state == (FAILED if text else RUNNING) and text in status.error
+
+
+@pytest.mark.parametrize(("old", "new"), [(200, 200), (500, 503)])
+async def test_a_task_runs_once_it_has_warmed_up_or_the_old_one_fails_too(tmp_path: Path, old: int, new: int) -> None:
+    async with Program(tmp_path, "0.0.0.0:80", 80, COMPARED) as program:
+
+        def http_status(address: str) -> int:
+            answers = (old, new) if program.host.clock.wall() > program.began + 40 else (200, 503)
+            return answers[address != OLD.address]
+
+        program.host.http_status, program.others = http_status, [OLD]
+        await program.start_agent()
+        status = await program.status(lambda status: status.state >= RUNNING)
+        assert status.state == RUNNING and seconds_of(status.running_since) > program.began + 40
+
+
+@pytest.mark.parametrize("settings", [{}, CHECKED])
+@pytest.mark.parametrize(("sockets", "seconds"), [("0.0.0.0:22 0.0.0.0:80", 25), ("0.0.0.0:22", 60)])
+async def test_a_first_task_serves_at_once_and_says_when_its_published_ports_are_open(
+    tmp_path: Path, settings: dict, sockets: str, seconds: int
+) -> None:
+    async with Program(tmp_path, sockets, 0, {"is_first": True}, **settings) as program:
+        program.service.ports.extend(types.PortConfig(target_port=port) for port in (22, 80))
+        await program.start_agent()
+        status = await program.status(lambda status: status.state == RUNNING and status.cause != OPENING)
+        assert seconds_of(status.running_since) < program.began + 25
+        assert seconds_of(status.at) >= program.began + seconds
+        assert (
+            (status.cause == types.TASK_CAUSE_PORT_CLOSED) == ("port 80 is closed" in status.message) == (seconds == 60)
+        )
+
+
+async def test_a_new_agent_ends_the_wait_of_a_first_deployment_if_the_managers_missed_its_end(tmp_path: Path) -> None:
+    async with Program(tmp_path, "", 0, {"is_first": True}) as program:
+        program.service.ports.add(target_port=80)
+        await program.start_agent()
+        await program.status(lambda status: status.cause == types.TASK_CAUSE_PORT_CLOSED)
+        program.task.status.state, program.task.status.cause = RUNNING, OPENING
+        program.host.listeners = lambda: [types.Listener(address="0.0.0.0", port=80)]
+        await program.start_agent()
+        await until(lambda: program.host.sink.last("t1").cause == types.TASK_CAUSE_NONE)

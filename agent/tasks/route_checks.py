@@ -1,0 +1,80 @@
+"""Checks that a new task does not answer its routes with 5xx, unless the old revision does too.
+
+The managers say which requests to send (`Expectation.route_checks`). The node sends them as a proxy would: from the host, to
+the tasks' addresses on the ingress network. It asks an old task each time, because a database may fail meanwhile. With the
+order `stop-first` that task is gone when the new one starts, so the answer from before its stop counts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from swarm.v1 import types_pb2 as types
+
+from agent.containers import url_checks
+from agent.session.mirror import Mirror
+from agent.tasks import h2c
+
+# Seconds for a response. The first request of a program is often slow, and an old task that hangs must not delay its update.
+NEW_TIMEOUT, OLD_TIMEOUT = 15.0, 3.0
+
+Ask = Callable[[str, int, types.RouteCheck, float], Awaitable[int]]  # see `ask`
+
+
+async def ask(address: str, port: int, check: types.RouteCheck, timeout: float) -> int:
+    """The status of the response. 0 if there is none within the timeout."""
+    headers = [("x-forwarded-host", check.host), ("x-forwarded-proto", "https")]
+    if check.strip_path:
+        headers.append(("x-forwarded-prefix", check.path))
+    target = check.path if check.path and not check.strip_path else "/"
+    get_status, statuses = h2c.get_status if check.h2c else url_checks.get_status, []
+    with suppress(OSError), socket.socket() as connection:  # a TimeoutError is an OSError
+        connection.setblocking(False)
+        async with asyncio.timeout(timeout):
+            await asyncio.get_running_loop().sock_connect(connection, (address, port))
+            headers.append(("x-forwarded-for", connection.getsockname()[0]))
+            async for status in get_status(connection, check.host, target, headers):
+                statuses.append(status)
+    return statuses[0] if statuses else 0
+
+
+def old_address(task: types.Task, revision_id: str, mirror: Mirror) -> str:
+    """Of a serving task of that revision on the ingress network, preferably in the same slot. Empty if there is none."""
+    serving = [each for each in mirror.endpoints.values() if each.revision_id == revision_id and each.serving]
+    return min(serving, key=lambda each: (each.slot != task.slot, each.task_id)).address if serving else ""
+
+
+def _works(status: int) -> bool:
+    """If a task does not respond, a proxy answers with 5xx."""
+    return 0 < status < 500
+
+
+@dataclass(eq=False)
+class RouteChecks:
+    """Those of one task. `old_address` takes the id of a revision."""
+
+    ask: Ask
+    old_address: Callable[[str], str]
+    _old_statuses: dict[int, int] = field(default_factory=dict)  # by the position of the check
+
+    async def ask_old(self, checks: Sequence[types.RouteCheck]) -> None:
+        async def one(position: int, check: types.RouteCheck) -> None:
+            if address := self.old_address(check.old_revision_id):
+                self._old_statuses[position] = await self.ask(address, check.old_port, check, OLD_TIMEOUT)
+
+        await asyncio.gather(*(one(*each) for each in enumerate(checks)))
+
+    async def problem(self, checks: Sequence[types.RouteCheck], address: str) -> str:
+        """Empty if the task at `address` passes."""
+        await self.ask_old(checks)
+        for position, check in enumerate(checks):
+            old = self._old_statuses.get(position, 0)
+            if _works(old) and not _works(new := await self.ask(address, check.port, check, NEW_TIMEOUT)):
+                route = check.host + (check.path or "/")
+                answer = f"answers {route} with status {new}" if new else f"does not answer {route}"
+                return f"it {answer}; the old task answered with {old} (--no-route-check, x-route-check)"
+        return ""

@@ -1,0 +1,59 @@
+"""The requests of route checks, against an HAProxy that plays the task in both protocols."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from swarm.v1.types_pb2 import RouteCheck
+
+from agent.tasks.h2c import status_of
+from agent.tasks.route_checks import ask
+
+LONG = "/" + "a" * 300
+TASK = f"""
+global
+  maxconn 50
+frontend task
+  mode http
+  bind fd@0
+  http-request return status 421 unless {{ req.hdr(host) shop.test }} {{ req.hdr(x-forwarded-proto) https }}
+  http-request return status 404 if {{ path / }} {{ req.hdr(x-forwarded-prefix) /api }}
+  http-request return status 503 if {{ path /api }}
+  http-request return status 500 if {{ path {LONG} }}
+  http-request return status 200 if {{ path / }}
+"""
+
+
+@pytest.fixture
+def port(tmp_path: Path) -> Iterator[int]:
+    (tmp_path / "task.cfg").write_text(TASK)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        subprocess.Popen(["haproxy", "-f", tmp_path / "task.cfg"], stdin=listener) as running,
+    ):
+        yield listener.getsockname()[1]
+        running.kill()
+
+
+@pytest.mark.parametrize("h2c", [False, True])
+async def test_a_task_is_asked_as_a_proxy_would(port: int, h2c: bool) -> None:
+    for path, strips, status in (("", False, 200), ("/api", False, 503), ("/api", True, 404), (LONG, False, 500)):
+        check = RouteCheck(host="shop.test", path=path, strip_path=strips, h2c=h2c)
+        assert await ask("127.0.0.1", port, check, 30) == status
+
+
+@pytest.mark.parametrize("h2c", [False, True])
+async def test_a_task_that_is_silent_has_no_status(h2c: bool) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        assert await ask(*listener.getsockname(), RouteCheck(host="shop.test", h2c=h2c), 0.05) == 0
+
+
+@pytest.mark.parametrize(
+    ("block", "status"), [("4882640258", 302), ("3fe11f4883640eff", 307), ("2088", 200), ("48836c0cff", 503), ("82", 0)]
+)
+def test_other_servers_compress_the_status(block: str, status: int) -> None:
+    assert status_of(bytes.fromhex(block)) == status
