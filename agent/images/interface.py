@@ -265,10 +265,13 @@ class ImageStore(Protocol):
         """Whether the images of its repository came here with a team's own credentials."""
         ...
 
-    async def keep(self, *, used: Collection[str], published: Collection[str]) -> set[str]:
+    async def keep(
+        self, *, used: Collection[str], published: Collection[str], expendable: Collection[str] = ()
+    ) -> set[str]:
         """Protects the images with these ids, also after a restart, and no others. Returns the stored ones of `published`.
 
-        Nothing removes the `used` ones. The others are removed only by `remove`, and by `prune` with `every`."""
+        Nothing removes the `used` ones. The others are removed only by `remove`, and by `prune` with `every`.
+        The `expendable` ones also go if the disk fills."""
         ...
 
     async def remove(self, reference: str, *, force: bool) -> str: ...

@@ -100,9 +100,12 @@ class ImageKeeper:
                 yield from (_Duty(image, variant, each) for each in variant.holders if each.node_id == self._node_id)
 
     async def _check(self, duties: Sequence[_Duty]) -> None:
+        published = {duty.variant.image_id for duty in duties}
         present = await self._images.keep(
             used={duty.variant.image_id for duty in duties if duty.image.used},
-            published={duty.variant.image_id for duty in duties},
+            published=published,
+            # An image with several platforms may have the same variant.
+            expendable=published - {duty.variant.image_id for duty in duties if not duty.image.expendable},
         )
         reports = [
             types.ImageReport(image_id=variant.image_id, since=holder.since, present=not holder.confirmed)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Collection
 from dataclasses import replace
+from functools import partial
 
 from swarm.errors import InUse, SwarmError
 
@@ -17,6 +19,8 @@ from agent.images.storage.pruning import replaceable, unneeded
 from agent.images.storage.rootfs import RootFilesystems
 
 log = logging.getLogger(__name__)
+
+PASSING_ON = 30.0  # seconds after its build in which a deployment publishes an image, or begins to push it
 
 
 class Removal:
@@ -114,16 +118,17 @@ class Removal:
             await self._prune(choose)
 
     async def evict(self, is_enough: Callable[[], bool]) -> Pruned:
-        """Removes the build cache, and then unused images that can be pulled again, each least recently used first, until
-        `is_enough()` is true.
+        """Removes the build cache, and then unused images that can be pulled again or that deployments left, each least
+        recently used first, until `is_enough()` is true.
 
         Raises InUse if pulls, builds or pushes do not finish in time.
         """
         layers, _ = await self._storage.open()
 
         def choose(used: Collection[str]) -> list[Record]:
-            kept = {*used, *self._storage.holds.published}
-            return replaceable(layers.records(), kept, layers.parents(), layers.last_used)
+            kept = {*used, *self._storage.holds.needed}
+            deployed = partial(layers.deployed_names, until=time.time() - PASSING_ON)
+            return replaceable(layers.records(), kept, layers.parents(), layers.last_used, deployed)
 
         cache = await self._builder.prune(is_enough=is_enough)
         return replace(await self._prune(choose, is_enough), cache=tuple(cache))

@@ -414,11 +414,13 @@ class BuildahImages:
             await self._buildah.run(layers.driver, ["tag", record.id, wanted.pullable], f"image {source}")
         return f"sha256:{record.id}", str(wanted)
 
-    async def keep(self, *, used: Collection[str], published: Collection[str]) -> set[str]:
+    async def keep(
+        self, *, used: Collection[str], published: Collection[str], expendable: Collection[str] = ()
+    ) -> set[str]:
         """See `ImageStore`."""
         layers, _ = await self.storage.open()
         async with self._in_use_lock:  # a removal that has begun ends first
-            held = ([id_.removeprefix("sha256:") for id_ in ids] for ids in (used, published))
+            held = ([id_.removeprefix("sha256:") for id_ in ids] for ids in (used, published, expendable))
             await carried_through(asyncio.to_thread(self.storage.holds.replace, *held))
         integrity = await self.storage.integrity()
         await integrity.recover()

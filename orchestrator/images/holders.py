@@ -4,6 +4,9 @@ An image that is in use has `COPIES` holders, and so have its base images; one t
 holder fetches the image and confirms it. A holder is released only when enough others have confirmed, so a lost, drained or
 full node keeps its copy until then.
 
+An image that only deployments named becomes expendable when nothing needs it any more. It keeps its names and its holder,
+but that removes it if its disk fills.
+
 A node reports an image only if its copy has arrived or is missing (`ImageReport`), so descriptions stay small. A change of a
 node touches only the images that it holds, and those that lack holders.
 """
@@ -30,7 +33,18 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.images import catalog
-from orchestrator.store import Change, Decision, ObjectChange, Remove, Snapshot, Update, copy_of, earliest, kinds
+from orchestrator.store import (
+    Change,
+    Decision,
+    ObjectChange,
+    Remove,
+    Snapshot,
+    Update,
+    copy_of,
+    earliest,
+    features,
+    kinds,
+)
 from orchestrator.store.tables import zone_of
 
 COPIES = 2
@@ -38,6 +52,7 @@ MAX_HOLDERS = 12  # of one variant, including those that have not confirmed
 FETCH_TIMEOUT = 120.0  # seconds after which one more node is asked; the slow one continues
 SETTLE_DELAY = 20.0  # seconds in which a node that came back reports the images that it lost
 REMOVAL_DELAY = 60.0  # seconds that an image stays without a name, for requests that have just resolved it
+DEPLOY_TIMEOUT = 3600.0  # seconds in which a deployment uses an image that it has built; it may build others first
 CANDIDATES = 20  # of each kind, for one choice
 
 
@@ -145,13 +160,26 @@ def _decide(nodes: _Nodes, stored: Image, now: float) -> Decision:
         _set_holders(variant, list(_reported(nodes.snapshot, variant, now)))
     if not image.used and not any(holder.confirmed for variant in image.variants for holder in variant.holders):
         return Decision((Remove(kinds.IMAGE, image.id),))  # users removed the last copy, or its node
+    expendable_at = _expendable_at(nodes.snapshot, image, was_needed=stored.used or stored.expendable)
+    image.expendable = expendable_at is not None and expendable_at <= now
     if image.used or image.names:
-        wake_at = earliest([_arrange(nodes, image, variant, now) for variant in image.variants])
+        wakes = [_arrange(nodes, image, variant, now) for variant in image.variants]
+        wake_at = earliest([*wakes, None if image.expendable else expendable_at])
     else:
         wake_at = seconds_of(image.meta.updated_at) + REMOVAL_DELAY
         if wake_at <= now and image == stored:
             return Decision((Remove(kinds.IMAGE, image.id),))
     return Decision((Update(image),)) if image != stored else Decision((), wake_at)
+
+
+def _expendable_at(snapshot: Snapshot, image: Image, *, was_needed: bool) -> float | None:
+    """None if the image is needed, or if a user named it."""
+    is_deployed = bool(image.names) and all(name.HasField("last_build") for name in image.names)
+    if not is_deployed or image.used or catalog.derived_from(snapshot, image):
+        return None
+    if features.level_of(snapshot.cluster) < features.EXPENDABLE_IMAGES:
+        return None
+    return 0.0 if was_needed else max(seconds_of(name.published_at) for name in image.names) + DEPLOY_TIMEOUT
 
 
 def _reported(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator[ImageHolder]:
@@ -177,6 +205,9 @@ def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> 
         if len(variant.holders) > wanted and now < settled_at:
             return settled_at
         _set_holders(variant, good)
+        return None
+    if image.expendable:  # a full node must not pass it on
+        _set_holders(variant, [each for each in variant.holders if each.confirmed])
         return None
     if not catalog.live_holders(snapshot, variant):
         for node in nodes.likely(image, _ids(variant)) if image.used else ():

@@ -75,6 +75,7 @@ def publish(
             f"the swarm has {MAX_IMAGES} images, which is the limit; remove unused ones with `swarmctl image rm`"
         )
     image = _without(stored or offered, names)
+    image.expendable = False
     if offered.bases:
         image.bases[:] = offered.bases
     for name in names:

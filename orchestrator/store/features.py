@@ -39,6 +39,7 @@ UPDATE_CAUSES = 7  # `UpdateStatus.cause`: an older leader would keep it when it
 STATUS_CAUSES = 7  # the same for the causes that managers write into the statuses of tasks and nodes
 PARALLEL_RELEASES = 7  # an older leader carries out only the newest release of a stack
 LEADER_CHECKS_QUOTAS = 7  # applying an entry does not check them
+EXPENDABLE_IMAGES = 7  # `Image.expendable`: an older leader would keep it when a user names the image
 SUPPORTED = 7  # the highest level that this program reads and writes
 
 

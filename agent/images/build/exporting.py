@@ -33,6 +33,7 @@ async def export_image(
     cache: BuildCache,
     workspace: Workspace,
     progress: Progress,
+    for_deployment: bool = False,
 ) -> BuildResult:
     """Packs only the layers that the store lacks. Raises SwarmError and OSError."""
     layers = await storage.intact_layers()
@@ -55,6 +56,8 @@ async def export_image(
             before = [record for name in names if (record := layers.by_name(name.pullable))]
             image_id = await add_image(storage, image_config(plan, result.base, added), {}, names, on_top=new)
             layers.record_use(image_id.removeprefix("sha256:"))
+            tags = [name.pullable for name in names]
+            layers.mark_deployed(image_id.removeprefix("sha256:"), tags, by_deployment=for_deployment)
             for record in before:
                 if f"sha256:{record.id}" != image_id:
                     layers.mark_superseded(record.id)

@@ -111,6 +111,7 @@ class Solver:
                 cache=self.cache,
                 workspace=workspace,
                 progress=progress,
+                for_deployment=options.for_deployment,
             )
             layers, _ = await self.store.storage.open()
             layers.note_steps(built.image_id.removeprefix("sha256:"), (entry.id for entry in execution.taken))

@@ -2,6 +2,7 @@
 
 It removes only images that no container uses and that can be pulled again. An image that has only a tag stays, because
 it may have been built on this host and exist nowhere else. So do the images that the node keeps for the swarm.
+The exception is an image that a deployment built and that the swarm no longer needs.
 """
 
 from __future__ import annotations

@@ -136,6 +136,26 @@ class Layers:
         with suppress(OSError):
             os.utime(self._images_directory / image_id)
 
+    def mark_deployed(self, image_id: str, names: Sequence[str], *, by_deployment: bool) -> None:
+        """Records whether a deployment or a user has just built the image under these names."""
+        before = self._deployed(image_id)[0]
+        after = before.union(names) if by_deployment else before.difference(names)
+        if by_deployment or after != before:
+            with suppress(OSError):
+                (self._images_directory / image_id / "deployed").write_text("\n".join(sorted(after)))
+
+    def deployed_names(self, record: Record, until: float) -> set[str]:
+        """Returns the names that deployments gave the image; none if the last one did so after the time `until`."""
+        names, at = self._deployed(record.id)
+        return names if at <= until else set()
+
+    def _deployed(self, image_id: str) -> tuple[set[str], float]:
+        path = self._images_directory / image_id / "deployed"
+        try:
+            return set(path.read_text(errors="replace").split()), path.stat().st_mtime
+        except OSError:
+            return set(), 0.0
+
     def mark_superseded(self, image_id: str) -> None:
         """Records that a build has just taken a tag from the image."""
         with suppress(OSError):

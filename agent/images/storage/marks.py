@@ -22,12 +22,14 @@ class Holds:
     """The images that this node keeps for the swarm, by hexadecimal id.
 
     Nothing removes the `used` ones. The `published` ones include them; the others go only if a user asks for it.
+    The `expendable` ones also go if the disk fills. Only the managers know these, so there are none after a restart.
     """
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._held: dict[str, bool] = _read(path)  # id → whether it is used
         self._is_saved = True
+        self._expendable: set[str] = set()
 
     @property
     def used(self) -> set[str]:
@@ -37,7 +39,12 @@ class Holds:
     def published(self) -> set[str]:
         return set(self._held)
 
-    def replace(self, used: Iterable[str], published: Iterable[str]) -> None:
+    @property
+    def needed(self) -> set[str]:
+        return self.used | (self.published - self._expendable)
+
+    def replace(self, used: Iterable[str], published: Iterable[str], expendable: Iterable[str] = ()) -> None:
+        self._expendable = set(expendable)
         held = dict.fromkeys(published, False) | dict.fromkeys(used, True)
         if held != self._held or not self._is_saved:
             self._held, self._is_saved = held, _write(self._path, held)

@@ -57,13 +57,22 @@ def nameless(records: Collection[Record], parents: Mapping[str, str]) -> list[Re
 
 
 def replaceable(
-    records: Collection[Record], used: Collection[str], parents: Mapping[str, str], last_used: Callable[[Record], float]
+    records: Collection[Record],
+    used: Collection[str],
+    parents: Mapping[str, str],
+    last_used: Callable[[Record], float],
+    deployed_names: Callable[[Record], Collection[str]] = lambda _: (),
 ) -> list[Record]:
     """Returns the unused images that can be removed automatically, least recently used first.
 
-    It leaves out images that have only tags, because they may have been built here and exist nowhere else.
+    It leaves out images that have only tags, because they may have been built here and exist nowhere else. Tags from
+    deployments do not count, because those pass their images on to the swarm or a registry.
     """
-    only_here = {record.id for record in records if record.visible_names and all(map(_is_tag, record.visible_names))}
+    only_here = {
+        record.id
+        for record in records
+        if all(map(_is_tag, record.visible_names)) and set(record.visible_names).difference(deployed_names(record))
+    }
     return sorted(unneeded(records, {*used, *only_here}, parents, every=True), key=last_used)
 
 

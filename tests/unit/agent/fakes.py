@@ -271,7 +271,9 @@ class FakeImages:
     def is_private(self, reference: str) -> bool:
         return False
 
-    async def keep(self, *, used: Collection[str], published: Collection[str]) -> set[str]:
+    async def keep(
+        self, *, used: Collection[str], published: Collection[str], expendable: Collection[str] = ()
+    ) -> set[str]:
         self.kept = set(used), set(published)
         return self.stored.intersection(published)
 

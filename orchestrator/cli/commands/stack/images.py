@@ -63,6 +63,7 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
             result = build_parts(made, wanted, parts, progress)
             built |= _pushed(names, result) if push else dict.fromkeys(names, Built(result.digest, in_swarm=True))
             continue
+        wanted.options.for_deployment = push or publishes
         result = build_image(made, wanted, progress=progress)
         share = partial(publish, made, names, result.image_id, result.inputs, result.bases, node_id=result.node_id)
         if push:

@@ -29,14 +29,15 @@ class Node:
         self.stored: set[str] = set()
         self.offered: set[str] = set()
         self.used: set[str] | None = None
+        self.expendable: set[str] = set()
         self.fetched: list[str] = []
         self.session = asyncio.Event()
         self._reported: list[tuple[str, bool]] = []
         store: Any = self
         self.keeper = ImageKeeper(store, "me", lambda: self.mirror, self._report, random.Random(1))
 
-    async def keep(self, *, used: set[str], published: set[str]) -> set[str]:
-        self.used = used
+    async def keep(self, *, used: set[str], published: set[str], expendable: set[str]) -> set[str]:
+        self.used, self.expendable = used, expendable
         return self.stored & published
 
     async def ensure(self, reference: str, digest: str, **_: object) -> None:
@@ -136,3 +137,14 @@ def test_a_name_counts_as_given_only_for_the_image_that_got_it(tmp_path: Path) -
     names.note("old", "a", 4.0, {"old"})
     names.note("web", "a", 5.0, {"web"})
     assert [names.given_at(*each) for each in (("web", "a"), ("web", "b"), ("old", "a"))] == [5.0, 0.0, 0.0]
+
+
+async def test_a_full_disk_may_take_what_the_managers_call_expendable(node: Node, tmp_path: Path) -> None:
+    old = image("old", used=False, me=True)
+    old.expendable = True
+    node.session.set()
+    node.assign(old, image("named", used=False, me=True))
+    await until(lambda: node.expendable == {"old"})
+    holds = Holds(tmp_path / "held")
+    holds.replace((), ("old", "named"), node.expendable)
+    assert holds.needed == {"named"} and Holds(tmp_path / "held").needed == {"old", "named"}

@@ -40,14 +40,14 @@ def ready_node(name: str, number: int) -> types.Node:
 
 
 class Swarm:
-    def __init__(self, *names: str) -> None:
+    def __init__(self, *names: str, level: int = features.IMAGES) -> None:
         self.now = 1_700_000_000.0
         self.snapshot = Snapshot()
         self.controller = ImageHolders()
         self.disks: dict[str, set[str]] = defaultdict(set)  # node → image ids
         self.stuck: set[str] = set()  # nodes whose fetches never end
         self._numbers = 0
-        self.commit([Create(types.Cluster(id="cluster", feature_level=features.IMAGES))])
+        self.commit([Create(types.Cluster(id="cluster", feature_level=level))])
         self.join(*names)
 
     def commit(self, changes: Sequence[Change]) -> None:
@@ -66,6 +66,14 @@ class Swarm:
         image = publishing.image_of([variant(content, node_id)])
         image.bases.extend(bases)
         self.commit(publishing.publish(self.snapshot, image, [name], self.now))
+        return image.id
+
+    def build(self, name: str, content: str, node_id: str, *bases: str) -> str:
+        """Publishes an image as `stack deploy` does."""
+        self.disks[node_id].add(image_id(content))
+        image = publishing.image_of([variant(content, node_id)])
+        image.bases.extend(bases)
+        self.commit(publishing.publish_build(self.snapshot, image, [name], f"inputs of {content}", self.now))
         return image.id
 
     def deploy(self, service_id: str, name: str, *, kept: int = 10) -> None:

@@ -11,8 +11,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.api.nodes.changes import lost_with
 from orchestrator.findings.images import image_findings
 from orchestrator.images import catalog, holders
-from orchestrator.images.holders import FETCH_TIMEOUT, REMOVAL_DELAY, SETTLE_DELAY
-from orchestrator.store import Remove, kinds
+from orchestrator.images.holders import DEPLOY_TIMEOUT, FETCH_TIMEOUT, REMOVAL_DELAY, SETTLE_DELAY
+from orchestrator.store import Remove, features, kinds
 from tests.unit.orchestrator.images.swarm import Swarm
 
 
@@ -213,3 +213,49 @@ def test_in_a_large_swarm_the_work_depends_on_the_images_of_the_lost_node(monkey
     swarm.set_ready("n0000", False)
     swarm.decide()
     assert len(looked_at) < 3 * 3000, "the nodes are ranked once, not once for each image"
+
+
+def expendable(swarm: Swarm) -> list[str]:
+    return sorted(name.name for image in catalog.table(swarm.snapshot) if image.expendable for name in image.names)
+
+
+def released(*tags: str, level: int = features.SUPPORTED) -> Swarm:
+    """Each release has a tag of its own, and two revisions are kept."""
+    swarm = Swarm("a", "b", level=level)
+    for tag in tags:
+        swarm.build(f"shop:{tag}", tag, "a")
+        swarm.deploy("shop", f"shop:{tag}", kept=2)
+        swarm.settle()
+    return swarm
+
+
+def test_the_images_of_forgotten_releases_are_expendable_unless_a_user_names_them() -> None:
+    swarm = released("1", "2", "3", "4", "5")
+    assert expendable(swarm) == ["shop:1", "shop:2", "shop:3"]
+    swarm.publish("shop:good", "1", "a")
+    swarm.deploy("other", "shop:2")
+    swarm.settle(2 * DEPLOY_TIMEOUT)
+    assert expendable(swarm) == ["shop:3"]
+    assert not expendable(released("1", "2", "3", level=features.EXPENDABLE_IMAGES - 1))
+
+
+def test_a_deployment_has_time_to_use_what_it_built_and_its_bases_stay() -> None:
+    swarm = released("1", "2", "3")
+    swarm.build("shop:1", "1", "a")
+    swarm.build("site:1", "site", "a", swarm.build("base:1", "base", "a"))
+    swarm.settle(DEPLOY_TIMEOUT - 1)
+    assert not expendable(swarm)
+    swarm.deploy("site", "site:1")
+    swarm.settle(2)
+    assert expendable(swarm) == ["shop:1"]
+
+
+def test_a_full_node_does_not_pass_an_expendable_image_on_and_the_name_goes_with_it() -> None:
+    swarm = released("1", "2", "3")
+    digest = catalog.by_name(swarm.snapshot, "shop:1").id
+    swarm.set_full("a", True)
+    swarm.settle(SETTLE_DELAY)
+    assert swarm.holders(digest) == ["a"]
+    swarm.disks["a"].remove(digest)
+    swarm.settle()
+    assert catalog.by_name(swarm.snapshot, "shop:1") is None

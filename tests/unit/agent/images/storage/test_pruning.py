@@ -13,7 +13,7 @@ from swarm.errors import InUse
 from agent.images.interface import Pruned
 from agent.images.storage import eviction
 from agent.images.storage.eviction import evict_once
-from agent.images.storage.layers import KEPT, Record
+from agent.images.storage.layers import KEPT, Layers, Record
 from agent.images.storage.pruning import PruneLock, nameless, replaceable, unneeded
 from agent.images.storage.usage import disk_usage
 from agent.images.store import BuildahImages
@@ -95,6 +95,24 @@ def test_under_disk_pressure_the_least_recently_used_image_goes_first_and_nothin
     ages = {"tagged": 3.0, "old": 1.0, "bare": 2.0, "removed": 0.0, "built": 0.0}
     chosen = replaceable([*ALL, built], {"removed"}, {}, lambda one: ages[one.id])
     assert chosen == [OLD, BARE, TAGGED]
+
+
+def test_the_tags_of_deployments_do_not_keep_an_image_but_those_of_users_do(tmp_path: Path) -> None:
+    layers = Layers(tmp_path, "overlay")
+    records = [
+        record(id_, f"shop:{id_}", *more)
+        for id_, *more in (("old",), ("held",), ("tagged", "keep:1"), ("built-again",))
+    ]
+    for each in records:
+        layers.directory_of(each.id).mkdir(parents=True)
+        layers.mark_deployed(each.id, each.names[:1], by_deployment=True)
+    layers.mark_deployed("built-again", ["shop:built-again"], by_deployment=False)
+
+    def chosen(until: float) -> list[Record]:
+        return replaceable(records, {"held"}, {}, lambda _: 0.0, lambda one: layers.deployed_names(one, until))
+
+    assert chosen(float("inf")) == records[:1]
+    assert not chosen(0.0), "its deployment may not have published it yet"
 
 
 class FullDisk:
