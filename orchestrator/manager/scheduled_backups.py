@@ -87,6 +87,8 @@ class ScheduledBackups:
             status.problem, status.served = problem, subject.backup.requested
             status.secret_id = secret_id(snapshot, plan)
             _record_latest(status, made, plan)
+            if isinstance(subject, Volume) and not problem:
+                status.node_id, status.node_name = subject.home.node_id, snapshot.nodes.name_of(subject.home.node_id)
             return [Update(changed)]
 
         try:

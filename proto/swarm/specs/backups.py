@@ -11,7 +11,7 @@ from swarm.specs.checks import check_text, refuse
 from swarm.specs.env_files import Value, decoded, secret_entries
 from swarm.specs.quantities import count
 from swarm.specs.schedules import Cron
-from swarm.v1.types_pb2 import BackupPlan
+from swarm.v1.types_pb2 import BackupPlan, Volume
 
 SCHEDULE = "@daily"
 KEEP = {"last": 3, "daily": 7, "weekly": 4, "monthly": 6}
@@ -93,3 +93,24 @@ def _values(text: str, name: str) -> dict[str, Value]:
                 f"{name}: line {number} has an invisible character, such as a no-break space; type it again"
             )
     return {key: value for _, key, value in found}
+
+
+class LeftBehind(NamedTuple):
+    problem: str
+    advice: str
+
+
+def left_behind(volume: Volume, node: str) -> LeftBehind | None:
+    """What to say if the newest backup is in a directory, and another node than `node` (an id or a name) made it.
+
+    The managers do not know whether both nodes mount the same directory."""
+    status, target, name = volume.backup, volume.spec.backups.target, volume.spec.name
+    there = status.node_name
+    if not (target.startswith("/") and status.stored_in == target and there) or node in (status.node_id, there):
+        return None
+    return LeftBehind(
+        f"its backups stayed behind on {there}, unless the nodes share {target}",
+        f"copy {target.rstrip('/')}/volumes/{name} from {there} to the same place on the volume's node, or mount {target} "
+        f"on both; then: swarmctl volume backups --now {name}. "
+        f"To list them where they are: swarmctl volume backups --node {there} {name}",
+    )

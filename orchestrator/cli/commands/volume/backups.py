@@ -16,6 +16,7 @@ import typer
 from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.names import is_volume_name, some_of
 from swarm.packing import unpacked
+from swarm.specs.backups import left_behind
 from swarm.specs.volumes import binds, has_lost
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -133,12 +134,25 @@ def _back_up_now(managers: Managers, name: str) -> None:
         time.sleep(POLL_INTERVAL)
         volume = _VOLUMES.get(managers, volume.id)
     if volume.backup.problem:
-        raise FailedPrecondition(f'the backup of volume "{name}" failed: {volume.backup.problem}')
+        raise _with_place(f'the backup of volume "{name}" failed: {volume.backup.problem}', managers, volume)
 
 
 def _backups(managers: Managers, volume: str, node: str) -> Sequence[control.Backup]:
     request = control.ListBackupsRequest(volume=volume, node=node)
-    return managers.call(lambda stub: stub.ListBackups, request, timeout=LIST_TIMEOUT).backups
+    try:
+        return managers.call(lambda stub: stub.ListBackups, request, timeout=LIST_TIMEOUT).backups
+    except FailedPrecondition as error:
+        if not (declared := summary_of(managers, volume).id):
+            raise
+        raise _with_place(str(error), managers, _VOLUMES.get(managers, declared), node) from error
+
+
+def _with_place(problem: str, managers: Managers, volume: types.Volume, node: str = "") -> FailedPrecondition:
+    """Adds where the backups are, if that is not the node that was asked. A manager stands in for a lost node."""
+    left = left_behind(volume, node or ("" if _is_lost(managers, volume) else volume.home.node_id))
+    return FailedPrecondition(
+        f'{problem}\nVolume "{volume.spec.name}": {left.problem}; {left.advice}' if left else problem
+    )
 
 
 def _chosen(found: Sequence[control.Backup], at: str, volume: str) -> control.Backup:
