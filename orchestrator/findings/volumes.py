@@ -1,4 +1,6 @@
-"""Volumes whose primary node is lost, whose contents conflict, or whose copies are missing, late or in use."""
+"""Volumes whose primary node is lost, whose contents conflict, or whose copies are missing, late or in use.
+
+Notes name the replaced contents that nodes keep."""
 
 from __future__ import annotations
 
@@ -6,8 +8,10 @@ from collections.abc import Iterator
 
 from swarm.clock import seconds_of
 from swarm.leases import TAKEOVER_DELAY
+from swarm.names import is_superseded_volume, some_of
 from swarm.specs.schedules import show_time
 from swarm.specs.volumes import has_primary
+from swarm.specs.wording import memory
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.volume_versions import Relation, compare
@@ -25,6 +29,7 @@ from orchestrator.scheduler.volumes.placement import (
     newest_copy,
     report_of,
     to_allow_users,
+    users_of,
     where_lost,
 )
 from orchestrator.scheduler.volumes.remedies import reference, remedy_commands, runs_despite_backup, undecided
@@ -34,6 +39,7 @@ from orchestrator.store.tables import node_name
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
 FIRST_COPY_GRACE_PERIOD = 30.0  # seconds before the first copy from a new primary is expected
 MENTIONED_FOR = 86400.0  # seconds for which the promotion of a copy is mentioned
+MAX_NAMED = 5  # volumes in one finding
 _CONFLICT = "contents-conflict"
 _NODES = "swarmctl node ls shows which nodes are up"
 _RETRIED = "remove the cause; the node tries again by itself"
@@ -52,8 +58,8 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             yield found
         if volume.home.HasField("contents_at") and now - seconds_of(volume.home.since) < MENTIONED_FOR:
             yield _replaced(snapshot, volume)
-        if now - seconds_of(volume.home.since) < MENTIONED_FOR:
-            yield from other_contents(snapshot, volume.spec.name, volume.home.node_id)
+        yield from other_contents(snapshot, volume.spec.name, volume.home.node_id)
+    yield from _set_aside(snapshot)
 
 
 def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
@@ -182,7 +188,7 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
         is_older = ours is not None and other is not None and compare(ours.contents, other.contents) is Relation.OLDER
         if not used.empty:
             what = "older" if is_older else "may have writes of its own"
-            shown.append(f"{node_name(node)} ({what}, {_last_use(node, used)})")
+            shown.append(f"{node_name(node)} ({what}, {_last_use(node, used)}{_size(used, ', {}')})")
             (older if is_older else unique).append(reference(snapshot, node))
     if shown:
         yield finding(
@@ -195,6 +201,33 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
             else f"if you no longer need them: swarmctl volume rm --node {older[0] if len(older) == 1 else 'NODE'} {name}",
             severity=NOTE,
         )
+
+
+def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:
+    """Names the volumes NAME.before-TIME, which no prune removes. It leaves out those that `volume rm` cannot remove now."""
+    kept: dict[str, list[tuple[types.UsedVolume, types.Node]]] = {}
+    for node in (each for each in snapshot.nodes if each.status.state == types.NODE_STATE_READY):
+        for used in (each for each in node.description.used_volumes if is_superseded_volume(each.name)):
+            if not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name)))):
+                kept.setdefault(used.name.rpartition(".")[0], []).append((used, node))
+    for name, found in sorted(kept.items()):
+        found.sort(key=lambda pair: (pair[0].name, node_name(pair[1])))
+        shown = [f"{used.name} on {node_name(node)}{_size(used, ' ({})')}" for used, node in found]
+        total = sum(used.size_bytes for used, _ in found)
+        in_all = f"; {memory(total)} in all" if total and len(found) > 1 else ""
+        names = " ".join(dict.fromkeys(used.name for used, _ in found[:MAX_NAMED]))
+        yield finding(
+            "volume",
+            name,
+            "contents-set-aside",
+            f"keeps contents that were replaced: {some_of(shown, MAX_NAMED)}{in_all}",
+            f"if you no longer need them: swarmctl volume rm {names}",
+            severity=NOTE,
+        )
+
+
+def _size(used: types.UsedVolume, form: str) -> str:
+    return form.format(memory(used.size_bytes)) if used.size_bytes else ""
 
 
 def _last_use(node: types.Node, used: types.UsedVolume) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import socket
@@ -107,3 +108,37 @@ def test_the_swarm_is_backed_up_over_sftp_and_a_failure_is_a_finding(lab: TestLa
     restore = ["restic", "--no-cache", "-r", files / "vault/swarm", "restore", "latest", "--target", tmp_path]
     subprocess.run(restore, env={**os.environ, "RESTIC_PASSWORD": "open sesame"}, check=True, timeout=90)
     assert "5 nodes" in lab.swarmctl("swarm", "snapshot", "inspect", str(tmp_path / "snapshot"))
+
+
+def test_backups_that_stay_behind_are_named_and_the_advice_works(lab: TestLab, tmp_path: Path) -> None:
+    """The hosts of a lab share their directories. So the test takes the repository away when the volume moves."""
+    repository, elsewhere = tmp_path / "volumes" / "data", tmp_path / "elsewhere"
+
+    def finding(kind: str) -> dict[str, str] | None:
+        found = json.loads(lab.run("status", "--format", "json").stdout)["findings"]
+        return next((each for each in found if each["kind"] == kind), None)
+
+    with secret(lab, PASSWORD):
+        lab.swarmctl("service", "create", "--name", "db", "--mount", "source=data,target=/data", "web")
+        inside(lab, "echo monday > /data/day")
+        lab.swarmctl("volume", "create", "--backup-to", str(tmp_path), "--backup-secret", "vault", "data")
+        lab.swarmctl("service", "move", "db", "w1")
+        lab.swarmctl("volume", "backups", "--now", "data", timeout=180)
+        lab.swarmctl("service", "move", "db", "w2")
+        assert "stayed behind on w1" in eventually(lambda: finding("backups-elsewhere"))["problem"]
+        assert len(lab.swarmctl("volume", "backups", "--node", "w1", "data").splitlines()) > 1
+
+        repository.rename(elsewhere)
+        for command in (("backups",), ("restore", "--restart", "--at", "latest"), ("backups", "--now")):
+            code, said = lab.refused("volume", *command, "data")
+            assert code == 10 and f"copy {repository} from w1" in said
+        assert "stayed behind on w1" in eventually(lambda: finding("backup-failed"))["problem"]
+
+        elsewhere.rename(repository)
+        lab.swarmctl("volume", "backups", "--now", "data", timeout=180)
+        assert not finding("backups-elsewhere") and not finding("backup-failed")
+
+        lab.swarmctl("volume", "restore", "--restart", "--at", "latest", "data", timeout=180)
+        eventually(lambda: "B)" in (finding("contents-set-aside") or {}).get("problem", ""))
+        lab.swarmctl(*finding("contents-set-aside")["advice"].partition("swarmctl ")[2].split())
+        eventually(lambda: not finding("contents-set-aside"))

@@ -1,8 +1,8 @@
 """Makes sure that containers mount the current contents of a volume, and that no copy overwrites better ones.
 
 The managers raise the generation of a volume when other contents become the volume. The new primary node then activates
-its copy, its own contents, or an empty volume. The previous contents are never merged or deleted: they become the volume
-`NAME.before-TIME`.
+its copy, its own contents, or an empty volume. The previous contents are never merged. They become the volume
+`NAME.before-TIME`, unless the copy has all their writes.
 """
 
 from __future__ import annotations
@@ -57,17 +57,30 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
         return
     if source is Source.EMPTY:
         await protect_copy(store, volume, on_primary(About(), volume, store.swarm.epoch()), clock)
+    duplicate = ""
     async with store.unused(name), store.copies.hold(name):
         store.expected.discard(name)
         copy = store.copies.complete(name) if source is Source.COPY else None
         if copy is None or store.copies.content(name).exists():  # else an earlier attempt has moved it
             if place.exists():
-                store.rename(name, superseded_name(store, name, clock.wall()))
+                aside = superseded_name(store, name, clock.wall())
+                if _has_all_writes(copy, store.history.read(name)):
+                    duplicate = aside
+                store.rename(name, aside)
             if copy is not None:
                 store.replace(name, store.copies.content(name))
         store.history.fork(name)
         await asyncio.to_thread(_record, store, volume, copy or About(), is_copy=copy is not None)
         await store.copies.forget(name)
+    if duplicate:  # last, so that an interruption loses nothing
+        await store.remove(duplicate)
+
+
+def _has_all_writes(copy: About | None, own: About | None) -> bool:
+    """False if that is not certain. Only the version of contents that had a primary node counts their writes."""
+    if copy is None or own is None or not (own.volume_id and own.version.branches):
+        return False
+    return volume_versions.contains(copy.version, own.version)
 
 
 def on_primary(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool = False) -> About:

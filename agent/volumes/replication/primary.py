@@ -30,6 +30,7 @@ from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.generations import activate, note_successor
+from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.replication.snapshots import next_label
 from agent.volumes.store import VolumeStore
 
@@ -127,6 +128,7 @@ class PrimaryVolumes:
 
     async def run(self) -> None:
         """Runs until cancelled."""
+        sizes, measuring = ReplacedSizes(self.store), None
         async with asyncio.TaskGroup() as group:
             while True:
                 changed = self._changed.upcoming  # also notices changes during this pass
@@ -137,6 +139,9 @@ class PrimaryVolumes:
                         self._running[volume.id] = group.create_task(self._keep(volume.id))
                 held, used = await asyncio.to_thread(lambda: (self.held(), self.store.used()))
                 missing, versions = await asyncio.to_thread(lambda: (self.store.missing(), self.store.contents()))
+                if (unmeasured := sizes.fill_in(used, versions)) and (measuring is None or measuring.done()):
+                    measuring = group.create_task(sizes.measure(unmeasured))
+                    measuring.add_done_callback(lambda _: self.changed())
                 age = self.clock.monotonic() - self._reported_at
                 versions = list(map(_without_progress, versions))
                 has_changed = (used, missing, versions) != (self.used, self.missing, self._reported_contents)

@@ -72,7 +72,10 @@ def move(
         output.line(f"{name} → {node}")
     for volume in response.volumes:
         if any(node in (each.node_id, each.node_name) for each in summary_of(managers, volume.spec.name).nodes):
-            output.note(f"The older contents on {node} become the volume {volume.spec.name}.before-TIME")
+            output.note(
+                f"This replaces the older contents on {node}; "
+                f"if they have writes of their own, they become the volume {volume.spec.name}.before-TIME"
+            )
     if not moving:
         output.note(f"{service} is on {node} already, and stays there")
     if not moving or options.dry_run or options.detach:

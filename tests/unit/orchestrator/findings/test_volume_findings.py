@@ -6,6 +6,7 @@ from swarm.clock import duration, timestamp
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.findings.backups import backup_findings
 from orchestrator.findings.volumes import volume_findings
 from orchestrator.store import Create, Snapshot
 
@@ -100,3 +101,45 @@ def test_the_advice_knows_whether_the_lost_node_is_back() -> None:
 def test_a_failed_copy_is_reported_before_copies_are_late() -> None:
     (failed,) = found(node("w1", problem="the command ended with 3"), node("w2", copied=20), volume())
     assert failed.severity == "warning" and failed.problem == "was not copied: the command ended with 3"
+
+
+def test_contents_that_were_set_aside_are_a_note_with_their_size() -> None:
+    first, second, down = node("w1"), node("w2"), node("w3", down=True)
+    first.description.used_volumes.add(name="rows.before-2026-01-02T030405", size_bytes=20 << 20)
+    second.description.used_volumes.add(name="rows.before-2026-01-03T030405", size_bytes=5 << 20)
+    down.description.used_volumes.add(name="rows.before-2026-01-04T030405")
+    (kept,) = found(first, second, down)
+    assert (kept.name, kept.kind, kept.severity) == ("rows", "contents-set-aside", "note")
+    assert kept.problem == (
+        "keeps contents that were replaced: rows.before-2026-01-02T030405 on w1 (20MiB), "
+        "rows.before-2026-01-03T030405 on w2 (5MiB); 25MiB in all"
+    )
+    assert kept.advice.endswith(": swarmctl volume rm rows.before-2026-01-02T030405 rows.before-2026-01-03T030405")
+
+
+def test_contents_on_an_earlier_node_stay_in_sight_with_their_size() -> None:
+    earlier, moved = node("w2", copied=90), volume()
+    earlier.description.used_volumes.add(name="rows", size_bytes=20 << 20)
+    moved.home.since.CopyFrom(timestamp(NOW - 30 * 86400))
+    (other,) = found(node("w1"), earlier, moved)
+    assert (other.kind, other.severity) == ("other-contents", "note") and other.problem.endswith(", 20MiB)")
+
+
+def test_backups_in_a_directory_of_an_earlier_node_are_named() -> None:
+    moved = volume()
+    moved.spec.backups.target = moved.backup.plan.target = moved.backup.stored_in = "/backups"
+    moved.backup.attempted_at.CopyFrom(timestamp(NOW - 60))
+    moved.backup.node_id = moved.backup.node_name = "w2"
+
+    def about_backups() -> list[Finding]:
+        return list(backup_findings(Snapshot().with_changes([Create(node("w1")), Create(moved)]), NOW))
+
+    (note,) = about_backups()
+    assert (note.kind, note.severity) == ("backups-elsewhere", "note")
+    assert "stayed behind on w2" in note.problem and "copy /backups/volumes/rows from w2" in note.advice
+    moved.backup.problem = "there is no directory /backups; create or mount it"
+    (failed,) = about_backups()
+    assert (failed.kind, failed.severity, failed.advice) == ("backup-failed", "warning", note.advice)
+    assert "stayed behind on w2" in failed.problem
+    moved.backup.problem, moved.backup.node_id = "", "w1"
+    assert not about_backups()

@@ -15,6 +15,7 @@ from agent.host.layout import Directories, Owner
 from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import activate, note_successor, protect_copy
 from agent.volumes.replication.primary import NEVER, ReplicationState, differs, is_last_copy
+from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.store import SwarmHooks, VolumeStore
 from tests.support.clock import ManualClock
 
@@ -276,3 +277,28 @@ async def test_a_single_writer_excludes_standalone_containers_until_it_stops(nod
 async def test_the_lost_and_found_of_a_disk_is_no_volume(node: Node) -> None:
     node.store.path("lost+found").mkdir(parents=True)
     assert not await node.store.listed(sizes=False)
+
+
+@pytest.mark.parametrize("wrote_after_the_copy", [False, True])
+async def test_a_volume_that_returns_keeps_only_contents_with_writes_of_their_own(
+    node: Node, wrote_after_the_copy: bool
+) -> None:
+    await in_use(node)
+    await node.store.release("t1")
+    returning = node.store.history.before_copy("data", in_use=wrote_after_the_copy)
+    returning.version.CopyFrom(volume_versions.advanced(returning.version, new_branch=7))  # on the other node
+    give_copy(node, returning)
+    assert await node.activate(volume(3, contents_at=COPIED_AT)) == "copy"
+    kept = [note.read_text() for note in node.place.parent.glob("data.before-*/note")]
+    assert kept == ["written"] * wrote_after_the_copy
+    assert len(node.store.used()) == 1 + wrote_after_the_copy
+
+
+async def test_replaced_contents_are_measured_once(node: Node) -> None:
+    node.write("x" * 100_000)
+    node.receive("copy")
+    await node.activate(volume(2, contents_at=COPIED_AT))
+    sizes, used = ReplacedSizes(node.store), node.store.used()
+    await sizes.measure(sizes.fill_in(used, node.store.contents()))
+    assert not sizes.fill_in(used, node.store.contents())
+    assert {each.name == "data": each.size_bytes // 100_000 for each in used} == {True: 0, False: 1}

@@ -1,0 +1,44 @@
+"""Measures the contents that this node keeps although other ones have replaced them, so that `status` can show their size.
+
+Counting files takes long, and nothing writes to these contents. So each is counted once, in the background.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from swarm.errors import SwarmError
+from swarm.names import is_superseded_volume
+from swarm.v1.types_pb2 import Contents, UsedVolume
+from swarm.volume_versions import is_left_behind
+
+from agent.volumes.store import VolumeStore
+
+_Key = tuple[str, int]  # a volume's name, and when it was last used
+
+
+class ReplacedSizes:
+    def __init__(self, store: VolumeStore) -> None:
+        self._store = store
+        self._sizes: dict[_Key, int] = {}
+
+    def fill_in(self, used: Sequence[UsedVolume], contents: Sequence[Contents]) -> list[_Key]:
+        """Writes the known sizes to `used`. Returns what is left to `measure`."""
+        left = {each.name for each in contents if is_left_behind(each)}
+        replaced = {
+            (each.name, each.used_at.ToNanoseconds()): each
+            for each in used
+            if each.name in left or is_superseded_volume(each.name)
+        }
+        self._sizes = {key: size for key, size in self._sizes.items() if key in replaced}
+        for key, size in self._sizes.items():
+            replaced[key].size_bytes = size
+        return [key for key in replaced if key not in self._sizes]
+
+    async def measure(self, keys: Sequence[_Key]) -> None:
+        for key in keys:
+            size = None
+            with suppress(SwarmError):
+                size = await self._store.size(key[0])
+            self._sizes[key] = size or 0
