@@ -38,9 +38,11 @@ from orchestrator.allocator.ports import host_mode_ports, publish
 from orchestrator.allocator.rotation import Rotation
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of
 from orchestrator.store.decisions import Waiting, waiting_because
-from orchestrator.store.states import TAKES_OLD_ADDRESS, is_confirmed_stopped, needs_old_address
+from orchestrator.store.states import is_confirmed_stopped, needs_old_address
 from orchestrator.store.task_networks import needs_ingress, networks_of
 from orchestrator.store.task_table import slot_key
+
+TAKES_OLD_ADDRESS = "; it gets that of the old task"  # ends the status message
 
 
 def step(snapshot: Snapshot, services: Iterable[str] | None, now: float, rotation: Rotation) -> Decision:

@@ -9,14 +9,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.clock import seconds_of
-from swarm.listeners import NOT_READY
 from swarm.names import task_name
+from swarm.task_causes import cause_of
 from swarm.v1.types_pb2 import (
     HEALTH_STATE_STARTING,
     HEALTH_STATE_UNHEALTHY,
+    TASK_CAUSE_JUST_STARTED,
+    TASK_CAUSE_NOT_READY,
+    TASK_CAUSE_PREPARED,
     TASK_STATE_ASSIGNED,
     TASK_STATE_PENDING,
-    TASK_STATE_READY,
     TASK_STATE_RUNNING,
     Service,
     Task,
@@ -82,7 +84,7 @@ def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) ->
         return ""
     if status.error or is_ended(task):
         return status.error
-    if state <= TASK_STATE_PENDING or status.message.startswith(f"{NOT_READY}: "):
+    if state <= TASK_STATE_PENDING or cause_of(status) == TASK_CAUSE_NOT_READY:
         return status.message
     if state == TASK_STATE_RUNNING and (not task.consecutive_failures or _is_slow(task, now)):
         return ""
@@ -99,11 +101,11 @@ def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task]) -> str:
     status = task.status
     if status.state == TASK_STATE_ASSIGNED:
         return f"node {snapshot.nodes.name_of(task.node_id)} has not taken it yet"
-    if status.state == TASK_STATE_READY and status.message in ("", "ready"):  # else it mounts a volume or runs a step
+    if cause_of(status) == TASK_CAUSE_PREPARED:
         return _waits_for(snapshot, task, slot)
     if status.health == HEALTH_STATE_UNHEALTHY:
         return "it has failed, and is being stopped"
-    if status.health == HEALTH_STATE_STARTING and status.message != NOT_READY:
+    if status.health == HEALTH_STATE_STARTING and cause_of(status) != TASK_CAUSE_JUST_STARTED:
         return "its health check has not succeeded yet"
     return f"still {status.message or 'preparing'}"
 

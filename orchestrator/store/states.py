@@ -6,10 +6,12 @@ agent sets those from ACCEPTED, and the node controller sets ORPHANED.
 
 from __future__ import annotations
 
-from swarm.listeners import NOT_READY
+from swarm.task_causes import cause_of
 from swarm.v1.types_pb2 import (
     HEALTH_STATE_HEALTHY,
     HEALTH_STATE_UNSPECIFIED,
+    TASK_CAUSE_NOT_READY,
+    TASK_CAUSE_TAKES_OLD_ADDRESS,
     TASK_STATE_ASSIGNED,
     TASK_STATE_COMPLETE,
     TASK_STATE_FAILED,
@@ -22,8 +24,6 @@ from swarm.v1.types_pb2 import (
     Task,
     TaskState,
 )
-
-TAKES_OLD_ADDRESS = "; it gets that of the old task"  # ends the status message
 
 
 def is_final(state: TaskState.ValueType) -> bool:
@@ -75,7 +75,7 @@ def is_healthy(task: Task) -> bool:
 
 def is_unready(task: Task) -> bool:
     """Whether the task was ready, and now fails its readiness check."""
-    return task.status.state == TASK_STATE_RUNNING and task.status.message.startswith(NOT_READY)
+    return task.status.state == TASK_STATE_RUNNING and cause_of(task.status) == TASK_CAUSE_NOT_READY
 
 
 def is_serving(task: Task) -> bool:
@@ -90,4 +90,4 @@ def is_unplaceable(task: Task) -> bool:
 
 def needs_old_address(task: Task) -> bool:
     """Whether a network is full, and the task can only get the address of its predecessor. The allocator says so."""
-    return task.status.state == TASK_STATE_NEW and task.status.message.endswith(TAKES_OLD_ADDRESS)
+    return task.status.state == TASK_STATE_NEW and cause_of(task.status) == TASK_CAUSE_TAKES_OLD_ADDRESS

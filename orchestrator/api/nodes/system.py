@@ -14,7 +14,8 @@ from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.ids import IdSource
 from swarm.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in, port_of, sending_generation
-from swarm.names import AGENT_PORT, NODE_LEFT
+from swarm.names import AGENT_PORT
+from swarm.task_causes import has_left
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
 from swarm.v1.overview_pb2 import Finding
@@ -109,7 +110,7 @@ class SystemService(SystemServicer):
         )
         address = join_address(node.description.address, node.description.agent_port or AGENT_PORT)
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
-        if node.status.message == NODE_LEFT:
+        if has_left(node):
             advice = f"swarmctl node rm {node.id}"
         elif node.behind_nat:
             advice = f"start swarmd there, or let it reach {MESH_PORTS} of the other hosts"

@@ -23,10 +23,11 @@ from swarm.errors import NotFound, SwarmError, from_rpc
 from swarm.feature_levels import level_of_node
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.log_lines import Line, Source, in_order, lines_of, records
-from swarm.names import MAX_LOG_TASKS, RUNS_STEP, some_of
+from swarm.names import MAX_LOG_TASKS, some_of
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 from swarm.rpc.streams import Pumped
+from swarm.task_causes import cause_of
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeAgentStub
 
@@ -63,8 +64,8 @@ class _Replaced(Exception):
 
 def has_log(task: types_pb2.Task) -> bool:
     """Whether a node started the task's container or one of its steps, or tried to."""
-    has_begun = task.status.state >= types_pb2.TASK_STATE_STARTING or task.status.message.startswith(RUNS_STEP)
-    return bool(task.node_id) and has_begun
+    runs_step = cause_of(task.status) == types_pb2.TASK_CAUSE_RUNS_STEP
+    return bool(task.node_id) and (task.status.state >= types_pb2.TASK_STATE_STARTING or runs_step)
 
 
 @dataclass(eq=False)
