@@ -29,7 +29,7 @@ from tests.support.waiting import eventually
 NEW = Program()
 PORT = 8300
 KINDS = {1: ("node", "network", "service"), 3: ("node", "network", "service", "secret", "config", "volume")}
-KINDS[5] = KINDS[4] = KINDS[3]
+KINDS[6] = KINDS[5] = KINDS[4] = KINDS[3]
 
 
 class Traffic:
