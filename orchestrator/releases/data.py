@@ -7,12 +7,11 @@ from copy import deepcopy
 
 from swarm.names import STACK_LABEL
 from swarm.specs.modes import is_job
-from swarm.specs.writers import written_data
+from swarm.specs.writers import common_data, is_same_program, written_data
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers.pace import outlived_at
 from orchestrator.controllers.runs import running_task
-from orchestrator.releases.contents import service_named, services_of
+from orchestrator.releases.contents import services_of
 from orchestrator.releases.scope import keep_objects
 from orchestrator.services.databases import (
     downgrade_warning,
@@ -20,12 +19,13 @@ from orchestrator.services.databases import (
     is_database,
     is_other_version,
     may_be_database,
+    opened_revision,
 )
 from orchestrator.services.revisions import replaces
 from orchestrator.services.verdicts import last_served
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Snapshot
-from orchestrator.store.states import is_confirmed_stopped, is_healthy, is_live, is_unplaceable
+from orchestrator.store.states import is_confirmed_stopped, is_live, is_unplaceable
 from orchestrator.store.update_status import is_paused
 
 
@@ -67,26 +67,52 @@ def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.Service
     return None
 
 
-def is_opening_data(snapshot: Snapshot, stack: Stack, now: float, *, is_late: bool) -> bool:
+def last_opened(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec | None:
+    """If it is a database: the version that has last opened its data, as far as the service itself knows."""
+    if not _is_database(snapshot, service):
+        return None
+    revision = opened_revision(snapshot, service) or snapshot.revisions.get(last_served(snapshot, service))
+    return None if revision is None else revision.spec
+
+
+def _is_database(snapshot: Snapshot, service: types.Service) -> bool:
+    """A renamed one is known by its data, before it has opened a port."""
+    stack = Stack(service.spec.labels.get(STACK_LABEL, ""), services=[service.spec])
+    return is_database(snapshot, service) or any(
+        _heir(snapshot, stack, each) for each in _removed(snapshot, stack.name)
+    )
+
+
+def _removed(snapshot: Snapshot, stack: str) -> list[types.ServiceSpec]:
+    """The databases that releases have removed, the last one first."""
+    return [spec for release in reversed(snapshot.releases.of_stack(stack)) for spec in release.opened]
+
+
+def _heir(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> types.ServiceSpec | None:
+    """The service of `stack` that is this database, maybe under another name. One that ran beside it only shares its data."""
+    if ("service", database.name) in stack.external:
+        return None
+    together = ({spec.name for spec in each.contents.services} for each in snapshot.releases.named(stack.name))
+    others = {name for names in together if database.name in names for name in names} - {database.name}
+    writers = (spec for spec in stack.services if may_be_database(spec) and spec.name not in others)
+    heirs = [spec for spec in writers if spec.name == database.name or common_data(spec, database)]
+    return min(heirs, key=lambda spec: (spec.name != database.name, not is_same_program(spec, database)), default=None)
+
+
+def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
     """Whether a new version of a database is on its way, so that it is too early to say if `stack` may replace it.
 
     If it `is_late`, only a process that has started counts."""
     for service in services_of(snapshot, stack.name):
-        is_idle = service.waiting or service.stopped or is_paused(service)
-        if is_idle or not any(is_other_version(spec, service.spec) for spec in _successors(snapshot, stack, service)):
+        if service.waiting or service.stopped or is_paused(service) or not _is_database(snapshot, service):
+            continue
+        heir = _heir(snapshot, stack, service.spec)
+        if heir is None or not is_other_version(heir, service.spec) or has_opened_data(snapshot, service):
             continue
         tasks = list(filter(is_live, snapshot.tasks.of_service(service.id)))
         own = [task for task in tasks if task.revision_id == service.revision_id]
-        if is_database(snapshot, service):
-            is_open = has_opened_data(snapshot, service)
-        elif (
-            snapshot.revisions[service.revision_id].number == 1
-        ):  # it may be a renamed one, whose ports are not known yet
-            is_open = any(is_healthy(task) and outlived_at(service, task) <= now for task in own)
-        else:
-            continue
         is_starting = any(task.status.state == types.TASK_STATE_STARTING for task in own)
-        if not is_open and (is_starting or (tasks and not is_late and not any(map(is_unplaceable, own)))):
+        if is_starting or (tasks and not is_late and not any(map(is_unplaceable, own))):
             return True
     return False
 
@@ -113,16 +139,10 @@ def downgrade_warnings(snapshot: Snapshot, stack: Stack) -> list[str]:
 
 def _downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
     """The specs of `stack` that would get the data of a database, each with the other version that has opened it."""
-    for service in services_of(snapshot, stack.name):
-        if is_database(snapshot, service) and (opened := snapshot.revisions.get(last_served(snapshot, service))):
-            for spec in _successors(snapshot, stack, service):
-                if is_other_version(spec, opened.spec):
-                    yield spec, opened.spec
-
-
-def _successors(snapshot: Snapshot, stack: Stack, service: types.Service) -> list[types.ServiceSpec]:
-    """The specs that may get the service's data: its own, or those of new services if `stack` removes it."""
-    if not may_be_database(service.spec) or ("service", service.spec.name) in stack.external:
-        return []
-    own = [spec for spec in stack.services if spec.name == service.spec.name]
-    return own or [spec for spec in stack.services if may_be_database(spec) and not service_named(snapshot, spec.name)]
+    running = filter(None, (last_opened(snapshot, service) for service in services_of(snapshot, stack.name)))
+    seen: set[str] = set()
+    for opened in (*running, *_removed(snapshot, stack.name)):
+        if (heir := _heir(snapshot, stack, opened)) and heir.name not in seen:
+            seen.add(heir.name)
+            if is_other_version(heir, opened):
+                yield heir, opened

@@ -21,7 +21,7 @@ from orchestrator.controllers.modes.stopped import with_stopped
 from orchestrator.objects import networks, plain
 from orchestrator.objects.logins import with_service_login
 from orchestrator.releases.contents import service_named
-from orchestrator.releases.data import former_writer
+from orchestrator.releases.data import former_writer, last_opened
 from orchestrator.releases.history import TRANSACTION_BYTES
 from orchestrator.releases.outcomes import is_broken
 from orchestrator.releases.reverting import as_rollback
@@ -133,7 +133,11 @@ class Draft:
 
     def remove(self, step: plan.Remove) -> None:
         if step.kind == "service":
-            self._add(services.remove_service(self.snapshot.services[step.stored.id]))
+            service = self.snapshot.services[step.stored.id]
+            opened = last_opened(self.snapshot, service)
+            self._add(services.remove_service(service))
+            if opened is not None:
+                self.release.opened.append(opened)
         elif step.kind == "network":
             self._add(networks.remove_network(self.snapshot, step.stored))
         else:

@@ -15,12 +15,11 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, ReleaseFile
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.releases.contents import captured, differences, present_of, services_of, stack_of
+from orchestrator.releases.contents import captured, differences, services_of, stack_of
 from orchestrator.releases.outcomes import serves
 from orchestrator.releases.scope import changed_by, keep_objects, named_by, taken_from
 from orchestrator.services.rollbacks import restored_spec
 from orchestrator.services.verdicts import last_served
-from orchestrator.stacks.checks import left_over
 from orchestrator.stacks.messages import as_contents
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_failed, has_outcome, has_served, is_finished
@@ -88,12 +87,11 @@ class History:
         release.id, release.stack, release.state = self.ids(), self.name, stacks.RELEASE_STATE_PENDING
         release.number = self.last.number + 1 if self.releases else 1
         touched = {spec.name for spec in stack.services}
-        if release.pruning:
-            touched.update(left_over(stack, present_of(self.snapshot)))
+        is_whole = release.pruning and release.source != stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
         may_overlap = features.level_of(self.snapshot.cluster) >= features.PARALLEL_RELEASES
         for other in self.unfinished:
             own = changed_by(other) - taken_from(other, self.releases).keys()
-            if not may_overlap or (own and own <= touched):
+            if not may_overlap or is_whole or (own and own <= touched):
                 self.edit(other).ClearField("pruning")
                 if not has_outcome(other):
                     end(self.edit(other), stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"release {release.number} began"))

@@ -19,7 +19,8 @@ from orchestrator.releases.history import Commits, History, end
 from orchestrator.releases.outcomes import Outcome, any_rolls_back, outcome_of
 from orchestrator.releases.rollbacks import recover, undo
 from orchestrator.releases.scope import named_by, wanted_by
-from orchestrator.stacks.execution import leave_timeout, service_removals
+from orchestrator.stacks.checks import second_writers
+from orchestrator.stacks.execution import leave_timeout, refuse, service_removals
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import plan
 from orchestrator.stacks.states import has_outcome, is_finished
@@ -88,7 +89,7 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
     snapshot = history.snapshot
     stack, present = wanted_by(snapshot, release), present_of(snapshot)
     is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, present)
-    if _is_queued(history, release) or not _has_settled_databases(history, release, stack, now, is_late=is_late):
+    if _is_queued(history, release) or not _has_settled_databases(history, release, stack, is_late=is_late):
         return []
     planned, draft = (
         plan(stack, present, prune=bool(release.pruning)),
@@ -96,6 +97,7 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
     )
     is_whole = False
     try:
+        refuse(second_writers(stack, present, prune=bool(release.pruning)))  # another release may have added one
         draft.run(planned.steps)
         is_whole = True
     except TransactionFull:
@@ -117,7 +119,7 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
 def _mark_written(history: History, release: Release, after: Snapshot, pruned: Sequence[str]) -> None:
     result = captured(after, release.stack, without=pruned)
     served, written = by_name(history.served_stack(), "service"), by_name(result, "service")
-    for service in release.services:
+    for service in (each for each in release.services if each.name not in release.kept):
         service.decides |= served.get(service.name) != written.get(service.name)
     history.written(release, result)
     if not pruned:
@@ -125,17 +127,19 @@ def _mark_written(history: History, release: Release, after: Snapshot, pruned: S
 
 
 def _is_queued(history: History, release: Release) -> bool:
-    """Whether an earlier release has yet to write one of its services."""
-    earlier = (each for each in history.releases if each.number < release.number)
-    return any(each.state == stacks.RELEASE_STATE_PENDING and named_by(each) & named_by(release) for each in earlier)
+    """Whether an earlier release has yet to write, or may remove, one of its services."""
+    pending = (each for each in history.releases if each.state == stacks.RELEASE_STATE_PENDING)
+    return any(
+        each.number < release.number and (each.pruning or named_by(each) & named_by(release)) for each in pending
+    )
 
 
-def _has_settled_databases(history: History, release: Release, stack: Stack, now: float, *, is_late: bool) -> bool:
+def _has_settled_databases(history: History, release: Release, stack: Stack, *, is_late: bool) -> bool:
     """Makes the rollback of a deployment keep the versions that have opened their data. False while that is not known."""
     failed = history.snapshot.releases.undone_by(release)
     if failed is None or failed.restores:
         return True
-    if is_opening_data(history.snapshot, stack, now, is_late=is_late):
+    if is_opening_data(history.snapshot, stack, is_late=is_late):
         return False
     if warnings := keep_databases(history.snapshot, stack):
         release.kept.extend(warnings)

@@ -27,7 +27,7 @@ def as_rollback(snapshot: Snapshot, name: str, changes: list[Change], release: R
                 changes = [change for change in changes if not isinstance(change, Create)]
             if is_automatic or new.previous_revision_id == new.revision_id:
                 new.previous_revision_id = ""
-        if new.revision_id != old.revision_id or is_paused(old):
+        if new.revision_id != old.revision_id or (is_paused(old) and name not in release.kept):
             cause, reason = _cause(snapshot, name, release)
             set_status(snapshot, new, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=cause, reason=reason)
         elif old.HasField("update_status"):

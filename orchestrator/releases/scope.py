@@ -37,7 +37,11 @@ def wanted_by(snapshot: Snapshot, release: Release) -> Stack:
     stack = stack_of(snapshot, release)
     if not release.pruning:
         return stack
-    present, taken = present_of(snapshot), taken_from(release, snapshot.releases.named(release.stack))
+    is_written = release.state != stacks.RELEASE_STATE_PENDING  # until then, later releases wait for it
+    present, taken = (
+        present_of(snapshot),
+        taken_from(release, snapshot.releases.named(release.stack) if is_written else ()),
+    )
     for kind in KINDS:
         for obj in present.unused(stack, kind):
             if obj.meta.created_index > release.meta.created_index or (kind == "service" and obj.spec.name in taken):

@@ -49,16 +49,27 @@ def _ports_of(task: types.Task) -> set[int]:
     return {*task.status.open_ports, *task.expected.ports}
 
 
+def opened_revision(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
+    """That of the last task that became ready. None if the history has none."""
+    for task in sorted(snapshot.tasks.of_service(service.id), key=lambda task: -task.meta.created_index):
+        revision = snapshot.revisions.get(task.revision_id)
+        if revision is not None and _was_ready(task, revision.spec):
+            return revision
+    return None
+
+
+def _was_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
+    """A task without checks and ports counts as running at once, so one that exits early shows nothing."""
+    container = spec.task.container
+    is_checked = has_check(container.health) or has_check(container.readiness) or bool(_ports_of(task))
+    has_lasted = not exited_by_itself(task) or running_seconds(task) > monitor_period(spec.update)
+    return task.status.HasField("running_since") and (is_checked or has_lasted)
+
+
 def has_opened_data(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether a task of the current revision has become ready. One that exited at once has to show that by a check."""
-    spec = service.spec
-    is_checked = has_check(spec.task.container.health) or has_check(spec.task.container.readiness)
-    for task in snapshot.tasks.of_service(service.id):
-        if task.revision_id == service.revision_id and task.status.HasField("running_since"):
-            has_lasted = not exited_by_itself(task) or running_seconds(task) > monitor_period(spec.update)
-            if has_lasted or is_checked or _ports_of(task):
-                return True
-    return False
+    """Whether that is the current revision."""
+    opened = opened_revision(snapshot, service)
+    return opened is not None and opened.id == service.revision_id
 
 
 def is_other_version(one: types.ServiceSpec, other: types.ServiceSpec) -> bool:

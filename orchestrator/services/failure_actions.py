@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.services.databases import endangers_data, is_database
+from orchestrator.services.databases import endangers_data, is_database, is_other_version, opened_revision
 from orchestrator.services.gate import Proposal, admit, check_transaction
 from orchestrator.services.rollbacks import restored_spec
 from orchestrator.services.update_defaults import failure_action
@@ -22,7 +22,7 @@ def after_failure(
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         set_status(snapshot, paused, types.UPDATE_STATE_ROLLBACK_PAUSED, now, cause=cause_of(service), reason=reason)
         return paused
-    previous = snapshot.revisions.get(service.previous_revision_id)
+    previous = _target(snapshot, service)
     if failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK:
         try:
             if not has_old_spec:  # the previous revision belongs to an earlier update
@@ -36,6 +36,16 @@ def after_failure(
         paused.served_revisions[:] = with_served(snapshot, service, last_served(snapshot, service))
     set_status(snapshot, paused, types.UPDATE_STATE_PAUSED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
     return paused
+
+
+def _target(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
+    """The previous revision, unless a later version of a database became ready just as this update replaced it."""
+    previous = snapshot.revisions.get(service.previous_revision_id)
+    opened = opened_revision(snapshot, service) if is_database(snapshot, service) else None
+    is_between = (
+        previous and opened and opened.id != service.revision_id and is_other_version(opened.spec, previous.spec)
+    )
+    return opened if is_between else previous
 
 
 def _rolled_back(

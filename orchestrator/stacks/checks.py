@@ -27,8 +27,7 @@ def refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmEr
     """An error for each reason why the stack cannot be deployed."""
     yield from _volume_refusals(stack, present)
     yield from _service_refusals(stack, present, prune=prune)
-    if not prune:
-        yield from _second_writers(stack, present)
+    yield from second_writers(stack, present, prune=prune)
     for kind, name in dict.fromkeys(stack.external):
         if name not in present.by_name(kind):
             yield NotFound(
@@ -90,9 +89,11 @@ def _service_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterato
             yield InvalidArgument(f'service "{spec.name}": {error}')
 
 
-def _second_writers(stack: Stack, present: Present) -> Iterator[SwarmError]:
+def second_writers(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:
+    """The services that would begin to write to the data of one that the stack neither names nor removes."""
     stored = {name: service.spec for name, service in present.by_name("service").items()}
-    for holder in left_over(stack, present):
+    handled = {spec.name for spec in stack.services} | set(left_over(stack, present) if prune else ())
+    for holder in (name for name, spec in stored.items() if stack.owns(spec) and name not in handled):
         for source, spec in taken_data(stored[holder], stack.services, stored):
             yield AlreadyExists(
                 f'service "{spec.name}" would write to {source} while service "{holder}" still does; '

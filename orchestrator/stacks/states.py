@@ -5,7 +5,7 @@
     –                  PENDING      `releases.rollbacks`       another release becomes ROLLED_BACK
     –                  SERVED       `releases.history`         it adopts what other commands made
     PENDING            UPDATING     `releases.progression`     all its objects are written
-    PENDING, UPDATING  SUPERSEDED   `releases.history`         a new release names all services that it changes
+    PENDING, UPDATING  SUPERSEDED   `releases.history`         a new release prunes, or names all services that it changes
     UPDATING           SUPERSEDED   `releases.outcomes`        a later release or another command changed one of them
     UPDATING           SERVED       `releases.outcomes`        they have converged
     UPDATING           PAUSED       `releases.outcomes`        they have, but an earlier update is still paused

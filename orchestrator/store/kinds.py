@@ -169,7 +169,7 @@ RELEASE = declare(
         Release,
         ReleaseTable,
         rules.allow_all,
-        hidden=("logins",),
+        hidden=("logins", "opened"),
         unlisted=("contents",),
         since=features.RELEASES,
     )

@@ -94,6 +94,10 @@ class Program:
         program = "from orchestrator.swarmctl import main; main()"
         return self._run([sys.executable, "-c", program, *arguments], timeout, SWARM_LAB=lab)
 
+    def python(self, code: str, *arguments: str) -> str:
+        """The output of a script that imports this version."""
+        return self._run([sys.executable, "-c", code, *arguments], 120)
+
     def _run(self, command: list[str], timeout: float, **environment: str) -> str:
         # Python looks for modules in the working directory first.
         done = subprocess.run(

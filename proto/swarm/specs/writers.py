@@ -27,9 +27,13 @@ def common_data(one: ServiceSpec, other: ServiceSpec) -> set[str]:
     """The volumes and paths to which both write.
 
     A path counts only for the same program, because unrelated services mount sockets and log directories of the host."""
-    is_same = _repository(one) == _repository(other)
-    paths = written_paths(one) & written_paths(other) if is_same else set()
+    paths = written_paths(one) & written_paths(other) if is_same_program(one, other) else set()
     return paths | written_volumes(one) & written_volumes(other)
+
+
+def is_same_program(one: ServiceSpec, other: ServiceSpec) -> bool:
+    """Whether their images differ at most in registry and version."""
+    return _repository(one) == _repository(other)
 
 
 def source_of(spec: ServiceSpec, mount: Mount) -> str:
@@ -41,5 +45,4 @@ def _is_written(mount: Mount) -> bool:
 
 
 def _repository(spec: ServiceSpec) -> str:
-    """The last part of the image's name, so that a mirror does not make it another program."""
     return spec.task.container.image.partition("@")[0].rpartition("/")[2].partition(":")[0]

@@ -395,6 +395,7 @@ class World:
         before = agent.tasks.get(task_id)
         if before is not None and before.HasField("running_since"):
             made.running_since.CopyFrom(before.running_since)
+            made.open_ports[:] = before.open_ports
         agent.tasks[task_id] = made
         self.report(agent, task_id, made)
 

@@ -203,7 +203,7 @@ class Swarm:
         spec = types.ServiceSpec(name="web")
         spec.task.container.image, spec.mode.replicated.replicas = "web", replicas
         spec.task.networks.add(network="none")
-        await self.transactions.commit(create_service(self.store.snapshot(), spec, ids=self.ids))
+        await self.transactions.commit(create_service(self.store.snapshot(), spec, ids=self.ids).changes)
 
     async def until(self, condition):
         """Returns the virtual seconds that it took."""

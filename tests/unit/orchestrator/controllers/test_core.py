@@ -135,7 +135,7 @@ def costs(hosts):
     service = leader.snapshot.services.by_name("web")
     spec = copy_of(service).spec
     spec.task.container.image = "newer"
-    leader.commit(update_service(leader.snapshot, service, spec, service.meta.version, ids=leader.ids))
+    leader.commit(update_service(leader.snapshot, service, spec, service.meta.version, ids=leader.ids).changes)
     for step in ("prepared", "stopped", "started"):
         note(f"a task of an update is {step}", obeyed(leader))
     return found
@@ -196,7 +196,7 @@ def test_a_service_with_data_waits_for_its_slot_if_it_is_scaled_down_and_up_at_o
         spec.mode.replicated.replicas = replicas
         if has_volume and not spec.task.container.mounts:
             spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data")
-        leader.commit(update_service(leader.snapshot, service, spec, service.meta.version, ids=leader.ids))
+        leader.commit(update_service(leader.snapshot, service, spec, service.meta.version, ids=leader.ids).changes)
 
     def wanted_slots():
         return [task.slot for task in leader.snapshot.tasks if task.desired_state == types.TASK_STATE_RUNNING]

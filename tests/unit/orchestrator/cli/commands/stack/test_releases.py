@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
 from collections.abc import Iterator
 from contextlib import suppress
@@ -21,6 +22,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildResult
 
 from orchestrator.cli import main
+from orchestrator.cli.commands.stack import empty_volumes
 from orchestrator.cli.commands.stack import images as stack_images
 from orchestrator.cli.commands.stack.following import Follower
 from orchestrator.cli.progress.flags import WaitFlags
@@ -128,6 +130,58 @@ def test_a_failed_release_names_its_cause_and_changes_nothing(swarm: Swarm) -> N
     assert len(swarm.run("stack rollback s").splitlines()) == 1
     assert "has not served" in swarm.run("stack rollback --to 2 s", 10)
     assert "has no release 9" in swarm.run("stack rollback --to 9 s", 3)
+
+
+def test_a_dry_run_of_a_rollback_shows_its_steps_and_changes_nothing(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE)
+    swarm.deploy(SECOND.replace("configs: {", "  extra: {image: 'app:1', deploy: *quick}\nconfigs: {"))
+    index = swarm.api.snapshot.index
+    assert swarm.run("stack rollback --dry-run s").splitlines()[:5] == [
+        "Stack s would roll back to release 1:",
+        "  Updating config s_site",
+        "  Service s_web is up to date",
+        "  Updating service s_worker",
+        "  Removing service s_extra",
+    ]
+    assert swarm.api.snapshot.index == index
+    swarm.set_level(6)
+    assert "dry_run cannot be used yet" in swarm.run("stack rollback --dry-run s", 10)
+    assert len(swarm.history()) == 2
+
+
+DATABASE = """\
+services:
+  db: {image: 'db:1', volumes: ['data:/data'], deploy: {update_config: {monitor: 1ms}}}
+volumes: {data: {}, date: {}}
+"""
+
+
+def test_a_renamed_service_gets_its_volume_only_with_prune_and_left_over_services_are_named(swarm: Swarm) -> None:
+    swarm.deploy(DATABASE)
+    assert "s_db stays, although the files do not name it; --prune removes it" in swarm.deploy(COMPOSE)
+    renamed = DATABASE.replace("  db:", "  postgres:")
+    assert "--prune stops it first" in swarm.deploy(renamed, code=4)
+    lines = swarm.deploy(renamed, "-q --prune").splitlines()
+    assert lines.index("Removing service s_db") < lines.index("Creating service s_postgres")
+
+
+def test_a_terminal_is_asked_before_a_path_gets_an_empty_volume(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    swarm.deploy(DATABASE)
+    misspelt = DATABASE.replace("'data:", "'date:")
+    with monkeypatch.context() as terminal:
+        terminal.setattr(empty_volumes, "sys", Mock())
+        terminal.setattr("sys.stdin", io.StringIO("n\n"))
+        assert "s_db would get a new, empty volume at /data. Its data is in s_data." in swarm.deploy(misspelt, code=1)
+        assert len(swarm.history()) == 1
+        assert "Deploy anyway?" not in swarm.deploy(misspelt, "-q --yes")
+    assert "s_db no longer gets the volume s_date at /data" in swarm.deploy(DATABASE)
+
+
+def test_large_labels_of_files_count_towards_the_size_of_a_release(swarm: Swarm) -> None:
+    configs = ", ".join(f"c{number}: {{content: x, labels: {{a: {'x' * 30_000}}}}}" for number in range(18))
+    text = COMPOSE.replace("configs: {site", f"configs: {{{configs}, site")
+    text = text.replace("[site]", f"[site, {', '.join(f'c{number}' for number in range(18))}]")
+    assert "so it gets no history" in swarm.deploy(text)
 
 
 def acting(action: str) -> str:

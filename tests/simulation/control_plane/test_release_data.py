@@ -1,0 +1,454 @@
+"""A release never harms data, and a rollback never makes things worse. `DataWorld` checks the data at each step."""
+
+from __future__ import annotations
+
+import re
+from itertools import count
+
+import pytest
+from swarm.errors import AlreadyExists, FailedPrecondition
+from swarm.names import DATABASE_LABEL
+from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.findings.releases import release_findings
+from orchestrator.findings.services import service_findings
+from orchestrator.releases import carrying
+from orchestrator.services.databases import is_database
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.states import has_served, is_finished
+from orchestrator.store import Create, Update, copy_of
+from tests.simulation.control_plane.databases import DataWorld, forum, service
+
+
+@pytest.fixture
+def world() -> DataWorld:
+    made = DataWorld(1)
+    made.release_of(forum("A"))
+    return made
+
+
+def findings(world: DataWorld) -> list:
+    return [*service_findings(world.snapshot, world.now), *release_findings(world.snapshot, world.now)]
+
+
+def follow_advice(world: DataWorld, kind: str) -> list[str]:
+    """Runs the commands of a finding that change something, and returns them."""
+    (found,) = (each for each in findings(world) if each.kind == kind)
+    commands = re.findall(r"swarmctl (service (?:rollback|stop|update) \w+|stack rollback --to \d+)", found.advice)
+    for command in commands:
+        *verb, last = command.split()
+        if verb[0] == "stack":
+            world.roll_back_stack(int(last))
+            continue
+        id_ = world.snapshot.services.by_name(last).id
+        if verb[1] == "rollback":
+            world.roll_back(id_)
+        elif verb[1] == "stop":
+            world.set_stopped(id_, True)
+        else:
+            world.update_service(id_, lambda _: None)
+    world.finish()
+    world.run(30)
+    return commands
+
+
+def only(*specs: types.ServiceSpec) -> Stack:
+    return Stack("shop", services=list(specs))
+
+
+# ------------------------------------------------------------------------------------------------------------ volumes
+
+
+def test_a_renamed_database_starts_after_the_old_one_has_stopped(world: DataWorld) -> None:
+    with pytest.raises(AlreadyExists, match=r'shop_data while service "shop_db" still does; .* --prune stops it first'):
+        world.deploy(forum("A", key="postgres"), prune=False)
+    assert has_served(world.release_of(forum("A", key="postgres")))
+    assert (world.running("shop_postgres"), world.running("shop_db")) == ([("db:1", "")], [])
+    world.roll_back_stack()
+    world.finish()
+    assert (world.running("shop_postgres"), world.running("shop_db")) == ([], [("db:1", "")])
+
+
+def test_a_volume_with_a_single_writer_can_be_renamed_too() -> None:
+    world = DataWorld(1)
+    for key in ("db", "postgres"):
+        stack = forum("A", key=key)
+        stack.services[0].task.container.mounts[0].volume.spec.labels["swarm.single-writer"] = "true"
+        assert has_served(world.release_of(stack))
+
+
+@pytest.mark.parametrize("image", ["good", "crashing"])
+def test_a_volume_moves_to_a_service_on_which_its_old_writer_depends(world: DataWorld, image: str) -> None:
+    stack = forum("B", web=image)
+    del stack.services[2].task.container.mounts[:]
+    stack.services[2].depends_on.add(service="shop_storage")
+    stack.services.append(service("shop", "storage", "other", volume="uploads"))
+    assert has_served(world.release_of(stack)) == (image == "good")
+    assert world.running("shop_web") == [("good", "B" if image == "good" else "A")]
+    assert bool(world.running("shop_storage")) == (image == "good")
+
+
+def test_a_service_cannot_roll_back_to_a_volume_that_another_has_taken_over(world: DataWorld) -> None:
+    world.update_service(world.service("web").id, lambda spec: spec.task.container.ClearField("mounts"))
+    world.run(30)
+    world.release_of(only(service("shop", "storage", "other", volume="uploads")), prune=False)
+    with pytest.raises(FailedPrecondition, match='handed the volume "shop_uploads" over to service "shop_storage"'):
+        world.roll_back(world.service("web").id)
+
+
+def test_services_that_the_files_share_a_volume_between_stay_as_they_are(world: DataWorld) -> None:
+    before, stack = world.task_ids("web"), forum("A")
+    stack.services.append(service("shop", "thumbnails", "good", volume="uploads"))
+    stack.services[-1].task.container.env.append("SHARED=1")
+    assert has_served(world.release_of(stack, prune=False)) and world.task_ids("web") == before
+
+
+# ---------------------------------------------------------------------------------------------------------- databases
+
+
+@pytest.mark.parametrize("key", ["db", "postgres"])
+@pytest.mark.parametrize("seed", range(4))
+def test_a_database_keeps_the_version_that_has_opened_its_data(seed: int, key: str) -> None:
+    world = DataWorld(seed)
+    world.release_of(forum("A"))
+    failed = world.release_of(forum("B", db="db:2", key=key, worker="bad"))
+    back = world.releases[-1]
+    assert (failed.undone_by, has_served(back), list(back.kept)) == (back.number, True, ["shop_db"])
+    assert "shop_db keeps its new version (db:2)" in "".join(back.warnings)
+    assert [world.running(f"shop_{each}") for each in ("db", "web", "worker")] == [
+        [("db:2", "")],
+        [("good", "A")],
+        [("good", "A")],
+    ]
+
+
+def test_a_database_that_never_became_ready_goes_back(world: DataWorld) -> None:
+    world.release_of(forum("B", db="db:0"))
+    assert world.running("shop_db") == [("db:1", "")] and not world.releases[-1].kept
+
+
+def test_a_database_goes_back_if_only_its_settings_changed(world: DataWorld) -> None:
+    stack = forum("B", worker="crashing")
+    stack.services[0].task.container.env[0] = "VERSION=tuned"
+    world.release_of(stack)
+    assert world.running("shop_db") == [("db:1", "")]
+
+
+def test_a_database_that_crashes_after_it_became_ready_goes_back_only_on_request(world: DataWorld) -> None:
+    world.crashing_images["db:2"] = 1.0
+    world.release_of(forum("A", db="db:2"))
+    world.run(120)
+    assert world.service("db").spec.task.container.image == "db:2"
+    assert follow_advice(world, "update-paused") == []
+    with pytest.raises(FailedPrecondition, match="has opened its data with the new version"):
+        world.roll_back(world.service("db").id)
+    world.release_of(forum("A", db="db:0"))
+    assert world.service("db").spec.task.container.image == "db:2"
+    assert has_served(world.release_of(forum("A", db="db:3")))
+
+
+def test_a_requested_downgrade_warns_and_is_taken_back_if_it_breaks_the_database(world: DataWorld) -> None:
+    world.release_of(forum("B", db="db:2"))
+    world.may_downgrade = True
+    world.roll_back_stack()
+    world.finish()
+    asked, back = world.releases[-2:]
+    assert "shop_db returns to an earlier version (db:1)" in asked.warnings[0] and has_served(back)
+    assert (world.running("shop_db"), world.running("shop_web")) == ([("db:2", "")], [("good", "A")])
+
+
+def test_which_services_are_databases(world: DataWorld) -> None:
+    assert [each.spec.name for each in world.snapshot.services if is_database(world.snapshot, each)] == ["shop_db"]
+    for name, label in (("web", "true"), ("db", "false")):
+        labelled = copy_of(world.service(name))
+        labelled.spec.labels[DATABASE_LABEL] = label
+        assert is_database(world.snapshot, labelled) == (label == "true")
+    # Another port: it counts while only its stack uses it, and no other service has its image.
+    (task,) = map(copy_of, world.serving(world.service("db").id))
+    task.status.open_ports[:] = [8123]
+    snapshot, worker = world.snapshot.with_changes([Update(task)]), copy_of(world.service("worker"))
+    assert is_database(snapshot, world.service("db"))
+    worker.spec.task.container.image = "db:1"
+    assert not is_database(snapshot.with_changes([Update(worker)]), world.service("db"))
+
+
+@pytest.mark.parametrize("is_requested", [False, True])
+def test_a_service_that_a_rollback_breaks_returns_to_what_worked(is_requested: bool) -> None:
+    world = DataWorld(1)
+    for version, password in (("A", "old"), ("B", "new")):
+        world.password, world.crashing_images["late"] = password, 4.9
+        stack = forum(version, worker="late" if version == "B" and not is_requested else "good")
+        del stack.services[2].depends_on[:]
+        stack.services[2].task.container.env.append(f"PASSWORD={password}")
+        stack.services += [service("shop", "extra", "good")] * (version == "B")
+        world.release_of(stack)
+    if is_requested:
+        world.roll_back_stack()
+        world.finish()
+    world.run(60)
+    assert has_served(world.releases[-1]) and list(world.releases[-1].kept) == ["shop_web"]
+    assert [world.running(f"shop_{each}") for each in ("web", "worker", "extra")] == [
+        [("good", "B")],
+        [("good", "A")],
+        [],
+    ]
+
+
+# --------------------------------------------------------------------------------------------------------- migrations
+
+
+def migrating(world: DataWorld, seconds: float) -> None:
+    world.job_seconds = (seconds, seconds)
+    world.deploy(forum("B"))
+    world.run(5)
+    world.job_seconds = (1, 1)
+
+
+@pytest.mark.parametrize("change", ["job", "database", "prune", "rollback"])
+def test_a_running_migration_finishes_first(world: DataWorld, change: str) -> None:
+    migrating(world, 100)
+    if change == "rollback":
+        world.roll_back_stack()
+    elif change == "prune":
+        world.deploy(only(forum("C").services[0]))
+    else:
+        world.deploy(forum("C") if change == "job" else forum("B", db="db:2"))
+    world.run(60)
+    assert "waits until the job shop_migrate has finished" in world.releases[-1].warnings[-1]
+    assert "holds-release" in {each.kind for each in findings(world)}
+    world.finish()
+    assert has_served(world.releases[-1]) and world.completions.total() == (3 if change == "job" else 2)
+
+
+def test_a_release_that_leaves_the_job_alone_does_not_wait_for_it(world: DataWorld) -> None:
+    migrating(world, 500)
+    submitted = world.deploy(only(service("shop", "cron", "good")), prune=False)
+    world.run(20)
+    assert has_served(world.snapshot.releases[submitted.id])
+
+
+def test_a_migration_ends_by_its_timeout_or_if_a_user_stops_it(world: DataWorld) -> None:
+    world.may_interrupt = True
+    migrating(world, 5000)
+    world.deploy(forum("C"))
+    world.run(30)
+    assert follow_advice(world, "holds-release") == ["service stop shop_migrate"]
+    assert world.running("shop_web") == [("good", "C")] and not findings(world)
+
+    world.job_seconds, stack = (5000, 5000), forum("D")
+    stack.services[1].job_timeout.seconds = 40
+    world.deploy(stack)
+    world.run(5)
+    world.job_seconds = (1, 1)
+    assert has_served(world.release_of(forum("E")))
+
+
+# ----------------------------------------------------------------------------------------------------------- verdicts
+
+
+@pytest.mark.parametrize(("seconds", "serves"), [(40, True), (5000, False)])
+def test_an_image_that_no_node_delivers_is_retried_within_the_start_timeout(
+    world: DataWorld, seconds: float, serves: bool
+) -> None:
+    world.undelivered_until = world.now + seconds
+    assert has_served(world.release_of(forum("B"))) == serves
+
+
+def test_a_host_that_restarts_in_the_monitor_period_fails_no_release(world: DataWorld) -> None:
+    submitted = world.deploy(only(service("shop", "worker", "good", "B")), prune=False)
+    world.run(3)
+    node_id = world.tasks(world.service("worker").id)[-1].node_id
+    world.crash(node_id)
+    world.heal(node_id)
+    world.finish()
+    assert has_served(world.snapshot.releases[submitted.id])
+
+
+@pytest.mark.parametrize("retries", [True, False])
+def test_a_failed_init_container_is_retried_in_one_slot(world: DataWorld, retries: bool) -> None:
+    for version in "AB":
+        spec = service("shop", "worker", "good", version)
+        spec.mode.replicated.replicas, spec.retries_steps = 3, retries
+        spec.task.pre_start.add(args=["migrate"])
+        submitted = world.deploy(only(spec), prune=False)
+        world.run(20)
+        world.failing_steps_until = world.now + 30 * (version == "A")
+    assert world.running("shop_worker").count(("good", "A")) >= 2
+    world.finish()
+    assert has_served(world.snapshot.releases[submitted.id]) == retries
+
+
+def test_a_release_whose_tasks_keep_crashing_is_no_target_of_a_rollback(world: DataWorld) -> None:
+    assert has_served(world.release_of(forum("B", db="db:2", worker="slow")))
+    world.run(45)
+    assert world.releases[1].is_crashing and "shop_worker keeps crashing" in world.releases[1].error
+    (found,) = findings(world)
+    assert (found.kind, found.name) == ("crashing", "shop_worker") and "release 2 does not count" in found.problem
+    world.release_of(forum("C", db="db:2", worker="bad"))
+    assert world.releases[-1].restores == 1
+    assert (world.running("shop_worker"), world.running("shop_db")) == ([("good", "A")], [("db:2", "")])
+
+
+def test_the_advice_for_a_crashing_release_works(world: DataWorld) -> None:
+    world.release_of(forum("B", worker="slow"))
+    world.run(45)
+    assert follow_advice(world, "crashing") == ["stack rollback --to 1"] and not findings(world)
+
+
+def test_a_release_serves_again_if_its_tasks_recover_and_late_crashes_do_not_count(world: DataWorld) -> None:
+    world.requests = 0
+    world.release_of(forum("B", worker="slow"))
+    world.run(45)
+    del world.crashing_images["slow"]
+    world.run(100)
+    assert has_served(world.releases[1]) and not world.releases[1].error
+    world.run(600)
+    world.crashing_images["slow"] = 20.0
+    (task,) = world.serving(world.service("worker").id)
+    world.container_ends(world.agents[task.node_id], task.id)
+    world.run(100)
+    assert has_served(world.releases[1])
+
+
+def test_the_advice_after_a_rollback_and_a_pause_works(world: DataWorld) -> None:
+    world.release_of(forum("B", worker="crashing"))
+    assert follow_advice(world, "rolled-back") == ["service update shop_worker"] and not findings(world)
+    stack = forum("A", worker="crashing")
+    stack.services[3].update.failure_action = types.FAILURE_ACTION_PAUSE
+    world.release_of(stack)
+    assert follow_advice(world, "update-paused") == ["service rollback shop_worker"] and not findings(world)
+
+
+def test_a_paused_rollback_advises_no_further_one(world: DataWorld) -> None:
+    world.crashing_images["good"] = 1.0
+    world.release_of(only(service("shop", "worker", "crashing")), prune=False)
+    assert follow_advice(world, "update-paused") == []
+
+
+def test_an_automatic_rollback_passes_the_same_checks_as_an_update() -> None:
+    world, specs = DataWorld(1), []
+    world.commit("api", [Create(types.Network(id="back", spec=types.NetworkSpec(name="back", subnet="10.9.0.0/24")))])
+    for key, image, address in (("a", "good", 5), ("a", "late", 6), ("b", "good", 5)):
+        specs.append(service("shop", key, image))
+        specs[-1].task.networks.add(network="back", virtual_ip=f"10.9.0.{address}")
+    world.crashing_images["late"] = 4.0
+    world.release_of(only(specs[0]))
+    world.deploy(only(specs[1]))
+    world.run(1)
+    world.create_service("other", specs[2])
+    world.finish()
+    assert 'not rolled back, because service "shop_a" cannot have the address' in world.releases[1].error
+
+
+# ---------------------------------------------------------------------------------------------- releases side by side
+
+
+@pytest.mark.parametrize("gap", [0, 1])
+@pytest.mark.parametrize("images", [("good", "good"), ("good", "crashing"), ("crashing", "good")], ids=str)
+def test_releases_of_different_services_do_not_touch_each_other(world: DataWorld, images: tuple, gap: float) -> None:
+    submitted = []
+    for key, image in zip(("cron", "worker"), images, strict=True):
+        submitted.append(world.deploy(only(forum("A").services[0], service("shop", key, image, "B")), prune=False))
+        world.run(gap)
+    world.finish()
+    assert [has_served(world.snapshot.releases[each.id]) for each in submitted] == [each == "good" for each in images]
+    expected = [[("good", "B")] * (images[0] == "good"), [("good", "B" if images[1] == "good" else "A")]]
+    assert [world.running("shop_cron"), world.running("shop_worker")] == expected
+    if images[0] != "good":  # release 3 has served beside it, and must not bring it back
+        world.roll_back_stack(3)
+        world.finish()
+        assert world.service("cron") is None
+
+
+def test_a_release_is_superseded_only_in_the_services_that_the_next_one_names(world: DataWorld) -> None:
+    first = world.deploy(only(service("shop", "cron", "crashing"), service("shop", "worker", "good", "B")), prune=False)
+    world.run(0.2)
+    assert has_served(world.release_of(only(service("shop", "worker", "good", "C")), prune=False))
+    assert world.snapshot.releases[first.id].state == stacks.RELEASE_STATE_ROLLED_BACK
+    assert (world.service("cron"), world.running("shop_worker")) == (None, [("good", "C")])
+
+
+def test_pruning_spares_what_a_later_release_has_added(world: DataWorld) -> None:
+    stack = forum("B")
+    del stack.services[3]
+    world.deploy(stack)
+    world.run(1)
+    world.release_of(only(service("shop", "cron", "good")), prune=False)
+    assert world.service("worker") is None and world.running("shop_cron")
+
+
+def test_before_feature_level_7_only_the_newest_release_is_in_progress(world: DataWorld) -> None:
+    cluster = copy_of(world.snapshot.cluster)
+    cluster.feature_level = 6
+    world.commit("api", [Update(cluster)])
+    first = world.deploy(only(service("shop", "cron", "good")), prune=False)
+    world.run(1)
+    world.release_of(only(service("shop", "worker", "crashing")), prune=False)
+    assert world.snapshot.releases[first.id].state == stacks.RELEASE_STATE_SUPERSEDED and world.running("shop_cron")
+    assert not any(each.update_status.cause for each in world.snapshot.services)
+    assert [each.kind for each in findings(world)] == ["rolled-back"]
+
+
+def break_stack(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    advance = carrying.advance
+
+    def failing(snapshot, release, now, *, ids):
+        if release.stack == name and not is_finished(release):
+            raise KeyError("a defect")
+        return advance(snapshot, release, now, ids=ids)
+
+    monkeypatch.setattr(carrying, "advance", failing)
+
+
+def test_an_error_ends_its_own_release_and_delays_no_other(world: DataWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+    world.release_of(forum("A", "alpha"))
+    break_stack(monkeypatch, "alpha")
+    broken, other = world.deploy(forum("B", "alpha")), world.deploy(forum("B"))
+    world.run(0.2)
+    assert world.snapshot.releases[other.id].state == stacks.RELEASE_STATE_UPDATING
+    world.run(15)
+    ended = world.snapshot.releases[broken.id]
+    assert ended.state == stacks.RELEASE_STATE_FAILED and "cannot continue the release: 'a defect'" in ended.error
+
+
+# -------------------------------------------------------------------------------------------------------------- seeds
+
+FAULTS = [{"worker": "crashing"}, {"worker": "bad"}, {"web": "crashing"}, {"migrate": "bad"}, {"db": "db:0"}]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(int(__import__("os").environ.get("N", 24))))
+def test_stacks_with_data_under_lost_managers_and_nodes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    world, names, versions = DataWorld(seed), ("blog", "shop"), count(2)
+    rng, world.requests = world.rng, 2
+    for name in names:
+        world.release_of(forum("A", name))
+    break_stack(monkeypatch, "alpha")
+    world.loss_rate, world.job_seconds = 0.1, (0.5, 15.0)
+    for round_ in range(4):
+        world.deploy(forum(str(round_), "alpha"))
+        good = []
+        for attempt in range(rng.choice((1, 1, 2))):
+            for name in names:
+                fault = rng.choice([{}, {}, {}, {"worker": "slow"}, *FAULTS])
+                settings = {"db": f"db:{next(versions)}", "key": rng.choice(("db", "db", "postgres")), **fault}
+                submitted = world.deploy(forum(f"{round_}.{attempt}", name, **settings))
+                good += [] if fault else [submitted.id]
+                world.after(rng.uniform(0, 20), world.new_leader)
+            world.run(rng.choice((0, 1, 4, 10)))
+        world.undelivered_until = world.now + rng.choice((0, 0, 10))
+        lost = rng.choice(sorted(world.agents))
+        rng.choice((world.cut, world.crash))(lost)
+        world.after(rng.uniform(1, 20), lambda lost=lost: world.heal(lost))
+        world.run(20)
+        world.finish()
+        world.run(50)
+        for release in filter(None, map(world.snapshot.releases.get, good)):
+            assert release.state in (stacks.RELEASE_STATE_SERVED, stacks.RELEASE_STATE_SUPERSEDED), release
+        for name in names:
+            last = world.snapshot.releases.of_stack(name)[-1]
+            assert has_served(last) or last.is_crashing, last
+            databases = [*world.running(f"{name}_db"), *world.running(f"{name}_postgres")]
+            assert databases == [(f"db:{world.formats[f'{name}_data']}", "")]
+            assert [image for image, _ in world.running(f"{name}_web")] == ["good"]
