@@ -124,10 +124,11 @@ def untrue(problems: Iterable[Problem], rolled_back: Collection[str]) -> Iterato
             yield f"after healing, status says ({problem.kind}): {problem.type} {problem.name} {problem.text}"
 
 
-def duplicates(kept: Collection[str], failovers: int) -> Iterator[str]:
-    """Only a failover leaves contents that have writes of their own."""
-    if len(kept) > failovers:
-        yield f"the nodes keep more earlier volumes than there were failovers: {', '.join(sorted(kept))}"
+def duplicates(kept: Mapping[str, Sequence[str]], long_outages: Mapping[str, int]) -> Iterator[str]:
+    """Both are by node. Only a failover leaves contents that have writes of their own."""
+    for node, volumes in kept.items():
+        if len(volumes) > long_outages.get(node, 0):
+            yield f"{node} keeps more earlier volumes than failovers explain: {', '.join(volumes)}"
 
 
 def growth(samples: Sequence[Usage]) -> Iterator[str]:

@@ -86,7 +86,9 @@ def _copy_on(lab: TestLab, host: str) -> frozenset[int]:
         return frozenset()
 
 
-def earlier_volumes(lab: TestLab) -> list[str]:
-    """The contents that nodes have set aside, as HOST/VOLUME."""
-    paths = lab.layout.state_directory.glob(f"*/volumes/{VOLUME}.before-*")
-    return [f"{path.parents[1].name}/{path.name}" for path in paths]
+def earlier_volumes(lab: TestLab) -> dict[str, list[str]]:
+    """The contents that each node has set aside."""
+    return {
+        host.name: sorted(path.name for path in host.state_directory.glob(f"volumes/{VOLUME}.before-*"))
+        for host in lab.layout.hosts
+    }

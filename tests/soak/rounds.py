@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
@@ -48,9 +49,9 @@ class Soak:
     def __init__(self, lab: TestLab, projects: Projects, operations: Operations, clients: Clients) -> None:
         self._lab, self._projects, self._operations, self._clients = lab, projects, operations, clients
         self._lost: set[Ack] = set()  # in earlier rounds
-        self._long_outages = 0  # of the nodes that had the volume; each may have caused a failover
+        self._long_outages: Counter[str] = Counter()  # by node; each may have caused a failover
         self.samples: list[Usage] = []
-        self.overlapped = self.outages_named = 0
+        self.played = self.overlapped = self.outages_named = 0
 
     @property
     def lost_writes(self) -> int:
@@ -62,7 +63,8 @@ class Soak:
 
     def play(self, round_: Round, report: Report) -> None:
         """Raises Stuck. `report` then has what happened so far."""
-        before, first_ack = self._view, len(self._clients.acks)
+        self.played += 1
+        before = self._view
         primary = next(each.node for each in before.containers if each.role == "writer")
         writer = next(name for name in before.services if name.startswith(LEDGER)).partition("_")[2]
         chosen = aimed(round_, eventually(self._lab.leader), primary)
@@ -84,8 +86,7 @@ class Soak:
         expected = {judging.STACK_OF[each.role]: each.version for each in before.containers}
         expected |= {each.operation.stack: each.version for each in attempts if _should_serve(each)}
         migrations = self._projects.migrations(*(each.version + end for each in attempts for end in ("", "-overtaken")))
-        nodes = {primary, *(ack.node for ack in self._clients.acks[first_ack:])}
-        self._long_outages += sum(outages.get(node, 0) >= judging.FAILOVER for node in nodes)
+        self._long_outages.update(node for node, seconds in outages.items() if seconds >= judging.FAILOVER)
         report.violations += judging.releases(
             self._view.releases, self._operations.bad_releases, self._operations.overtaken
         )

@@ -6,14 +6,14 @@ import contextlib
 import tempfile
 import time
 import traceback
-from collections.abc import Iterable, Iterator
+from collections import ChainMap
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
 from tests.cluster.test_own_images import isolate
 from tests.soak import evidence, judging, observing
 from tests.soak.clients import Clients
-from tests.soak.facts import Usage
 from tests.soak.operations import Operations
 from tests.soak.plan import HOSTS, MANAGERS, WORKERS, Round
 from tests.soak.projects import Projects
@@ -21,16 +21,16 @@ from tests.soak.rounds import Report, Soak, Stuck
 from tests.support.lab import TestLab, temporary_lab
 
 HEARTBEAT = "3s"
+UNITS = {"memory": " MiB", "descriptors": "", "disks": " MiB", "images": " MiB"}  # by field of `Usage`
 say = partial(print, flush=True)
 
 
 def run(rounds: Iterable[Round], seconds: float, kept: Path) -> list[str]:
     """Begins rounds for this long, and returns the violations. Their evidence goes to the directory `kept`."""
     violations: list[str] = []
-    played = 0
     with _prepared() as (lab, soak, clients):
         deadline = time.monotonic() + seconds
-        for played, round_ in enumerate(rounds, 1):  # noqa: B007
+        for round_ in rounds:
             report = Report()
             can_continue = _play(soak, round_, report)
             new = [each for each in dict.fromkeys([*report.violations, *soak.watched()]) if each not in violations]
@@ -44,15 +44,16 @@ def run(rounds: Iterable[Round], seconds: float, kept: Path) -> list[str]:
                 evidence.keep(lab, kept / f"round-{round_.number}", [*report.steps, *new, *map(str, soak.samples)])
             if not can_continue or time.monotonic() > deadline:
                 break
-    for each in judging.overlap(soak.overlapped, played):
+    for each in judging.overlap(soak.overlapped, soak.played):
         violations.append(each)
         say(f"  ! {each}")
-    say(f"Rounds: {played}; in {soak.overlapped} the faults hit a running operation")
+    say(f"Rounds: {soak.played}; in {soak.overlapped} the faults hit a running operation")
     say(
-        f"Requests: {clients.visits.total()}, {clients.visits[False]} failed; status named {soak.outages_named} outages"
+        f"Requests: {clients.visits.total()}, {clients.visits[False]} failed; outages that status named: {soak.outages_named}"
     )
     say(f"Writes: {len(clients.acks)} acknowledged, {soak.lost_writes} of them lost")
-    say(*_usage(soak.samples[0], soak.samples[-1]), sep="\n")
+    for field, unit in UNITS.items():
+        say(f"Largest growth of {field}: {_largest_growth([getattr(each, field) for each in soak.samples]):.0f}{unit}")
     return violations
 
 
@@ -85,12 +86,7 @@ def _play(soak: Soak, round_: Round, report: Report) -> bool:
     return False
 
 
-def _usage(first: Usage, last: Usage) -> Iterator[str]:
-    for title, field in (
-        ("Most memory of a daemon, MiB", "memory"),
-        ("Most descriptors of a daemon", "descriptors"),
-        ("Fullest disk without images and logs, MiB", "disks"),
-        ("Largest image store, MiB", "images"),
-    ):
-        before, after = (max(getattr(sample, field).values()) for sample in (first, last))
-        yield f"{title}: {before:.0f} at first, {after:.0f} at last"
+def _largest_growth(samples: Sequence[Mapping[object, float]]) -> float:
+    """Of one process or host, from its first sample to its last."""
+    first, last = ChainMap(*samples), ChainMap(*reversed(samples))
+    return max(last[key] - first[key] for key in first)

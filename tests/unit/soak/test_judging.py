@@ -142,8 +142,9 @@ def test_status_has_only_true_problems_after_healing(problem, words):
 
 
 def test_only_failovers_leave_earlier_volumes():
-    assert_finds(judging.duplicates(["w1/data.before-1"], failovers=1), "")
-    assert_finds(judging.duplicates(["w1/data.before-1"], failovers=0), "w1/data.before-1")
+    kept = {"w1": ["data.before-1"], "w2": []}
+    assert_finds(judging.duplicates(kept, {"w1": 1}), "")
+    assert_finds(judging.duplicates(kept, {"w2": 1}), "w1 keeps more earlier volumes")
 
 
 def sample(*, pid=1, memory=60, descriptors=30, disk=5, images=3, builds=0):
