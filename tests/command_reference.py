@@ -24,11 +24,12 @@ from agent.services import archives
 from orchestrator.cli import text_files
 from orchestrator.cli.lazy import walk
 from orchestrator.cli.main import app
-from orchestrator.controllers import reaper, runs
+from orchestrator.controllers import runs
 from orchestrator.identity import certificates
 from orchestrator.images import publishing
 from orchestrator.objects import plain
 from orchestrator.objects.logins import MAX_LOGINS
+from orchestrator.services.revisions import KEPT_REVISIONS
 from orchestrator.stacks.compose import interpolation, nodes, project_files, shapes
 from orchestrator.store import history
 from orchestrator.validation import clusters, files, networks
@@ -63,7 +64,7 @@ LIMITS = {
         ("variables, mounts, secrets and other lists: entries in each", setting.MAX_ITEMS),
         ("one argument or variable", f"{values.MAX_TEXT:,} characters"),
         ("host name of a container", f"{names.MAX_HOST_NAME} characters"),
-        ("revisions that are kept", reaper.KEPT_REVISIONS),
+        ("revisions that are kept", KEPT_REVISIONS),
         ("runs of a scheduled job at the same time", runs.MAX_CONCURRENT_RUNS),
     ),
     "Standalone containers": (
