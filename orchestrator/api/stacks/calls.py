@@ -9,7 +9,16 @@ from contextlib import suppress
 from functools import partial
 
 from swarm.audit.calls import current_call
-from swarm.errors import Conflict, FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.errors import (
+    Conflict,
+    FailedPrecondition,
+    InUse,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+)
 from swarm.identity.authorization import is_member
 from swarm.names import STACK_LABEL
 from swarm.rpc.retry import retry
@@ -174,7 +183,8 @@ class StackCalls(ServiceCalls):
                 if built.image_in_swarm and not one.spec.task.container.image_in_swarm:
                     raise NotFound(f'the swarm no longer has the image "{built.image}" of this build; deploy again')
             except SwarmError as error:
-                failures[spec.name] = error if isinstance(error, PermissionDenied) else FailedPrecondition(str(error))
+                keeps_code = isinstance(error, PermissionDenied | Unavailable)  # the client repeats the latter
+                failures[spec.name] = error if keeps_code else FailedPrecondition(str(error))
                 return []
             spec.CopyFrom(one.spec)
             return warnings

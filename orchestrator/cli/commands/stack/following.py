@@ -52,14 +52,16 @@ class Follower:
         self._show(begun.release)
 
     def until_written(self) -> None:
-        self._until(lambda release: release.state != stacks.RELEASE_STATE_PENDING)
+        self._until(lambda release: release.state != stacks.RELEASE_STATE_PENDING or self._is_left_waiting(release))
         if has_failed(self._release) and not self._release.failed_service:
             self._report()
 
     def until_finished(self) -> None:
         """With --detach it waits only for what the release removes at once."""
         if self._flags.detach:
-            self._until(lambda release: release.pruning != stacks.PRUNING_WHEN_WRITTEN)
+            self._until(
+                lambda release: release.pruning != stacks.PRUNING_WHEN_WRITTEN or self._is_left_waiting(release)
+            )
             if not has_failed(self._release):
                 self._report()
             return
@@ -74,6 +76,10 @@ class Follower:
             output.note(f"Stopped waiting; release {self._release.number} of stack {name} continues in the background.")
             output.note(f"`swarmctl stack history {name}` shows its outcome.")
             raise
+
+    def _is_left_waiting(self, release: stacks.Release) -> bool:
+        """With --detach the command does not wait for a job, which may take hours."""
+        return self._flags.detach and bool(release.awaited)
 
     def _is_replaced(self) -> bool:
         return self._release.state in (stacks.RELEASE_STATE_ROLLED_BACK, stacks.RELEASE_STATE_SUPERSEDED)
