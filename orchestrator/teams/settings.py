@@ -61,7 +61,8 @@ _FREE = {
     "NetworkSpec": "name labels driver gateway ip_range aux_addresses internal attachable mtu options without_effect",
     "FileSpec": "name labels data template_driver",
     "BuildOptions": """dockerfile file contexts tags build_args labels target platform no_cache no_cache_stages pull
-        hosts output push shm_size_bytes memory_bytes memory_swap_bytes cpu_period cpu_quota cpus""",
+        hosts output push shm_size_bytes memory_bytes memory_swap_bytes cpu_period cpu_quota cpus
+        for_deployment""",
     "Opening": "reference session_id resume terminal stdin exec copy forward attach",
     "TerminalSize": "rows columns",
     "ExecCommand": "arguments environment directory user",

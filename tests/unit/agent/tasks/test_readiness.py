@@ -58,7 +58,7 @@ class Program(AsyncExitStack):
         self.tasks.apply(self.mirror)
 
     async def status(self, wanted: Callable[[types.TaskStatus], object]) -> types.TaskStatus:
-        await until(lambda: wanted(self.tasks.workers["t1"].status))
+        await until(lambda: wanted(self.tasks.workers["t1"].status) and wanted(self.host.sink.last("t1")))
         return self.host.sink.last("t1")
 
 

@@ -103,7 +103,9 @@ def test_releases_keep_requests_guarded_and_their_rollbacks_remove_no_guard(
                 assert not world.commit("api", changes).error and len(states) < 100
                 world.run(0.1)
                 states.append(world.snapshot)
-            commits = advance(world.snapshot, "s", world.now, ids=world.new_id).commits
+            commits = advance(
+                world.snapshot, world.snapshot.releases.of_stack("s")[-1], world.now, ids=world.new_id
+            ).commits
         last = world.snapshot.releases.of_stack("s")[-1]
         assert has_served(last) and not last.error
         for request in REQUESTS:

@@ -140,7 +140,7 @@ def test_releases_have_the_rights_of_the_team(swarm: Swarm) -> None:
     pending.contents.CopyFrom(first.contents)
     pending.state = stacks.RELEASE_STATE_PENDING
     state = api.snapshot.with_changes([Update(pending)])
-    while commits := advance(state, "shop", api.clock.wall(), ids=api.ids).commits:
+    while commits := advance(state, state.releases[last.id], api.clock.wall(), ids=api.ids).commits:
         state = state.with_changes(change for changes in commits for change in changes)
     assert "bind-mount=/srv" in state.releases[last.id].error
     assert not state.services.by_name("shop_web").spec.task.container.mounts

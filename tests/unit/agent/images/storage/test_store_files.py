@@ -272,7 +272,7 @@ def test_an_empty_configuration_has_defaults() -> None:
 )
 def test_what_buildah_says_becomes_an_error(complaint: str, kind: type[SwarmError], sentence: str) -> None:
     error = explain("image w", complaint)
-    assert type(error) is kind and sentence in str(error) and str(error).startswith("image w")
+    assert error.kind == kind("").kind and sentence in str(error) and str(error).startswith("image w")
 
 
 def test_a_name_is_not_taken_for_a_complaint() -> None:
