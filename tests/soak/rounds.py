@@ -50,6 +50,7 @@ class Soak:
         self._lab, self._projects, self._operations, self._clients = lab, projects, operations, clients
         self._lost: set[Ack] = set()  # in earlier rounds
         self._long_outages: Counter[str] = Counter()  # by node; each may have caused a failover
+        self._untrue: set[str] = set()  # what `status` said wrongly before; no later round waits for it again
         self.samples: list[Usage] = []
         self.played = self.overlapped = self.outages_named = 0
 
@@ -198,7 +199,13 @@ class Soak:
     def _check_status(self, report: Report) -> None:
         newest = {each.stack: each for each in reversed(self._view.releases) if each.is_deployment}
         rolled_back = [stack for stack, release in newest.items() if release.outcome not in judging.SERVED]
-        report.violations += _lasting(lambda: judging.untrue(observing.problems(self._lab), rolled_back), FORGETTING)
+
+        def untrue() -> Iterable[str]:
+            return set(judging.untrue(observing.problems(self._lab), rolled_back)) - self._untrue
+
+        found = _lasting(untrue, FORGETTING)
+        self._untrue.update(found)
+        report.violations += found
 
 
 def _should_serve(attempt: Attempt) -> bool:
