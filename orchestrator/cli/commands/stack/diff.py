@@ -22,7 +22,7 @@ from orchestrator.cli.formatting.spec_diff import shown_differences
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress.flags import show_warnings
-from orchestrator.stacks.model import KINDS, Kind, Present, Stack
+from orchestrator.stacks.model import KINDS, Kind, Present, Stack, drop_hints
 from orchestrator.stacks.plan import Create, Plan, Remove, Step, Update, plan, removals
 
 # `inspect --pretty` shows only a part of these fields, under these titles.
@@ -43,6 +43,7 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     stack = read_stack(context, options, name)
     managers = session(context).control()
     present = read_present(managers)
+    drop_hints(stack, present)
     checked = _checked(managers, stack, plan(stack, present, prune=options.prune), present)
     present = replace(present, same_content=set(_same_content(managers, stack, present, checked)))
     planned = plan(stack, present, prune=options.prune)

@@ -9,7 +9,7 @@ from itertools import zip_longest
 from typing import NamedTuple
 
 from swarm.errors import FailedPrecondition, NotFound
-from swarm.feature_levels import OWN_IMAGES
+from swarm.feature_levels import DEPLOYMENT_HINTS, OWN_IMAGES
 from swarm.specs.references import parse_image_reference
 from swarm.specs.routes import needs_default_port
 from swarm.specs.task_parts import image_users
@@ -63,7 +63,7 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
             result = build_parts(made, wanted, parts, progress)
             built |= _pushed(names, result) if push else dict.fromkeys(names, Built(result.digest, in_swarm=True))
             continue
-        wanted.options.for_deployment = push or publishes
+        wanted.options.for_deployment = (push or publishes) and cluster.feature_level >= DEPLOYMENT_HINTS
         result = build_image(made, wanted, progress=progress)
         share = partial(publish, made, names, result.image_id, result.inputs, result.bases, node_id=result.node_id)
         if push:

@@ -177,6 +177,14 @@ def test_a_terminal_is_asked_before_a_path_gets_an_empty_volume(swarm: Swarm, mo
     assert "s_db no longer gets the volume s_date at /data" in swarm.deploy(DATABASE)
 
 
+@pytest.mark.parametrize("level", [6, 7])
+def test_init_containers_are_retried_only_if_the_managers_know_that(swarm: Swarm, level: int) -> None:
+    swarm.set_level(level)
+    pod = "{initContainers: [{name: init, image: 'app:1'}], containers: [{name: web, image: 'web:1'}]}"
+    swarm.deploy(f"{{apiVersion: v1, kind: Pod, metadata: {{name: web}}, spec: {pod}}}", "-d")
+    assert swarm.api.snapshot.services.by_name("s_web").spec.retries_steps == (level == 7)
+
+
 def test_large_labels_of_files_count_towards_the_size_of_a_release(swarm: Swarm) -> None:
     configs = ", ".join(f"c{number}: {{content: x, labels: {{a: {'x' * 30_000}}}}}" for number in range(18))
     text = COMPOSE.replace("configs: {site", f"configs: {{{configs}, site")
