@@ -15,6 +15,7 @@ from swarm.v1.types_pb2 import Service, Task
 from orchestrator.controllers.runs import running_task
 from orchestrator.findings.finding import NOTE, WARNING, finding
 from orchestrator.services.changes import roll_back_service
+from orchestrator.services.databases import endangers_data
 from orchestrator.services.verdicts import has_crashed
 from orchestrator.store import Snapshot
 
@@ -45,14 +46,11 @@ def _began_before(job: Service, release: stacks.Release) -> bool:
 
 
 def crashing_finding(
-    snapshot: Snapshot, service: Service, release: stacks.Release, running: str, severity: str
+    snapshot: Snapshot, service: Service, release: stacks.Release, now: float, *, running: str, severity: str
 ) -> Finding:
     """For the service because of which `release` has lost `served`. `running` says how many of its tasks run."""
-    name, releases = service.spec.name, snapshot.releases.of_stack(release.stack)
-    advice = f"swarmctl service logs --all {name}"
-    earlier = [each for each in releases if each.state == stacks.RELEASE_STATE_SERVED and each.contents.services]
-    if earlier and earlier[-1].number < release.number:
-        advice += f", or return: swarmctl stack rollback --to {earlier[-1].number} {release.stack}"
+    name = service.spec.name
+    advice = f"swarmctl service logs --all {name}{_or_return(snapshot, service, now)}"
     problem = f"keeps failing ({running}), so release {release.number} does not count as served"
     errors = (
         each.status.error for each in sorted(snapshot.tasks.of_service(service.id), key=_age) if has_crashed(each)
@@ -65,10 +63,16 @@ def _age(task: Task) -> int:
 
 
 def paused_advice(snapshot: Snapshot, service: Service, now: float) -> str:
-    """Names a rollback only if the managers would make it."""
-    is_in_stack = STACK_LABEL in service.spec.labels
-    advice = "correct it with `swarmctl stack deploy`" if is_in_stack else "correct it with `swarmctl service update`"
+    command = "stack deploy" if STACK_LABEL in service.spec.labels else "service update"
+    return f"correct it with `swarmctl {command}`{_or_return(snapshot, service, now)}"
+
+
+def _or_return(snapshot: Snapshot, service: Service, now: float) -> str:
+    """Names a rollback only if the managers would make it, and if it harms no data. That of the stack might."""
+    previous = snapshot.revisions.get(service.previous_revision_id)
+    if previous is None or endangers_data(snapshot, service, previous.spec):
+        return ""
     with suppress(SwarmError):
         if roll_back_service(snapshot, service, service.meta.version, now).changes:
-            advice += f", or return: swarmctl service rollback {service.spec.name}"
-    return advice
+            return f", or return: swarmctl service rollback {service.spec.name}"
+    return ""

@@ -71,7 +71,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         problem = f"waits for its data ({_running(found)}): {where}"
         yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=waits_since)
     elif release := crashing_release(snapshot, service):
-        yield crashing_finding(snapshot, service, release, _running(found), severity)
+        yield crashing_finding(snapshot, service, release, now, running=_running(found), severity=severity)
     elif not is_skipped(snapshot, service) and (failed := _crashing(tasks, now)):
         why, newest = failed
         yield finding(

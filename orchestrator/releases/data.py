@@ -9,12 +9,14 @@ from swarm.names import STACK_LABEL
 from swarm.specs.modes import is_job
 from swarm.specs.writers import common_data, is_same_program, written_data
 from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import Release, ReleasedService
 
 from orchestrator.controllers.runs import running_task
 from orchestrator.releases.contents import services_of
 from orchestrator.releases.scope import keep_objects
 from orchestrator.services.databases import (
     downgrade_warning,
+    endangers_data,
     has_opened_data,
     is_database,
     is_other_version,
@@ -22,6 +24,7 @@ from orchestrator.services.databases import (
     opened_revision,
 )
 from orchestrator.services.revisions import replaces
+from orchestrator.services.rollbacks import restored_spec
 from orchestrator.services.verdicts import last_served
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Snapshot
@@ -47,7 +50,8 @@ def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Coll
 
 def _is_replaced(before: Snapshot, after: Snapshot, old: types.Service) -> bool:
     new = after.services[old.id]
-    return new.removing or replaces(after.revisions[new.revision_id], before.revisions[old.revision_id])
+    is_run_ended = new.runs != old.runs  # by a rollback
+    return new.removing or is_run_ended or replaces(after.revisions[new.revision_id], before.revisions[old.revision_id])
 
 
 def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.ServiceSpec) -> tuple[str, str] | None:
@@ -58,6 +62,8 @@ def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.Service
     if not gained or is_job(new):
         return None
     for service in services_of(snapshot, new.labels.get(STACK_LABEL, "")):
+        if service.spec.name == new.name:
+            continue  # the order of its updates decides
         given_up = gained - written_data(service.spec)
         for task in snapshot.tasks.of_service(service.id):
             may_run = task.node_id and not task.run and not is_confirmed_stopped(task)
@@ -89,14 +95,21 @@ def _removed(snapshot: Snapshot, stack: str) -> list[types.ServiceSpec]:
 
 
 def _heir(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> types.ServiceSpec | None:
-    """The service of `stack` that is this database, maybe under another name. One that ran beside it only shares its data."""
+    """The service of `stack` that is this database: by its name, or by its data if it was renamed."""
     if ("service", database.name) in stack.external:
         return None
-    together = ({spec.name for spec in each.contents.services} for each in snapshot.releases.named(stack.name))
-    others = {name for names in together if database.name in names for name in names} - {database.name}
-    writers = (spec for spec in stack.services if may_be_database(spec) and spec.name not in others)
-    heirs = [spec for spec in writers if spec.name == database.name or common_data(spec, database)]
-    return min(heirs, key=lambda spec: (spec.name != database.name, not is_same_program(spec, database)), default=None)
+    writers = {spec.name: spec for spec in stack.services if may_be_database(spec)}
+    if database.name in writers:
+        return writers[database.name]
+    beside = _ever_beside(snapshot, stack.name, database.name)  # these only share its data, for example to back it up
+    renamed = [spec for name, spec in writers.items() if name not in beside and common_data(spec, database)]
+    return max(renamed, key=lambda spec: is_same_program(spec, database), default=None)
+
+
+def _ever_beside(snapshot: Snapshot, stack: str, name: str) -> set[str]:
+    """The services that are in a release together with this one."""
+    releases = ({spec.name for spec in each.contents.services} for each in snapshot.releases.named(stack))
+    return {other for names in releases if name in names for other in names}
 
 
 def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
@@ -121,16 +134,34 @@ def keep_databases(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
     """Gives the databases of `stack` the versions that have last opened their data. Returns a warning for each, by name."""
     warnings = {}
     for spec, opened in _downgrades(snapshot, stack):
-        networks = deepcopy(spec.task).networks  # a renamed database gets its old name again
-        spec.task.CopyFrom(opened.task)
-        del spec.task.networks[:]
-        spec.task.networks.extend(networks)
+        spec.CopyFrom(_with_version(spec, opened))
         keep_objects(snapshot, stack, spec)
         warnings[spec.name] = (
             f"{spec.name} keeps its new version ({opened.task.container.image}), because that has opened its data;\n"
             "  to return to the old one anyway, deploy files that name it"
         )
     return warnings
+
+
+def _with_version(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.ServiceSpec:
+    """`spec` with the tasks of `opened`. It keeps its networks, so a renamed database gets its old name again."""
+    made = deepcopy(spec)
+    made.task.CopyFrom(opened.task)
+    del made.task.networks[:]
+    made.task.networks.extend(spec.task.networks)
+    return made
+
+
+def fallback_of(snapshot: Snapshot, rollback: Release, entry: ReleasedService) -> types.ServiceSpec | None:
+    """The spec that a service gets if the rollback breaks it. None if it has to stay as it is."""
+    service = snapshot.services[entry.id]
+    if worked := snapshot.revisions.get(entry.worked_revision_id):
+        return None if endangers_data(snapshot, service, worked.spec) else restored_spec(snapshot, service, worked)[0]
+    for opened in rollback.opened:  # the rollback has renamed it
+        is_heir = _heir(snapshot, Stack(rollback.stack, services=[service.spec]), opened) is not None
+        if is_heir and is_other_version(service.spec, opened) and not has_opened_data(snapshot, service):
+            return _with_version(service.spec, opened)
+    return None
 
 
 def downgrade_warnings(snapshot: Snapshot, stack: Stack) -> list[str]:

@@ -66,20 +66,26 @@ class History:
         """The last release that served. Empty if none has."""
         return self.as_served(self.served[-1]) if self.served else Stack(self.name)
 
+    def ever_served_stack(self) -> Stack:
+        """Like `served_stack`, but a release that keeps crashing counts too: its volumes have the newest data."""
+        served = [release for release in self.releases if has_served(release) or release.is_crashing]
+        return self.as_served(served[-1]) if served else Stack(self.name)
+
     def as_served(self, release: Release) -> Stack:
-        """The stack of a release that served, without what other releases had changed beside it and that has not served."""
-        stack, earlier = (
-            stack_of(self.snapshot, release),
-            [each for each in self.releases if each.number < release.number],
-        )
-        for name in sorted({name for each in earlier for name in changed_by(each)} - _vouched_by(release)):
-            served = [each for each in earlier if has_served(each)]
-            source = next((each for each in reversed(served) if name in _vouched_by(each)), None)
-            if served and any(spec.name == name for spec in stack.services):
-                stack.services = [spec for spec in stack.services if spec.name != name]
-                for spec in (each for each in (source or served[0]).contents.services if each.name == name):
-                    stack.services.append(deepcopy(spec))
-                    keep_objects(self.snapshot, stack, spec)
+        """The stack of a release that served. Its contents also show what other releases were trying beside it, so each
+        service that it does not name has the spec that last served instead."""
+        stack = stack_of(self.snapshot, release)
+        earlier = [each for each in self.releases if each.number < release.number]
+        served = list(filter(has_served, earlier))
+        tried = {name for each in earlier for name in changed_by(each)} - _vouched_by(release)
+        if not served:
+            return stack
+        for spec in [each for each in stack.services if each.name in tried]:
+            source = next((each for each in reversed(served) if spec.name in _vouched_by(each)), served[0])
+            stack.services.remove(spec)
+            if good := next((each for each in source.contents.services if each.name == spec.name), None):
+                stack.services.append(deepcopy(good))
+                keep_objects(self.snapshot, stack, good)
         return stack
 
     def add(self, release: Release, stack: Stack) -> Release:

@@ -12,6 +12,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK, OUTCOME_UNSPECIFIED
 
 from orchestrator.controllers.progress import RolloutProgress, measure
+from orchestrator.releases.data import fallback_of
 from orchestrator.releases.scope import taken_from
 from orchestrator.services.update_defaults import failure_action
 from orchestrator.services.verdicts import is_held_back, last_crash
@@ -72,7 +73,7 @@ def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Me
         return None
     awaited = [each for each in measured if not each.progress.outcome]
     if release.restores:  # it has to learn of all services that it breaks
-        rolls_back = any(each.entry.worked_revision_id for each in failed)
+        rolls_back = any(fallback_of(snapshot, release, each.entry) for each in failed)
         awaited = [each for each in awaited if not any(map(is_unplaceable, each.progress.pending))]
     elif rolls_back := any(_rolls_back(snapshot, release, each.service.spec) for each in failed):
         awaited = []

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from swarm.clock import seconds_of
 from swarm.errors import InternalError, SwarmError
 from swarm.ids import IdSource
+from swarm.specs.modes import is_job
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
@@ -22,7 +23,7 @@ from orchestrator.releases.scope import named_by, wanted_by
 from orchestrator.stacks.checks import second_writers
 from orchestrator.stacks.execution import leave_timeout, refuse, service_removals
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.plan import plan
+from orchestrator.stacks.plan import Step, Update, plan
 from orchestrator.stacks.states import has_outcome, is_finished
 from orchestrator.store import Change, Snapshot, copy_of
 
@@ -98,7 +99,7 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
     is_whole = False
     try:
         refuse(second_writers(stack, present, prune=bool(release.pruning)))  # another release may have added one
-        draft.run(planned.steps)
+        draft.run(_jobs_last(planned.steps) if release.restores else planned.steps)
         is_whole = True
     except TransactionFull:
         pass
@@ -127,11 +128,18 @@ def _mark_written(history: History, release: Release, after: Snapshot, pruned: S
 
 
 def _is_queued(history: History, release: Release) -> bool:
-    """Whether an earlier release has yet to write, or may remove, one of its services."""
-    pending = (each for each in history.releases if each.state == stacks.RELEASE_STATE_PENDING)
-    return any(
-        each.number < release.number and (each.pruning or named_by(each) & named_by(release)) for each in pending
-    )
+    """Whether an earlier release has yet to write one of its services. It then waits for the same jobs."""
+    for other in history.releases:
+        is_ahead = other.number < release.number and other.state == stacks.RELEASE_STATE_PENDING
+        if is_ahead and named_by(other) & named_by(release):
+            _note_jobs(release, other.awaited)
+            return True
+    return False
+
+
+def _jobs_last(steps: Sequence[Step]) -> list[Step]:
+    """For a rollback. A restored job counts as done, so a service that waits for it would start the failed version."""
+    return sorted(steps, key=lambda step: isinstance(step, Update) and step.kind == "service" and is_job(step.spec))
 
 
 def _has_settled_databases(history: History, release: Release, stack: Stack, *, is_late: bool) -> bool:
@@ -149,15 +157,20 @@ def _has_settled_databases(history: History, release: Release, stack: Stack, *, 
 
 
 def _waits_for_jobs(release: Release, draft: Draft, pruned: Collection[str] = ()) -> bool:
-    """Whether the draft would interrupt a running job. Tells the user, once for each job."""
+    """Whether the draft would interrupt a running job."""
     jobs = interrupted_jobs(draft.base, draft.snapshot, release.stack, pruned)
+    _note_jobs(release, jobs)
+    return bool(jobs)
+
+
+def _note_jobs(release: Release, jobs: Iterable[str]) -> None:
+    """Tells the user what the release waits for, once for each job."""
     for name in (name for name in jobs if name not in release.awaited):
         release.awaited.append(name)
         release.warnings.append(
             f"release {release.number} waits until the job {name} has finished;\n"
             f"  to interrupt it: swarmctl service stop {name}"
         )
-    return bool(jobs)
 
 
 def _prune(history: History, release: Release, now: float) -> list[Change]:

@@ -7,14 +7,15 @@ from collections.abc import Collection
 from swarm.errors import SwarmError
 from swarm.names import some_of
 from swarm.specs.routes import route_secrets
+from swarm.specs.writers import common_data
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.releases.contents import captured, present_of, services_of, stack_of
-from orchestrator.releases.data import downgrade_warnings
+from orchestrator.releases.data import downgrade_warnings, fallback_of
 from orchestrator.releases.history import History, end
 from orchestrator.releases.scope import keep_objects, named_by, spare, taken_from
-from orchestrator.services.rollbacks import restored_spec
+from orchestrator.services.databases import may_be_database
 from orchestrator.stacks import checks
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.restoring import keep_volumes, restored_stack
@@ -26,9 +27,12 @@ MAX_NAMED = 3  # routes in a warning
 def return_to(history: History, target: Release, wanted: Release) -> Release:
     """The whole stack returns, because a user asks for it. `wanted` says who."""
     stack = history.as_served(target)
+    own = {spec.name for spec in (*stack.secrets, *stack.configs)}
+    kept = {key for revision in history.snapshot.revisions for key in kinds.named_by(revision.spec.task)}
     for spec in stack.services:
-        for _, reference in kinds.references(spec.task):
-            reference.id = ""  # external secrets may have been rotated since
+        for kind, reference in kinds.references(spec.task):
+            if reference.name not in own or (kind, reference.id) not in kept:
+                reference.id = ""  # the newest version: external secrets may have been rotated since
     release = _going_back(target, wanted, stacks.RELEASE_SOURCE_ROLLBACK)
     release.warnings.extend(downgrade_warnings(history.snapshot, stack))
     return _add(history, release, stack, spared=())
@@ -37,24 +41,27 @@ def return_to(history: History, target: Release, wanted: Release) -> Release:
 def undo(history: History, failed: Release, error: SwarmError) -> None:
     """Ends a deployment. The services that it has touched return to what served last."""
     release = _going_back(history.served[-1], _asked_by(failed), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
-    spared = _untouched(history, failed, named_by(failed))
+    stack, spared = history.served_stack(), _untouched(history, failed, named_by(failed))
+    present = {service.spec.name for service in services_of(history.snapshot, history.name)}
+    stack.services = [spec for spec in stack.services if spec.name in present or _has_removed(failed, spec.name)]
+    _keep_added_data(history, stack, present)
+    _keep_objects_of_others(history, failed, stack)
     end(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
-    failed.undone_by = _add(history, release, history.served_stack(), spared).number
+    failed.undone_by = _add(history, release, stack, spared).number
 
 
 def recover(history: History, rollback: Release, error: SwarmError, broken: Collection[str]) -> None:
     """Ends a rollback. The `broken` services get the specs again that worked before it, for example with a new password."""
     snapshot, stack = history.snapshot, stack_of(history.snapshot, rollback)
     release = _going_back(rollback, _asked_by(rollback), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
-    release.kept.extend(rollback.kept)
-    specs, recovered = {spec.name: spec for spec in stack.services}, set[str]()
+    specs, recovered = {spec.name: spec for spec in stack.services}, list[str]()
     for entry in rollback.services:
-        if entry.name in broken and (worked := snapshot.revisions.get(entry.worked_revision_id)):
-            specs[entry.name].CopyFrom(restored_spec(snapshot, snapshot.services[entry.id], worked)[0])
-            keep_objects(snapshot, stack, specs[entry.name])
-            recovered.add(entry.name)
-            release.kept.append(entry.name)
+        if entry.name in broken and (worked := fallback_of(snapshot, rollback, entry)):
+            specs[entry.name].CopyFrom(worked)
+            keep_objects(snapshot, stack, worked)
+            recovered.append(entry.name)
             release.warnings.append(f"the rollback broke {entry.name}, so that returns to the version that worked")
+    release.kept.extend([*rollback.kept, *recovered])
     spared = _untouched(history, rollback, recovered)
     end(rollback, stacks.RELEASE_STATE_ROLLED_BACK, error)
     rollback.undone_by = _add(history, release, stack, spared).number
@@ -62,15 +69,42 @@ def recover(history: History, rollback: Release, error: SwarmError, broken: Coll
 
 def _untouched(history: History, release: Release, named: Collection[str]) -> set[str]:
     """The services that a release has neither `named` nor begun to prune, and those that later releases have taken."""
-    contained, taken = {spec.name for spec in release.contents.services}, taken_from(release, history.releases)
-    may_prune = release.pruning or release.state != stacks.RELEASE_STATE_PENDING
-    untouched = set()
+    taken, untouched = taken_from(release, history.releases), set()
     for service in services_of(history.snapshot, history.name):
-        name = service.spec.name
-        is_pruned = may_prune and name not in contained and service.meta.created_index < release.meta.created_index
-        if name in taken or not (name in named or is_pruned):
+        name, is_older = service.spec.name, service.meta.created_index < release.meta.created_index
+        is_touched = name in named or (is_older and _has_removed(release, name))
+        if name in taken or not is_touched:
             untouched.add(name)
     return untouched
+
+
+def _has_removed(release: Release, name: str) -> bool:
+    """Whether the release removes a service that was there before it, if it has not yet."""
+    if release.state == stacks.RELEASE_STATE_PENDING and not release.pruning:
+        return False
+    return all(spec.name != name for spec in release.contents.services)
+
+
+def _keep_added_data(history: History, stack: Stack, present: Collection[str]) -> None:
+    """A release that keeps crashing is no target. But the services with data that it added have served, and stay."""
+    later = history.ever_served_stack()
+    known = {spec.name for spec in stack.services}
+    gone = [spec for spec in stack.services if spec.name not in present]
+    crashing = {release.failed_service for release in history.releases if release.is_crashing}
+    for spec in later.services:
+        is_added = spec.name in present and spec.name not in known and not any(common_data(spec, old) for old in gone)
+        if is_added and may_be_database(spec) and spec.name not in crashing:
+            stack.services.append(spec)
+            keep_objects(history.snapshot, stack, spec)
+
+
+def _keep_objects_of_others(history: History, failed: Release, stack: Stack) -> None:
+    """Those of releases that began before `failed` and still run."""
+    present = present_of(history.snapshot)
+    if any(each.number < failed.number for each in history.unfinished):
+        for kind in ("network", "secret", "config"):
+            older = (obj for obj in present.unused(stack, kind) if obj.meta.created_index < failed.meta.created_index)
+            stack.external += [(kind, obj.spec.name) for obj in older]
 
 
 def _asked_by(release: Release) -> Release:
@@ -88,17 +122,22 @@ def _add(history: History, release: Release, stack: Stack, spared: Collection[st
     snapshot, present = history.snapshot, present_of(history.snapshot)
     current = captured(snapshot, history.name)
     kept = {spec.name: spec for spec in current.services if spec.name in spared}
+    restored = [spec for spec in stack.services if spec.name not in kept]
+    sharing = {spec.name for spec in stack.services if any(common_data(spec, other) for other in restored)}
     stack.services = list(({spec.name: spec for spec in stack.services} | kept).values())
     stack, guarded = restored_stack(stack, [*(stack_of(snapshot, each) for each in history.releases), current], present)
     for spec in stack.services:
         for secret in route_secrets(spec.routes):
             secret.id = ""
-    if history.served:
-        release.warnings.extend(keep_volumes(stack, history.served_stack()))
+    release.warnings.extend(keep_volumes(stack, history.ever_served_stack()))
     release.warnings.extend(checks.warnings(stack, present))
     if guarded:
         release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
-    # A spared service is written only if it has to hold the guarded route of another.
+    # A spared service stays in the stack if it shares data with a restored one, or holds the guarded route of another.
     routes = {spec.name: len(spec.routes) for spec in stack.services}
-    spare(snapshot, stack, [name for name, spec in kept.items() if len(spec.routes) == routes[name]])
+    spare(
+        snapshot,
+        stack,
+        [name for name, spec in kept.items() if name not in sharing and len(spec.routes) == routes[name]],
+    )
     return history.add(release, stack)

@@ -37,7 +37,7 @@ def wanted_by(snapshot: Snapshot, release: Release) -> Stack:
     stack = stack_of(snapshot, release)
     if not release.pruning:
         return stack
-    is_written = release.state != stacks.RELEASE_STATE_PENDING  # until then, later releases wait for it
+    is_written = release.state != stacks.RELEASE_STATE_PENDING  # until then it must be able to hand volumes over
     present, taken = (
         present_of(snapshot),
         taken_from(release, snapshot.releases.named(release.stack) if is_written else ()),

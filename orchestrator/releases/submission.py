@@ -146,7 +146,7 @@ def _numbered(history: History, number: int) -> Release:
 def _previous(history: History) -> Release | None:
     """None if the stack has gone back by itself, or is going back. So `deploy || rollback` ends on the good release."""
     last, served = history.last, history.served
-    went_back = last.source == stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK and has_served(last)
+    went_back = last.source == stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK and (has_served(last) or last.kept)
     if went_back or (last.restores and not has_outcome(last)):
         return None
     if has_served(last):

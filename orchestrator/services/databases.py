@@ -53,12 +53,12 @@ def opened_revision(snapshot: Snapshot, service: types.Service) -> types.Service
     """That of the last task that became ready. None if the history has none."""
     for task in sorted(snapshot.tasks.of_service(service.id), key=lambda task: -task.meta.created_index):
         revision = snapshot.revisions.get(task.revision_id)
-        if revision is not None and _was_ready(task, revision.spec):
+        if revision is not None and was_ready(task, revision.spec):
             return revision
     return None
 
 
-def _was_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
+def was_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
     """A task without checks and ports counts as running at once, so one that exits early shows nothing."""
     container = spec.task.container
     is_checked = has_check(container.health) or has_check(container.readiness) or bool(_ports_of(task))

@@ -9,7 +9,6 @@ from orchestrator.services.databases import endangers_data, is_database, is_othe
 from orchestrator.services.gate import Proposal, admit, check_transaction
 from orchestrator.services.rollbacks import restored_spec
 from orchestrator.services.update_defaults import failure_action
-from orchestrator.services.verdicts import last_served, with_served
 from orchestrator.store import Snapshot, copy_of
 from orchestrator.store.update_status import cause_of, set_status
 
@@ -32,8 +31,6 @@ def after_failure(
             reason += f"; not rolled back, because {error}"
             if previous is not None and endangers_data(snapshot, service, previous.spec):
                 paused.previous_revision_id = ""  # so `deploy || service rollback` does not do it either
-    if is_database(snapshot, service):  # the task that has opened the data will leave the history
-        paused.served_revisions[:] = with_served(snapshot, service, last_served(snapshot, service))
     set_status(snapshot, paused, types.UPDATE_STATE_PAUSED, now, cause=types.UPDATE_CAUSE_FAILURE, reason=reason)
     return paused
 

@@ -199,10 +199,8 @@ def crashing_release(snapshot: Snapshot, service: types.Service) -> Release | No
 
 
 def _has_served(snapshot: Snapshot, service: types.Service) -> bool:
-    if is_database(snapshot, service):  # no earlier version may get its data by accident
-        is_noted = snapshot.revisions[service.revision_id].number in service.served_revisions
-        if has_opened_data(snapshot, service) or (is_noted and is_paused(service)):
-            return True
+    if is_database(snapshot, service) and has_opened_data(snapshot, service):
+        return True  # so that no earlier version gets its data by accident
     return crashing_release(snapshot, service) is None and _has_taken_over(snapshot, service)
 
 

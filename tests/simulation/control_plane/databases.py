@@ -44,6 +44,10 @@ def forum(version: str, name: str = "shop", *, db: str = "db:1", key: str = "db"
     return Stack(name, services=[service(name, key, db, volume="data"), migrate, web, worker])
 
 
+def only(*specs: types.ServiceSpec) -> Stack:
+    return Stack("shop", services=list(specs))
+
+
 class DataWorld(StackWorld):
     def __init__(self, seed: int, **options: Any) -> None:
         self.formats: Counter[str] = Counter()  # by volume

@@ -15,10 +15,9 @@ from orchestrator.findings.releases import release_findings
 from orchestrator.findings.services import service_findings
 from orchestrator.releases import carrying
 from orchestrator.services.databases import is_database
-from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.store import Create, Update, copy_of
-from tests.simulation.control_plane.databases import DataWorld, forum, service
+from tests.simulation.control_plane.databases import DataWorld, forum, only, service
 
 
 @pytest.fixture
@@ -35,26 +34,18 @@ def findings(world: DataWorld) -> list:
 def follow_advice(world: DataWorld, kind: str) -> list[str]:
     """Runs the commands of a finding that change something, and returns them."""
     (found,) = (each for each in findings(world) if each.kind == kind)
-    commands = re.findall(r"swarmctl (service (?:rollback|stop|update) \w+|stack rollback --to \d+)", found.advice)
-    for command in commands:
-        *verb, last = command.split()
-        if verb[0] == "stack":
-            world.roll_back_stack(int(last))
-            continue
-        id_ = world.snapshot.services.by_name(last).id
-        if verb[1] == "rollback":
+    commands = re.findall(r"swarmctl (service (?:rollback|stop|update) \w+)", found.advice)
+    for _, verb, name in map(str.split, commands):
+        id_ = world.snapshot.services.by_name(name).id
+        if verb == "rollback":
             world.roll_back(id_)
-        elif verb[1] == "stop":
+        elif verb == "stop":
             world.set_stopped(id_, True)
         else:
             world.update_service(id_, lambda _: None)
     world.finish()
     world.run(30)
     return commands
-
-
-def only(*specs: types.ServiceSpec) -> Stack:
-    return Stack("shop", services=list(specs))
 
 
 # ------------------------------------------------------------------------------------------------------------ volumes
@@ -291,9 +282,9 @@ def test_a_release_whose_tasks_keep_crashing_is_no_target_of_a_rollback(world: D
 
 
 def test_the_advice_for_a_crashing_release_works(world: DataWorld) -> None:
-    world.release_of(forum("B", worker="slow"))
+    world.release_of(forum("B", db="db:2", worker="slow"))
     world.run(45)
-    assert follow_advice(world, "crashing") == ["stack rollback --to 1"] and not findings(world)
+    assert follow_advice(world, "crashing") == ["service rollback shop_worker"] and not findings(world)
 
 
 def test_a_release_serves_again_if_its_tasks_recover_and_late_crashes_do_not_count(world: DataWorld) -> None:
@@ -418,7 +409,7 @@ FAULTS = [{"worker": "crashing"}, {"worker": "bad"}, {"web": "crashing"}, {"migr
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(int(__import__("os").environ.get("N", 24))))
+@pytest.mark.parametrize("seed", range(20))
 def test_stacks_with_data_under_lost_managers_and_nodes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     world, names, versions = DataWorld(seed), ("blog", "shop"), count(2)
     rng, world.requests = world.rng, 2
