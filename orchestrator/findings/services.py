@@ -15,7 +15,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.runs import is_skipped
-from orchestrator.controllers.stall_reason import stall_reason
+from orchestrator.controllers.stall_reason import is_of_earlier_run, stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.outages import start_timeout, why_down
 from orchestrator.findings.releases import crashing_finding, paused_advice
@@ -50,6 +50,7 @@ def service_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:
     name, found = service.spec.name, counts.of(service)
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
+    current = [task for task in tasks if not is_of_earlier_run(service, task)]
     missing = found.running < found.left
     unplaced, severity = _unplaced(tasks), _severity(service, found)
     waits_since = _oldest(unplaced)
@@ -72,7 +73,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=waits_since)
     elif release := crashing_release(snapshot, service):
         yield crashing_finding(snapshot, service, release, now, running=_running(found), severity=severity)
-    elif not is_skipped(snapshot, service) and (failed := _crashing(tasks, now)):
+    elif not is_skipped(snapshot, service) and (failed := _crashing(current, now)):
         why, newest = failed
         yield finding(
             "service",

@@ -212,6 +212,12 @@ def test_a_running_migration_finishes_first(world: DataWorld, change: str) -> No
     assert has_served(world.releases[-1]) and world.completions.total() == (3 if change == "job" else 2)
 
 
+def test_status_forgets_a_failed_migration_once_a_later_one_has_completed(world: DataWorld) -> None:
+    world.release_of(forum("B", migrate="bad"))
+    world.release_of(forum("C"))
+    assert not findings(world)
+
+
 def test_a_release_that_leaves_the_job_alone_does_not_wait_for_it(world: DataWorld) -> None:
     migrating(world, 500)
     submitted = world.deploy(only(service("shop", "cron", "good")), prune=False)
