@@ -19,6 +19,7 @@ from swarm.clock import seconds_of
 from swarm.listeners import STARTED_ALTHOUGH
 from swarm.names import task_name
 from swarm.specs.schedules import next_firing, show_time
+from swarm.task_causes import cause_of
 from swarm.v1.control_pb2 import (
     OUTCOME_CONVERGED,
     OUTCOME_FAILED,
@@ -29,6 +30,7 @@ from swarm.v1.control_pb2 import (
 )
 from swarm.v1.types_pb2 import (
     NODE_STATE_DOWN,
+    TASK_CAUSE_PORT_CLOSED,
     TASK_STATE_COMPLETE,
     TASK_STATE_NEW,
     TASK_STATE_PENDING,
@@ -263,7 +265,7 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
     remark = (
         "its update is still paused"
         if is_paused(service)
-        else _ended(progress.arrived) or _closed_port(progress.arrived)
+        else _ended(progress.arrived) or closed_port(progress.arrived)
     )
     return OUTCOME_CONVERGED, f"service {name} {verb}" + (f": {remark}" if remark else "")
 
@@ -289,10 +291,11 @@ def _ended(tasks: Sequence[Task]) -> str:
     return f"{_tasks(completed)} ran to the end" + (f", {_tasks(running)} running" if running else "")
 
 
-def _closed_port(tasks: Sequence[Task]) -> str:
+def closed_port(tasks: Sequence[Task]) -> str:
     """Names a task that counts as running although the port of its route was closed."""
     for task in tasks:
-        if problem := task.status.message.partition(STARTED_ALTHOUGH)[2]:
+        if cause_of(task.status) == TASK_CAUSE_PORT_CLOSED:
+            problem = task.status.message.rpartition(STARTED_ALTHOUGH)[2]
             return f"when {task_name(task.service_name, task.slot, task.node_id)} started: {problem}"
     return ""
 

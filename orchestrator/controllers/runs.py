@@ -30,10 +30,12 @@ from swarm.v1.types_pb2 import (
     UPDATE_STATE_ROLLBACK_STARTED,
     JobRun,
     Service,
+    ServiceRevision,
     Task,
 )
 
 from orchestrator.controllers.service_view import ServiceState
+from orchestrator.services import revisions
 from orchestrator.store import Snapshot, copy_of, earliest
 from orchestrator.store.states import is_ended
 from orchestrator.store.update_status import end_rollback
@@ -89,20 +91,23 @@ def is_run_requested(state: ServiceState) -> bool:
 
 def skip_run(snapshot: Snapshot, service: Service, now: float) -> None:
     """Changes a job so that its spec counts as done. Its active runs stop."""
-    if not is_scheduled(service) and not _last_run_is_current(snapshot, service):
+    ran = _last_revision(snapshot, service)
+    if not is_scheduled(service) and (ran is None or ran.spec.task != service.spec.task):
         _start(now, service, None, replaces=True)
         service.runs[-1].skipped = True
         service.runs[-1].ended_at.CopyFrom(timestamp(now))
 
 
 def is_skipped(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the job's present spec needs no run."""
-    return bool(service.runs) and service.runs[-1].skipped and _last_run_is_current(snapshot, service)
+    """Whether the job's present spec needs no run. A new version of a secret starts none, so it changes nothing here."""
+    ran = _last_revision(snapshot, service)
+    return (
+        ran is not None and service.runs[-1].skipped and not revisions.replaces(ServiceRevision(spec=service.spec), ran)
+    )
 
 
-def _last_run_is_current(snapshot: Snapshot, service: Service) -> bool:
-    ran = snapshot.revisions.get(service.runs[-1].revision_id) if service.runs else None
-    return ran is not None and ran.spec.task == service.spec.task
+def _last_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | None:
+    return snapshot.revisions.get(service.runs[-1].revision_id) if service.runs else None
 
 
 def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) -> Runs:

@@ -11,7 +11,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK, OUTCOME_UNSPECIFIED
 
-from orchestrator.controllers.progress import RolloutProgress, measure
+from orchestrator.controllers.progress import RolloutProgress, closed_port, measure
 from orchestrator.releases.data import fallback_of
 from orchestrator.releases.scope import taken_from
 from orchestrator.services.update_defaults import failure_action
@@ -28,6 +28,7 @@ class Outcome(NamedTuple):
     error: SwarmError | None = None
     failed: Sequence[str] = ()  # names of services; the error is about the first
     stable_in: float | None = None  # seconds until the next monitor period ends
+    warnings: Sequence[str] = ()
 
 
 class _Measured(NamedTuple):
@@ -50,7 +51,8 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outco
     for name in (entry.name for entry in deciding if entry.name in taken):
         return Outcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"release {taken[name]} replaced service {name}"))
     is_partial = any(is_held_back(snapshot, each.service) for each in measured)
-    return Outcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED)
+    warnings = list(filter(None, (closed_port(each.progress.arrived) for each in measured)))
+    return Outcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED, warnings=warnings)
 
 
 def _measure(snapshot: Snapshot, entry: stacks.ReleasedService, now: float) -> _Measured:

@@ -73,6 +73,7 @@ def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, 
 
 def _conclude(history: History, release: Release, outcome: Outcome) -> None:
     release.failed_service = next(iter(outcome.failed), "")
+    release.warnings.extend(outcome.warnings)
     if outcome.error is None:
         release.state = outcome.state
     elif outcome.state != stacks.RELEASE_STATE_ROLLED_BACK:

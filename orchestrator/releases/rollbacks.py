@@ -19,6 +19,7 @@ from orchestrator.services.databases import may_be_database
 from orchestrator.stacks import checks
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.restoring import keep_volumes, restored_stack
+from orchestrator.stacks.states import has_served
 from orchestrator.store import kinds
 
 MAX_NAMED = 3  # routes in a warning
@@ -112,7 +113,7 @@ def _asked_by(release: Release) -> Release:
 
 
 def _going_back(target: Release, wanted: Release, source: stacks.ReleaseSource.ValueType) -> Release:
-    restores = target.restores or target.number
+    restores = target.number if target.kept and has_served(target) else target.restores or target.number
     release = Release(source=source, restores=restores, commit=target.commit, pruning=stacks.PRUNING_WHEN_SERVED)
     release.MergeFrom(wanted)
     return release
@@ -122,6 +123,7 @@ def _add(history: History, release: Release, stack: Stack, spared: Collection[st
     snapshot, present = history.snapshot, present_of(history.snapshot)
     current = captured(snapshot, history.name)
     kept = {spec.name: spec for spec in current.services if spec.name in spared}
+    differing = [name for name, spec in kept.items() if spec not in stack.services]
     restored = [spec for spec in stack.services if spec.name not in kept]
     sharing = {spec.name for spec in stack.services if any(common_data(spec, other) for other in restored)}
     stack.services = list(({spec.name: spec for spec in stack.services} | kept).values())
@@ -130,7 +132,7 @@ def _add(history: History, release: Release, stack: Stack, spared: Collection[st
         for secret in route_secrets(spec.routes):
             secret.id = ""
     release.warnings.extend(keep_volumes(stack, history.ever_served_stack()))
-    release.warnings.extend(checks.warnings(stack, present))
+    release.warnings.extend(checks.warnings(stack, present, prune=True))
     if guarded:
         release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
     # A spared service stays in the stack if it shares data with a restored one, or holds the guarded route of another.
@@ -140,4 +142,20 @@ def _add(history: History, release: Release, stack: Stack, spared: Collection[st
         stack,
         [name for name, spec in kept.items() if name not in sharing and len(spec.routes) == routes[name]],
     )
+    if differing:
+        release.warnings.append(
+            f"the rollback leaves {some_of(differing)} alone, because the failed release did not touch that"
+        )
+    release.warnings.extend(_password_warnings(stack, current))
     return history.add(release, stack)
+
+
+def _password_warnings(stack: Stack, current: Stack) -> list[str]:
+    contents = {secret.name: secret.data for secret in current.secrets}
+    names = [secret.name for secret in stack.secrets if contents.get(secret.name, secret.data) != secret.data]
+    if not names:
+        return []
+    return [
+        f"the rollback brings back the earlier content of {some_of(names)};\n"
+        "  if a database has the new password already, deploy again with that"
+    ]

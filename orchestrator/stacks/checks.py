@@ -14,6 +14,7 @@ from swarm.specs.networks import RESERVED
 from swarm.specs.route_conflicts import route_conflicts
 from swarm.specs.route_secrets import check_contents
 from swarm.specs.volumes import asks_to_spread, binds, plugin_of
+from swarm.specs.writers import is_same_program
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.handover import overlap, port_conflicts, taken_data
@@ -154,8 +155,8 @@ def _without_reserved(spec: types.NetworkSpec) -> types.NetworkSpec:
     return made
 
 
-def warnings(stack: Stack, present: Present) -> Iterator[str]:
-    yield from _unmounted_volumes(stack, present)
+def warnings(stack: Stack, present: Present, *, prune: bool = False) -> Iterator[str]:
+    yield from _unmounted_volumes(stack, present, prune=prune)
     yield from _lost_domains(stack, present)
     yield from _split_volumes(stack)
     yield from _ambiguous_names(stack, present)
@@ -172,26 +173,34 @@ def replaced_secrets(stack: Stack, present: Present, changed: Collection[str]) -
         )
 
 
-def _lost_mounts(stack: Stack, present: Present) -> Iterator[tuple[types.ServiceSpec, types.Mount]]:
+def _lost_mounts(stack: Stack, present: Present, *, prune: bool) -> Iterator[tuple[types.ServiceSpec, types.Mount]]:
+    """A new service follows a pruned one with the same image, because it may have been renamed together with its volume."""
     services = present.by_name("service")
+    used = {mount.source for spec in stack.services for mount in _volume_mounts(spec)}
+    pruned = [services[name].spec for name in left_over(stack, present)] if prune else []
     for spec in stack.services:
-        kept = {mount.source for mount in _volume_mounts(spec)}
-        for mount in _volume_mounts(services.get(spec.name, types.Service()).spec):
-            if mount.source not in kept and binds(mount.volume.spec):
-                yield spec, mount
+        own = _volume_mounts(spec)
+        if spec.name in services:
+            lost = [
+                old for old in _volume_mounts(services[spec.name].spec) if all(old.source != new.source for new in own)
+            ]
+        else:
+            earlier = (mount for old in pruned if is_same_program(old, spec) for mount in _volume_mounts(old))
+            lost = [old for old in earlier if old.source not in used and any(old.target == new.target for new in own)]
+        yield from ((spec, mount) for mount in lost if binds(mount.volume.spec))
 
 
-def replaced_volumes(stack: Stack, present: Present) -> Iterator[tuple[str, types.Mount, types.Mount]]:
+def replaced_volumes(stack: Stack, present: Present, *, prune: bool) -> Iterator[tuple[str, types.Mount, types.Mount]]:
     """The paths that get another volume: the name of each service, with its old and its new mount."""
-    for spec, old in _lost_mounts(stack, present):
+    for spec, old in _lost_mounts(stack, present, prune=prune):
         for new in spec.task.container.mounts:
             if new.type == types.MOUNT_TYPE_VOLUME and PurePosixPath(new.target) == PurePosixPath(old.target):
                 yield spec.name, old, new
 
 
-def _unmounted_volumes(stack: Stack, present: Present) -> Iterator[str]:
+def _unmounted_volumes(stack: Stack, present: Present, *, prune: bool) -> Iterator[str]:
     users: dict[tuple[str, str], list[str]] = {}
-    for spec, mount in _lost_mounts(stack, present):
+    for spec, mount in _lost_mounts(stack, present, prune=prune):
         users.setdefault((mount.source, mount.target), []).append(spec.name)
     for (volume, target), names in users.items():
         verb = "gets" if len(names) == 1 else "get"

@@ -158,7 +158,7 @@ def plan(stack: Stack, present: Present, *, prune: bool = False) -> Plan:
         [*steps, *_drops(routes, pruned)],
         pruned,
         refusals=list(checks.refusals(stack, present, prune=prune)) or list(_unsafe_moves(present, moved)),
-        warnings=list(checks.warnings(stack, present)),
+        warnings=list(checks.warnings(stack, present, prune=prune)),
         notes=list(checks.notes(stack, present)),
     )
 

@@ -39,4 +39,7 @@ def commit_of(release: stacks.Release, *, whole: bool = False) -> str:
 def changes_of(release: stacks.Release) -> str:
     adopted = "adopted" if release.source == stacks.RELEASE_SOURCE_ADOPTED else ""
     cause = f"back to {release.restores}" if release.restores else adopted
-    return ": ".join(filter(None, (cause, ", ".join(release.changes))))
+    kept = [name.removeprefix(f"{release.stack}_") for name in release.kept]
+    if kept:
+        cause += f", except {', '.join(kept)}"
+    return ": ".join(filter(None, (cause, ", ".join(each for each in release.changes if each not in kept))))

@@ -63,7 +63,7 @@ def test_a_release_that_answers_5xx_rolls_back_without_visitors(tmp_path: Path) 
             return done.returncode, done.stdout + done.stderr
 
         code, said = deploy(200, "manager")
-        assert code == 0 and "when shop_slow.1 started: port 443 is closed" in said, said
+        assert code == 0 and "Warning: when shop_slow.1 started: port 443 is closed" in said, said
         for order in ("start-first", "stop-first"):
             code, said = deploy(500, "worker", order)
             assert code == 7 and "answers shop.test/ with status 500" in said, said

@@ -8,6 +8,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
 from orchestrator.store import kinds
+from orchestrator.wording.releases import changes_of
 from tests.simulation.control_plane.databases import DataWorld, forum, only, service
 from tests.simulation.control_plane.stacks import OWN
 
@@ -102,6 +103,30 @@ def test_a_rollback_of_a_secret_lets_the_migration_finish() -> None:
     world.roll_back_stack(1)
     world.finish()
     assert world.completions.total() == 2
+
+
+def test_a_job_that_a_rollback_has_skipped_holds_up_no_new_password() -> None:
+    world = DataWorld(1)
+
+    def files(version: str, password: bytes) -> Stack:
+        stack = forum(version)
+        stack.secrets.append(types.FileSpec(name="shop_key", labels=OWN, data=password))
+        for spec in stack.services[1:3]:
+            spec.task.container.secrets.add(name="shop_key")
+        return stack
+
+    world.release_of(files("A", b"old"))
+    world.release_of(files("B", b"new"))
+    world.roll_back_stack()
+    world.finish()
+    assert "brings back the earlier content of shop_key" in world.releases[-1].warnings[-1]
+    assert has_served(world.release_of(files("A", b"newer"))) and world.completions.total() == 2
+
+
+def test_the_history_names_what_a_rollback_has_kept(world) -> None:
+    for version in "BC":
+        world.release_of(forum(version, db="db:2", worker="bad"))
+    assert [changes_of(each) for each in world.releases[2::2]] == ["back to 1, except db", "back to 3"]
 
 
 def with_config(version, data, image="good"):

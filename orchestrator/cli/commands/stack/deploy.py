@@ -93,7 +93,7 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags) -> 
         show_warnings(list(replaced_secrets(stack, present, checked.changed)))
     show_warnings([*first.warnings, *([] if options.prune else left_over_warnings(stack, present))])
     if not options.yes:
-        confirm_empty_volumes(managers, stack, present)
+        confirm_empty_volumes(managers, stack, present, prune=options.prune)
     built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}

@@ -15,13 +15,13 @@ from orchestrator.stacks.model import Present, Stack
 LIST_TIMEOUT = 60.0  # seconds; the managers ask the nodes
 
 
-def confirm_empty_volumes(managers: Managers, stack: Stack, present: Present) -> None:
+def confirm_empty_volumes(managers: Managers, stack: Stack, present: Present, *, prune: bool) -> None:
     """Asks only on a terminal. Raises typer.Abort."""
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
         return
     lines = [
         f"{service} would get a new, empty volume at {old.target}. Its data is in {old.source}."
-        for service, old, new in replaced_volumes(stack, present)
+        for service, old, new in replaced_volumes(stack, present, prune=prune)
         if not (new.source and _exists(managers, new.source))
     ]
     if lines:

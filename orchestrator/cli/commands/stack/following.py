@@ -96,7 +96,8 @@ class Follower:
             progress.wait(self._managers, service, quiet=self._flags.quiet, timeout=left, known=known, explains=False)
         except (DeadlineExceeded, NotFound) as error:
             self._watch(lambda _: True, None)
-            if not self._is_replaced():  # else this service may only have followed the one that failed
+            # Otherwise this service may only have followed the one that failed, or it returns to what worked.
+            if not (self._is_replaced() or entry.worked_revision_id):
                 self._print_error(entry.name, error)
 
     def _print_error(self, service: str, error: SwarmError) -> None:

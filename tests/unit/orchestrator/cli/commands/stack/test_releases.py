@@ -175,6 +175,8 @@ def test_a_terminal_is_asked_before_a_path_gets_an_empty_volume(swarm: Swarm, mo
         assert len(swarm.history()) == 1
         assert "Deploy anyway?" not in swarm.deploy(misspelt, "-q --yes")
     assert "s_db no longer gets the volume s_date at /data" in swarm.deploy(DATABASE)
+    renamed = misspelt.replace("  db:", "  postgres:")
+    assert "s_postgres no longer gets the volume s_data at /data" in swarm.deploy(renamed, "-q --prune")
 
 
 @pytest.mark.parametrize("level", [6, 7])
