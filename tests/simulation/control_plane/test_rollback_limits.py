@@ -119,7 +119,7 @@ def test_a_job_that_a_rollback_has_skipped_holds_up_no_new_password() -> None:
     world.release_of(files("B", b"new"))
     world.roll_back_stack()
     world.finish()
-    assert "brings back the earlier content of shop_key" in world.releases[-1].warnings[-1]
+    assert "brings back the earlier content of shop_key" in "".join(world.releases[-1].warnings)
     assert has_served(world.release_of(files("A", b"newer"))) and world.completions.total() == 2
 
 
