@@ -66,7 +66,7 @@ _DEFAULTS = (
     "balance roundrobin",
     "option idle-close-on-response",  # a client may be sending a request while its idle connection is closed
     "timeout http-request 30s",
-    "timeout http-keep-alive 2m",  # longer than that of common outer load balancers
+    "timeout http-keep-alive 2m",
     "timeout client 1h",
     "timeout client-fin 30s",
     "timeout server 1h",
@@ -221,6 +221,8 @@ def _frontend(scheme: str, sites: Sites, spec: ProxySpec, host: Host) -> Iterato
         yield f"bind {address}:{host.ports[secure]}{' v6only' if ':' in address else ''}{tls}"
     yield f"bind unix@{CHROOT}/{scheme}.sock accept-proxy uid {host.uid} mode 600"
     yield "option clitcpka"
+    if sites.trusted:
+        yield "timeout http-keep-alive 16m"  # Cloudflare reuses a connection that has been idle for up to 15 minutes
     if spec.proxy_protocol and sites.trusted:
         yield f"tcp-request connection expect-proxy layer4 if {_TRUSTED}"
     yield "http-request allow if { stopping }"  # skips all rules, so the request has no route
@@ -322,6 +324,7 @@ def _users(site: Site) -> Iterator[str]:
 def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:
     route = site.route
     yield from logins.track_streams(route)
+    yield from _private_responses(site)  # before the counters, which skip later rules for responses
     yield from counters.RULES
     if site.closed:
         return
@@ -357,6 +360,15 @@ def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:
     yield from _task_choice(site)
     yield "option tcp-check"
     yield "tcp-check connect linger"  # many servers log a connection that is reset
+
+
+def _private_responses(site: Site) -> Iterator[str]:
+    """A shared cache would serve a response to clients that met no guard. CDNs prefer their own headers to Cache-Control."""
+    if site.users or site.route.login or site.route.allow:
+        rule = "http-after-response"
+        yield f"{rule} del-header '(.-cache-control|^surrogate-control|^edge-control|^x-accel-expires)$' -m reg"
+        yield f"{rule} replace-value cache-control '(?i)^(public|s-maxage|private)(=.*)?$' private"
+        yield f"{rule} add-header cache-control private unless {{ res.hdr(cache-control) -m str private }}"
 
 
 def _unambiguous_path(site: Site, paths: _Paths) -> Iterator[str]:

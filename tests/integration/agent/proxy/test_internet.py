@@ -1,16 +1,21 @@
 """The real HAProxy with distant clients, large headers, outer load balancers, and tasks that have needs of their own."""
 
 import json
+import re
 import socket
 import subprocess
+from base64 import b64encode
 from collections.abc import Iterator
 from copy import deepcopy
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from swarm.specs.console import CONSOLE_ID, SITE_COOKIE
 
-from agent.proxy.configuration import HEALTH_PATH
+from agent.proxy.configuration import HEALTH_PATH, MAIN
 from tests.integration.agent.proxy.support import Node, certificate, reserved_port, service, snapshot, task
+from tests.integration.agent.proxy.test_logins import login
 from tests.support.https.balancer import FLEXIBLE, Balancer
 from tests.support.https.site import Site
 from tests.support.slow_link import slow_link
@@ -27,6 +32,8 @@ frontend task
   timeout client 60s
   bind fd@0
   http-request return status 404 if {{ path {CHALLENGES}/unknown }}
+  http-request return status 200 hdr cache-control %[req.fhdr(wanted)] hdr cache-control no-transform \
+hdr cdn-cache-control public hdr cloudflare-cdn-cache-control public hdr surrogate-control max-age=9 if {{ path /cached }}
   http-request return status 200 content-type text/plain lf-string %[url] hdr set-cookie a%[req.fhdr(cookie)]
 """
 
@@ -72,6 +79,38 @@ def test_strip_auth_keeps_the_password_from_the_task(node: Node, one: int) -> No
     assert "authorization" in node.site("kept.test").curl("2", "--user", "ann:secret")
     assert "authorization" not in node.site("stripped.test").curl("2", "--user", "ann:secret")
     assert node.site("stripped.test").request().status == 401
+
+
+@pytest.mark.parametrize("guard", ["basic-auth=users", "allow=127.0.0.1", "login=shop"])
+def test_no_shared_cache_may_keep_a_response_of_a_guarded_route(node: Node, mirror: int, guard: str) -> None:
+    services = [service("a", f"guarded.test,{guard}", "open.test,rate=100"), service(CONSOLE_ID, "console.test")]
+    node.apply(
+        replace(snapshot(services, [task("a", "a1", mirror)]), logins=[login("ann", "shop", host="guarded.test")])
+    )
+    ann = {"Authorization": f"Basic {b64encode(b'ann:secret').decode()}", "Cookie": f"{SITE_COOKIE}=ann"}
+
+    def caching(domain: str, path: str, **headers: str) -> dict[str, set[str]]:
+        got = node.site(domain).request(path, headers=headers).headers
+        return {name: set(re.split(", ?", ",".join(got.get_all(name, [])))) for name in got if "-control" in name}
+
+    for wanted, kept in {
+        "Public, max-age=60, s-maxage=600": "max-age=60",
+        'private="a, b", max-age=60': "max-age=60",
+        "no-store": "no-store",
+    }.items():
+        expected = {"cache-control": {"private", kept, "no-transform"}}
+        assert caching("guarded.test", "/cached", wanted=wanted, **ann) == expected
+    assert caching("guarded.test", "/report.pdf", **ann) == {"cache-control": {"private"}}
+    assert "private" in caching("guarded.test", "/report.pdf")["cache-control"]  # a cached refusal would lock users out
+    unguarded = caching("open.test", "/cached", wanted="public")
+    assert (len(unguarded), unguarded["cache-control"]) == (4, {"public", "no-transform"})
+
+
+def test_idle_connections_outlast_those_of_cloudflare_if_it_is_trusted(node: Node) -> None:
+    for trusted in ([], ["127.0.0.2/32"]):
+        node.apply(snapshot([service("a", "shop.test")], trusted=trusted))
+        assert ("timeout http-keep-alive 16m" in (node.directory / MAIN).read_text()) == bool(trusted)
+        assert not node.problems()
 
 
 def test_a_forwarded_host_must_be_a_domain_of_the_service(node: Node, one: int, balancer: Balancer) -> None:
