@@ -1,0 +1,33 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  linux:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0  # the tests build earlier releases
+      - name: Let root read the checkout with git
+        run: sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: sudo .ci/run
+
+  macos-client:
+    runs-on: macos-14
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: python -m pip install --prefer-binary --editable ".[dev]"
+      - run: swarmctl --help
+      - run: python -m pytest tests/unit/orchestrator/client tests/unit/orchestrator/stacks
