@@ -52,8 +52,8 @@ def release_routes(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
     """Takes the routes of `spec` from the other services of its stack, for the transaction that writes `spec`."""
     stack, wanted = spec.labels.get(STACK_LABEL), set(map(prefix_of, spec.routes))
     changes: list[Change] = []
-    for other in snapshot.services.routed() if stack else ():
-        is_sibling = other.spec.name != spec.name and other.spec.labels.get(STACK_LABEL) == stack
+    for other in snapshot.services.routed():
+        is_sibling = stack and other.spec.name != spec.name and other.spec.labels.get(STACK_LABEL) == stack
         if is_sibling and not wanted.isdisjoint(map(prefix_of, other.spec.routes)):
             changed = copy_of(other)
             changed.spec.CopyFrom(without_routes(other.spec, wanted))
@@ -87,7 +87,9 @@ def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.Serv
             f'service "{spec.name}": the proxy needs port {port}/tcp for {domain}; '
             "publish another port, or use only --domain"
         )
-    for other in snapshot.services if is_first else ():
+    if not is_first:
+        return
+    for other in snapshot.services:
         if other.removing or other.spec.name == spec.name:
             continue
         if port := publishes_proxy_port(other.spec, proxy, snapshot.nodes):

@@ -137,7 +137,9 @@ def _network_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterato
                 f'network "{spec.name}" differs from the files in {" and ".join(fields)}, and networks cannot change; '
                 "remove the stack first, or name another network"
             )
-    for old in () if prune else present.unused(stack, "network"):
+    if prune:
+        return
+    for old in present.unused(stack, "network"):
         for spec in stack.networks:
             if overlap(spec.subnet, old.subnet):
                 yield AlreadyExists(

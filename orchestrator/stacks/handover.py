@@ -29,8 +29,10 @@ def port_conflicts(
 ) -> Iterator[tuple[PortKey, types.ServiceSpec]]:
     """The ports of `spec` that other services publish. Services can share a port only if all use host mode."""
     wanted = {port_key(port): port.mode for port in spec.ports if port.published_port}
-    for holder in holders if wanted else ():
-        for port in holder.ports if holder.name != spec.name else ():
+    if not wanted:
+        return
+    for holder in (each for each in holders if each.name != spec.name):
+        for port in holder.ports:
             if port_key(port) in wanted and {port.mode, wanted[port_key(port)]} != {types.PUBLISH_MODE_HOST}:
                 yield port_key(port), holder
 

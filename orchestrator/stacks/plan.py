@@ -193,7 +193,9 @@ def _service_names(removed: Sequence[Remove]) -> list[str]:
 
 
 def _unsafe_moves(present: Present, moved: Sequence[Prefix]) -> Iterator[SwarmError]:
-    for prefix in () if present.has_level(TAKES_ROUTES) else moved:
+    if present.has_level(TAKES_ROUTES):
+        return
+    for prefix in moved:
         yield FailedPrecondition(f"{prefix} would be open while it moves to another service; {FINISH_UPGRADE}")
 
 

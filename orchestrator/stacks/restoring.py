@@ -68,7 +68,9 @@ def _replace_mount(container: ContainerSpec, mount: Mount) -> None:
     for old in [each for each in container.mounts if PurePosixPath(each.target) == target]:
         is_copy = old.type == MOUNT_TYPE_TMPFS and old.read_only  # of project files, which would hide the data
         container.mounts.remove(old)
-        for files in (container.secrets, container.configs) if is_copy else ():
+        if not is_copy:
+            continue
+        for files in (container.secrets, container.configs):
             for file in [each for each in files if target in PurePosixPath(each.target).parents]:
                 files.remove(file)
     container.mounts.append(mount)

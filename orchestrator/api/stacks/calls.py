@@ -119,10 +119,10 @@ class StackCalls(ServiceCalls):
             return control.ReleaseProgress(release=shown(made.release, listed=True), is_new=made.is_new)
         if has_rules(snapshot) and not self._submitted_by(request.request_id):
             trial = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
-            for spec in trial.release.contents.services if trial.is_new else ():
-                wanted.warnings.extend(
-                    await self._admit_images(added_to(service_named(snapshot, spec.name), spec.task))
-                )
+            if trial.is_new:
+                for spec in trial.release.contents.services:
+                    added = added_to(service_named(snapshot, spec.name), spec.task)
+                    wanted.warnings.extend(await self._admit_images(added))
         return await self._submit(request.request_id, decide)
 
     async def GetStack(self, request: control.GetRequest, context: Context) -> control.GetStackResponse:
