@@ -323,6 +323,16 @@ SHORT_FORMS = {
 }  # fmt: skip
 COMMANDS.update({short: replace(GROUPS["image"].commands[name], hidden=True) for short, name in SHORT_FORMS.items()})
 
+# The sections of `--help`, by task. The last one has the commands for containers, and whatever no other names.
+SECTIONS = {
+    "Common Commands": "stack service status logs exec dashboard",
+    "Application Commands": "route volume network secret config image import",
+    "Swarm Commands": "swarm node context lab plugin system docker-api",
+    "Monitoring Commands": "watch events stats monitoring console doctor info version",
+    "Access Commands": "user team provider cert audit login logout registry trust",
+    "Container Commands": "container run ps",
+}
+
 # What to use instead of Docker's other commands.
 INSTEAD = {"compose": "stack deploy", "up": "stack deploy", "down": "stack rm"}
 
@@ -340,6 +350,19 @@ class Root(LazyGroup):
         if args[0] in INSTEAD and args[0] not in self.commands:
             ctx.fail(f"No such command '{args[0]}'. Try `swarmctl {INSTEAD[args[0]]}`")
         return super().resolve_command(ctx, args)
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        """The commands come first, as in Docker."""
+        sections = {title: names.split() for title, names in SECTIONS.items()}
+        placed = {name for names in sections.values() for name in names}
+        shown = [name for name, command in self.commands.items() if not command.hidden]
+        sections["Container Commands"] += [name for name in shown if name not in placed]
+        width = max(map(len, shown))
+        for title, names in sections.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), self.commands[name].help or "") for name in names])
+        with formatter.section("Options"):
+            formatter.write_dl([record for each in self.get_params(ctx) if (record := each.get_help_record(ctx))])
 
 
 app = typer.Typer(

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 import typer
 from swarm.errors import SwarmError
+from swarm.feature_levels import FIRST, known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
@@ -117,17 +118,31 @@ def _swarm_lines(swarm: control.GetInfoResponse, names: dict[str, str]) -> None:
 
 
 def version(context: typer.Context, output_format: Format = "table") -> None:
-    """Show the version of swarmctl, and of the manager if one is reachable."""
+    """Show the version of swarmctl, and of the manager if one is reachable, with their feature levels."""
     output.check_format(output_format, templates=True)
-    client = {"version": VERSION, "python": platform.python_version()}
+    client = {"version": VERSION, "python": platform.python_version(), "feature_level": known_to_nodes()}
     manager = _manager_version(context)
+    level = _swarm_level(context) if manager else None
     if output_format != "table":
-        document = {"client": client, "server": {"version": manager} if manager else None}
+        document = {"client": client, "server": {"version": manager, "feature_level": level} if manager else None}
         output.print_document(output_format, document)
         return
     output.line(f"Client: {client['version']} (Python {client['python']})")
     if manager:
         output.line(f"Manager: {manager}")
+    swarm = f"{level} in the swarm, " if level else ""
+    output.line(f"Feature level: {swarm}up to {client['feature_level']} in this client")
+
+
+def _swarm_level(context: typer.Context) -> int | None:
+    """None if the managers do not say, for example without a leader."""
+    try:
+        response = (
+            session(context).control().call(lambda stub: stub.GetCluster, control.GetClusterRequest(), timeout=2.0)
+        )
+    except SwarmError:
+        return None
+    return max(FIRST, response.cluster.feature_level)
 
 
 def _manager_version(context: typer.Context) -> str:

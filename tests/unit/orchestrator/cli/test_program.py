@@ -84,6 +84,14 @@ def test_no_line_of_a_groups_help_is_cut_off(
     assert "..." not in shown
 
 
+def test_help_lists_each_command_once_and_the_common_ones_first(capsys: pytest.CaptureFixture[str]) -> None:
+    assert program.run(["--help"]) == 0
+    commands = capsys.readouterr().out.partition("Common Commands:")[2].partition("Options:")[0]
+    listed = [line.split()[0] for line in commands.splitlines() if line.startswith("  ") and line[2] != " "]
+    shown = [*program.GROUPS, *(name for name, entry in program.COMMANDS.items() if not entry.hidden)]
+    assert listed[:2] == ["stack", "service"] and sorted(listed) == sorted(shown)
+
+
 @pytest.mark.parametrize("entry", ENTRIES, ids=lambda entry: "")
 def test_no_word_of_a_help_is_broken(
     entry: Any, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

@@ -16,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands import nodes
 from orchestrator.cli.commands.swarm import ca
+from orchestrator.store import features
 from tests.unit.orchestrator.cli.conftest import Result, Script, VirtualTime
 
 Run = Callable[..., Result]
@@ -443,7 +444,9 @@ def test_info_and_version(script: Script, swarmctl: Run) -> None:
     assert "  m1 (n1)  10.0.0.1:2378  reachable  leader" in lines
     found = json.loads(swarmctl("info", "--format", "json").out)
     assert (found["swarm"]["raft"]["term"], found["nodes"][0]["role"]) == (4, "manager")
-    assert swarmctl("version").lines[1] == "Manager: 0.1.0"
+    script.answers["GetCluster"] = control.GetClusterResponse(cluster=types.Cluster(feature_level=5))
+    levels = f"Feature level: 5 in the swarm, up to {features.SUPPORTED} in this client"
+    assert swarmctl("version").lines[1:] == ["Manager: 0.1.0", levels]
 
 
 def test_info_of_a_worker_is_no_failure(script: Script, swarmctl: Run) -> None:
