@@ -1,4 +1,4 @@
-"""The agent's metrics for Prometheus. docs/reference/commands.md#metrics describes them.
+"""The agent's metrics for Prometheus. docs/reference/metrics.md describes them.
 
 Most values are read from the agent's state and the containers' cgroups on request.
 """

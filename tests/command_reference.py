@@ -1,4 +1,4 @@
-"""Writes docs/reference/commands.md from the code: the limits, the metrics, and all commands with their arguments and flags:
+"""Writes commands.md, limits.md and metrics.md in docs/reference from the code:
 
 .venv/bin/python -m tests.command_reference
 """
@@ -34,15 +34,8 @@ from orchestrator.stacks.compose import interpolation, nodes, project_files, sha
 from orchestrator.store import history
 from orchestrator.validation import clusters, files, networks
 
-DOCUMENT = Path(__file__).parents[1] / "docs/reference/commands.md"
-ABOUT = """\
-<!-- tests/command_reference.py writes this file -->
-
-# Commands, limits and metrics
-
-[Limits](#limits), [metrics](#metrics), and all [commands](#swarmctl) with their arguments and flags, as `--help` shows them.
-See also the [exit codes](exit-codes.md), and [what differs from Docker](docker.md).
-"""
+DIRECTORY = Path(__file__).parents[1] / "docs/reference"
+GENERATED = "<!-- tests/command_reference.py writes this file -->\n"
 
 
 def _size(count: int) -> str:
@@ -116,13 +109,21 @@ LIMITS = {
 }
 
 
-def document() -> str:
-    commands = [line for context in walk(typer.main.get_command(app)) for line in _section(context)]
-    return "\n".join([ABOUT, *_limits(), *_metrics(), *commands])
+def documents() -> dict[Path, str]:
+    pages = {"commands.md": _commands(), "limits.md": _limits(), "metrics.md": _metrics()}
+    return {DIRECTORY / name: "\n".join([GENERATED, *lines]) for name, lines in pages.items()}
+
+
+def _commands() -> Iterator[str]:
+    yield "# Commands\n"
+    yield "All commands with their arguments and flags, as `--help` shows them."
+    yield "See also the [exit codes](exit-codes.md), the [limits](limits.md), and [what differs from Docker](docker.md).\n"
+    for context in walk(typer.main.get_command(app)):
+        yield from _section(context)
 
 
 def _limits() -> Iterator[str]:
-    yield "## Limits\n"
+    yield "# Limits\n"
     yield "The most that the swarm accepts. [Certificates and rights](identity.md#limits) has the limits of connections.\n"
     for title, rows in LIMITS.items():
         yield f"| {title} | at most |\n| --- | --- |"
@@ -131,10 +132,10 @@ def _limits() -> Iterator[str]:
 
 
 def _metrics() -> Iterator[str]:
-    yield "## Metrics\n"
+    yield "# Metrics\n"
     yield "[Monitoring](../guides/monitoring.md) says how to read them.\n"
     for section in table.SECTIONS:
-        yield f"### {section.title}\n\n{section.text}\n"
+        yield f"## {section.title}\n\n{section.text}\n"
         yield "| metric | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |"
         for metric in section.metrics:
             labels = " ".join(f"`{label}`" for label in metric.labels)
@@ -166,4 +167,5 @@ def _cell(text: str) -> str:
 
 
 if __name__ == "__main__":
-    DOCUMENT.write_text(document())
+    for path, text in documents().items():
+        path.write_text(text)

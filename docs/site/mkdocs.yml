@@ -52,7 +52,9 @@ nav:
           - guides/troubleshooting.md
           - guides/recovery.md
   - Reference:
-      - Commands, limits and metrics: reference/commands.md
+      - Commands: reference/commands.md
+      - Limits: reference/limits.md
+      - Metrics: reference/metrics.md
       - reference/exit-codes.md
       - reference/docker.md
       - reference/compose.md

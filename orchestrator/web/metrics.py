@@ -1,4 +1,4 @@
-"""The manager's metrics for Prometheus. docs/reference/commands.md#metrics describes them.
+"""The manager's metrics for Prometheus. docs/reference/metrics.md describes them.
 
 Most are computed at each request from a snapshot of the store and the state of the log, so they cannot get out of sync
 with the state. `counters` has the rest.

@@ -1,4 +1,4 @@
-"""Declares every metric. The tables in docs/reference/commands.md are generated from here."""
+"""Declares every metric. The tables in docs/reference/metrics.md are generated from here."""
 
 from __future__ import annotations
 

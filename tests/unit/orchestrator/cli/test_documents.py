@@ -120,8 +120,8 @@ def test_the_commands_that_sentences_advise_have_their_flags() -> None:
 
 
 def test_the_reference_is_up_to_date() -> None:
-    written = command_reference.DOCUMENT.read_text()
-    assert written == command_reference.document(), "run `.venv/bin/python -m tests.command_reference`"
+    for path, text in command_reference.documents().items():
+        assert path.read_text() == text, "run `.venv/bin/python -m tests.command_reference`"
 
 
 def anchors(document: Path) -> set[str]:
