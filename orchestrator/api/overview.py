@@ -41,6 +41,7 @@ from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.leaderless import missing_tasks
 from orchestrator.findings.managers import voters
 from orchestrator.findings.observer import Observer
+from orchestrator.findings.teams import seen_findings
 from orchestrator.identity.membership import require_cluster
 from orchestrator.identity.monitoring import set_monitoring
 from orchestrator.notifications.notifier import Notifier
@@ -233,8 +234,7 @@ def status_of(
 ) -> overview_pb2.GetStatusResponse:
     """`now` is the wall-clock time."""
     counts = TaskCounts(snapshot)
-    sight = Sight(snapshot, caller)
-    findings = [each for each in all_findings(snapshot, observed, now) if sight.sees(each.type, each.name)]
+    findings = seen_findings(snapshot, all_findings(snapshot, observed, now), caller, now)
     services = [service for service in seen_by(snapshot, caller).services if not service.removing]
     missing = Counter(task.service_id for task in missing_tasks(snapshot, observed.answers))
     return overview_pb2.GetStatusResponse(

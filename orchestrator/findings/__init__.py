@@ -1,4 +1,4 @@
-"""All problems of the swarm: the one list for `swarmctl status`, the dashboard, metrics and notifications.
+"""All problems of the swarm: the one list for `swarmctl status`, the console, `watch`, metrics and notifications.
 
 Each finding says what is wrong, where, since when, how urgent it is, and what to do. Pure functions of a snapshot and of
 what the leading manager observes (`Observed`). One module for each subject: managers, nodes, paths, encryption, services,
@@ -11,7 +11,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.backups import backup_findings
 from orchestrator.findings.encryption import encryption_findings
-from orchestrator.findings.finding import SEVERITIES, Observed
+from orchestrator.findings.finding import Observed, most_urgent_first
 from orchestrator.findings.images import image_findings
 from orchestrator.findings.leaderless import leaderless_findings
 from orchestrator.findings.listeners import listener_findings
@@ -25,6 +25,7 @@ from orchestrator.findings.services import service_findings
 from orchestrator.findings.sites import site_findings
 from orchestrator.findings.subnets import subnet_findings
 from orchestrator.findings.swarm import swarm_findings
+from orchestrator.findings.teams import with_teams
 from orchestrator.findings.traffic import traffic_findings
 from orchestrator.findings.trust import trust_findings
 from orchestrator.findings.unfinished import unfinished_findings
@@ -58,4 +59,4 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *swarm_findings(snapshot, observed, now),
     ]
     once = {finding.SerializeToString(): finding for finding in found}  # services may share a volume
-    return sorted(once.values(), key=lambda finding: SEVERITIES.index(finding.severity))  # the sort is stable
+    return with_teams(snapshot, most_urgent_first(once.values()))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -45,6 +45,11 @@ class Observed:
     answers: Answers = field(default_factory=dict)  # only without a leader
     # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
     problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)
+
+
+def most_urgent_first(findings: Iterable[Finding]) -> list[Finding]:
+    """Keeps the order within each severity."""
+    return sorted(findings, key=lambda each: SEVERITIES.index(each.severity))
 
 
 def finding(

@@ -35,7 +35,7 @@ def losses(history: History, now: float) -> Counter[str]:
 def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
     lost = lost_managers(observed.consensus)
     for node in sorted(snapshot.nodes, key=node_name):
-        state = _state(node, now)
+        state = node_state(node, now)
         if state is not None and node.id not in lost:
             yield state
         yield from _host_problems(node, observed.problems.get(node.id, ()))
@@ -68,7 +68,8 @@ def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterato
             )
 
 
-def _state(node: types.Node, now: float) -> Finding | None:
+def node_state(node: types.Node, now: float) -> Finding | None:
+    """Whether the node is down, has left, has not connected yet, or is cloned."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)
     match node.status.state:

@@ -16,21 +16,18 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.runs import is_skipped
 from orchestrator.controllers.stall_reason import is_of_earlier_run, stall_reason
+from orchestrator.findings.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.outages import start_timeout, why_down
 from orchestrator.findings.releases import crashing_finding, paused_advice
 from orchestrator.findings.volumes import has_conflict, other_contents
 from orchestrator.scheduler.volumes import placement, remedies
 from orchestrator.scheduler.volumes.primaries import local_volumes
-from orchestrator.services.restarts import STABLE_AFTER, exited_by_itself, failures_up_to, running_seconds
-from orchestrator.services.verdicts import crashing_release, has_crashed
+from orchestrator.services.verdicts import crashing_release
 from orchestrator.store import Snapshot
-from orchestrator.store.states import has_run, is_live, is_wanted
+from orchestrator.store.states import has_run, is_live
 from orchestrator.store.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
 
-CRASHES = 3  # failures in a row from which a service counts as crashing
-RESTARTS = 3  # failures of tasks that had been running for a while, within RESTART_WINDOW
-RESTART_WINDOW = 3600.0  # seconds
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
 MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is mentioned
 
@@ -54,6 +51,10 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
     missing = found.running < found.left
     unplaced, severity = _unplaced(tasks), _severity(service, found)
     waits_since = _oldest(unplaced)
+    loop = None if is_skipped(snapshot, service) else crash_loop(service, current, now)
+    release = crashing_release(snapshot, service)
+    if (loop or release) and not is_job(service.spec) and not service.stopped and not has_steady_task(tasks, now):
+        severity = CRITICAL  # also between two crashes
     if is_paused(service):
         yield finding(
             "service",
@@ -71,18 +72,11 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
         problem = f"waits for its data ({_running(found)}): {where}"
         yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=waits_since)
-    elif release := crashing_release(snapshot, service):
+    elif release:
         yield crashing_finding(snapshot, service, release, now, running=_running(found), severity=severity)
-    elif not is_skipped(snapshot, service) and (failed := _crashing(current, now)):
-        why, newest = failed
-        yield finding(
-            "service",
-            name,
-            "crashing",
-            f"keeps failing ({_running(found)}): {why}",
-            _advice(snapshot, service, newest),
-            severity=severity,
-        )
+    elif loop:
+        problem, advice = f"keeps failing ({_running(found)}): {loop.reason}", _advice(snapshot, service, loop.task)
+        yield finding("service", name, "crashing", problem, advice, severity=severity)
     elif (run := _last_ended(service)) is not None and run.failed:
         reason = "it exceeded the job's timeout" if run.timed_out else counts.problem(service)
         yield finding(
@@ -99,7 +93,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             name,
             "lacks-tasks",
             f"lacks tasks ({_running(found)}): {reason}",
-            f"swarmctl service explain {name}" if unplaced else _advice(snapshot, service, _newest_failed(tasks)),
+            f"swarmctl service explain {name}" if unplaced else _advice(snapshot, service, newest_failed(tasks)),
             severity=severity,
             since=waits_since,
         )
@@ -153,8 +147,8 @@ def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now:
     name, canary = service.spec.name, service.canary
     what, since = f"has a canary of revision {canary.revision}", seconds_of(canary.started_at)
     running, end = len(counts.canary_tasks(service)), f"swarmctl service rollback {name}"
-    crashing = _crashing([task for task in snapshot.tasks.of_service(service.id) if task.canary], now)
-    if why := canary.failure or (crashing[0] if crashing else ""):
+    crashing = crash_loop(service, [task for task in snapshot.tasks.of_service(service.id) if task.canary], now)
+    if why := canary.failure or (crashing.reason if crashing else ""):
         problem = f"{what} that {'is paused' if canary.failure else 'keeps failing'}: {why}"
         return finding("service", name, "canary-failed", problem, f"end it: {end}", since=since)
     reason = stall_reason(snapshot, service, now) if running < canary.tasks else ""
@@ -167,14 +161,12 @@ def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now:
 def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float) -> Iterator[Finding]:
     """What happened to the service recently, although its tasks run now."""
     name, update = service.spec.name, service.update_status
-    again = [task for task in tasks if _failed_after_a_while(task) and _exited_at(task) > now - RESTART_WINDOW]
-    if len(again) >= RESTARTS:
-        newest = max(again, key=_exited_at)
+    if again := late_crashes(service, tasks, now):
         yield finding(
             "service",
             name,
             "restarting",
-            f"had to restart tasks {len(again)} times in the last hour: {newest.status.error}",
+            f"had to restart tasks {len(again)} times in the last hour: {again[-1].status.error}",
             f"swarmctl service logs --all {name}",
         )
     since = seconds_of(update.completed_at)
@@ -242,42 +234,6 @@ def _running(counts: Counts) -> str:
 def _last_ended(service: types.Service) -> types.JobRun | None:
     """The last run of a job that has finished. None if there is none, or if it was replaced by another one."""
     return next((run for run in reversed(service.runs) if run.HasField("ended_at") and not run.replaced), None)
-
-
-# ------------------------------------------------------------------------------------------------------ failures
-
-
-def _crashing(tasks: Sequence[types.Task], now: float) -> tuple[str, types.Task] | None:
-    """Why tasks keep failing, and the newest one that did."""
-    for task in tasks:
-        if is_wanted(task) and _failures(task, now) >= CRASHES:
-            newest = _newest_failed([each for each in tasks if each.slot == task.slot])
-            if newest is not None:
-                return newest.status.error, newest
-            return f"{task.consecutive_failures} failures in a row", task
-    return None
-
-
-def _newest_failed(tasks: Sequence[types.Task]) -> types.Task | None:
-    failed = [task for task in tasks if task.status.error and exited_by_itself(task)]
-    return max(failed, key=lambda task: task.meta.created_index, default=None)
-
-
-def _failures(task: types.Task, now: float) -> int:
-    """How many tasks of the slot have failed in a row. 0 if this one has run for a while."""
-    if exited_by_itself(task):
-        return failures_up_to(task) if task.status.error else 0
-    ran = now - seconds_of(task.status.running_since) if task.status.HasField("running_since") else 0.0
-    return task.consecutive_failures if ran < STABLE_AFTER else 0
-
-
-def _failed_after_a_while(task: types.Task) -> bool:
-    """Leaves out failures from a restart of the host, which are no fault of the service."""
-    return has_crashed(task) and running_seconds(task) >= STABLE_AFTER
-
-
-def _exited_at(task: types.Task) -> float:
-    return seconds_of(task.status.recorded_at)
 
 
 def _is_updating(service: types.Service) -> bool:

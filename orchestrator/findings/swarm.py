@@ -40,7 +40,7 @@ def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterat
             "",
             "notifications",
             f"Notifications do not arrive: {observed.undelivered}",
-            "swarmctl swarm notify sends a test; swarmctl swarm update --notify-url URL changes the receiver",
+            "swarmctl swarm notify sends a test; swarmctl swarm notify URL changes the receiver",
         )
 
 

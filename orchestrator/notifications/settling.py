@@ -12,11 +12,15 @@ from swarm.v1.types_pb2 import Notice
 DEBOUNCE_DELAY = 30.0  # seconds that a problem must last, or be resolved, before a notification
 MAX_NOTICES = 200
 Key = tuple[str, str, str]
+# One outage of a service may pass through several of these kinds.
+_OUTAGE = frozenset(
+    ("down", "lacks-tasks", "stalled", "crashing", "waits-for-data", "update-paused", "not-listening", "server-errors")
+)
 
 
 def key_of(found: Finding | Notice) -> Key:
-    """What identifies a problem. A service has one at a time, although a crashing task may change its kind."""
-    return found.type, found.name, "" if found.type == "service" else found.kind
+    """What identifies a problem."""
+    return found.type, found.name, "" if found.type == "service" and found.kind in _OUTAGE else found.kind
 
 
 def notable(findings: Iterable[Finding]) -> dict[Key, Finding]:

@@ -56,7 +56,7 @@ def _summary(response: overview.GetStatusResponse) -> str:
     problems = sum(not finding.note for finding in response.findings)
     leader = f"leader {response.leader}" if response.leader else "no leader, so this may be outdated"
     running = f"{plural(response.services, 'service')}, {plural(response.running_tasks, 'running task')}"
-    if response.only_teams:  # members get no findings of nodes, so "healthy" must not seem to cover those
+    if response.only_teams:  # members get only some findings, so "healthy" must not seem to cover the swarm
         heading = f"{plural(problems, 'problem')} in your teams" if problems else "Your services are healthy"
         return f"{heading}: {running}" if response.leader else f"{heading}: {running} ({leader})"
     heading = f"{plural(problems, 'problem')} in the swarm" if problems else "The swarm is healthy"

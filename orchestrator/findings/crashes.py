@@ -1,0 +1,128 @@
+"""Recognizes crash loops from the history of a service's slots. Pure.
+
+A loop alternates between a running task and none. So nothing here depends on which of the two holds at the moment: a loop
+lasts until a task has clearly outlived the ones that crashed. So its finding keeps its kind and its severity.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from swarm.clock import seconds_of
+from swarm.specs.modes import is_job
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.services.restarts import STABLE_AFTER, exited_by_itself, failures_up_to, restart_at, running_seconds
+from orchestrator.services.verdicts import CRASH_WINDOW, RECOVERY_FACTOR, has_crashed
+from orchestrator.store.states import is_ended, is_live, is_wanted
+from orchestrator.store.task_table import SlotKey, slot_key
+
+CRASHES = 3  # in one slot for a loop, and in all slots for `late_crashes`
+SHORT_RUN = 300.0  # seconds; a loop has a task that crashed sooner
+RESTART_WINDOW = 3600.0  # seconds
+
+Slot = Sequence[types.Task]  # the oldest first
+
+
+class Loop(NamedTuple):
+    """`task` is the newest one that failed, if the slot still has it."""
+
+    reason: str
+    task: types.Task
+
+
+def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> Loop | None:
+    """The loop of the first slot that has one. `now` is the wall-clock time."""
+    for slot in _troubled_slots(tasks):
+        for task in filter(is_wanted, slot):
+            if _fails_in_a_row(service, task, slot, now) or _crashes_again_and_again(task, slot, now):
+                if (failed := newest_failed(slot)) is not None:
+                    return Loop(failed.status.error, failed)
+                return Loop("its tasks exit soon after they start", task)
+    return None
+
+
+def has_steady_task(tasks: Sequence[types.Task], now: float) -> bool:
+    """Whether a task runs that is no part of a loop, because it replaces none that has exited recently."""
+    exited = set[SlotKey]()
+    for task in tasks:
+        if exited_by_itself(task) and _exited_at(task) > now - CRASH_WINDOW:
+            exited.add(slot_key(task))
+        elif is_live(task) and task.status.state == types.TASK_STATE_RUNNING and slot_key(task) not in exited:
+            return True
+    return False
+
+
+def late_crashes(service: types.Service, tasks: Sequence[types.Task], now: float) -> list[types.Task]:
+    """The tasks that crashed after a while, the newest last. Empty if they are few, or belong to a loop."""
+    crashed = [
+        task
+        for task in tasks
+        if has_crashed(task) and task.revision_id == service.revision_id and _exited_at(task) > now - RESTART_WINDOW
+    ]
+    late = sorted((task for task in crashed if running_seconds(task) >= STABLE_AFTER), key=_exited_at)
+    if len(late) < CRASHES or any(map(_is_loop, _troubled_slots(crashed))):
+        return []
+    may_become_loop = _exited_at(late[0]) > now - (CRASHES - 1) * SHORT_RUN
+    return [] if may_become_loop else late
+
+
+def newest_failed(tasks: Sequence[types.Task]) -> types.Task | None:
+    failed = [task for task in tasks if task.status.error and exited_by_itself(task)]
+    return max(failed, key=lambda task: task.meta.created_index, default=None)
+
+
+def _troubled_slots(tasks: Sequence[types.Task]) -> list[Slot]:
+    slots: dict[SlotKey, list[types.Task]] = {
+        slot_key(task): [] for task in tasks if task.consecutive_failures or exited_by_itself(task)
+    }
+    for task in tasks if slots else ():
+        if (slot := slots.get(slot_key(task))) is not None:
+            slot.append(task)
+    return list(slots.values())
+
+
+def _fails_in_a_row(service: types.Service, task: types.Task, slot: Slot, now: float) -> bool:
+    """By the count that delays restarts. It needs no history, and includes tasks that never start."""
+    last = next(filter(exited_by_itself, reversed(slot)), None)
+    if last is not None and last.status.state == types.TASK_STATE_COMPLETE and _may_exit(service, last, slot):
+        return False
+    if exited_by_itself(task):
+        return failures_up_to(task) >= CRASHES
+    return task.consecutive_failures >= CRASHES and _ran(task, now) < STABLE_AFTER
+
+
+def _may_exit(service: types.Service, task: types.Task, slot: Slot) -> bool:
+    """Whether exit code 0 is intended. A service without clients may use the restart delay as its schedule."""
+    spec, policy = service.spec, service.spec.task.restart
+    is_periodic = seconds_of(policy.delay) > 0 and not spec.routes and not spec.ports
+    return is_job(spec) or is_periodic or restart_at(task, slot, policy) is None
+
+
+def _crashes_again_and_again(task: types.Task, slot: Slot, now: float) -> bool:
+    """By the history, which also shows loops whose tasks run long enough to reset that count."""
+    opened = max((place for place, each in enumerate(slot) if each.opens_slot), default=0)
+    history = [each for each in slot[opened:] if each.revision_id == task.revision_id]
+    crashed = list(filter(has_crashed, history))
+    if task.status.state == types.TASK_STATE_COMPLETE or not _is_loop(crashed):
+        return False
+    # The first crash of a loop may have ended a run of months.
+    usual = min(SHORT_RUN, max(map(running_seconds, crashed[1 - CRASHES :])))
+    later = history[history.index(crashed[-1]) + 1 :]
+    return all(_ran(each, now) < max(STABLE_AFTER, RECOVERY_FACTOR * usual) for each in later)
+
+
+def _is_loop(crashed: Slot) -> bool:
+    recent = [task for task in crashed if _exited_at(task) > _exited_at(crashed[-1]) - CRASH_WINDOW]
+    return len(recent) >= CRASHES and min(map(running_seconds, recent)) < SHORT_RUN
+
+
+def _ran(task: types.Task, now: float) -> float:
+    if is_ended(task) or not task.status.HasField("running_since"):
+        return running_seconds(task)
+    return now - seconds_of(task.status.running_since)
+
+
+def _exited_at(task: types.Task) -> float:
+    return seconds_of(task.status.recorded_at)
