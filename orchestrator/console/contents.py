@@ -11,6 +11,7 @@ from swarm.errors import NotFound, PermissionDenied
 from swarm.v1.monitoring_pb2 import UsageHistory
 
 from orchestrator.console.cache import BackgroundCache
+from orchestrator.console.health import Health
 from orchestrator.console.inventory import DISK_PERIOD, VOLUMES_PERIOD, read_disk, read_files, read_stacks, read_volumes
 from orchestrator.console.markup import Page
 from orchestrator.console.pages.audit import audit_page
@@ -35,7 +36,6 @@ from orchestrator.console.reading import (
     read_service,
     read_stack,
     read_task,
-    state_index,
 )
 from orchestrator.console.traffic import PERIOD as TRAFFIC_PERIOD
 from orchestrator.console.traffic import read_traffic
@@ -102,10 +102,10 @@ def page_at(path: str, query: Mapping[str, str], managers: Managers, shared: Sha
         "": lambda: overview(
             read_cluster(managers, shared.curves, usage(), now), query.get("q", ""), shared.traffic.latest()
         ),
-        "findings": lambda: findings_page(read_findings(managers, state_index(managers)[2])),
+        "findings": lambda: findings_page(read_findings(managers), managers.rights),
         "service": service,
         "node": lambda: node_page(read_node(managers, name, usage())),
-        "stacks": lambda: items_page(path, read_stacks(managers.control)),
+        "stacks": lambda: items_page(path, read_stacks(managers.control, Health(read_findings(managers)))),
         "stack": lambda: stack_page(read_stack(managers, name, shared.curves, now), shared.traffic.latest()),
         "domains": lambda: domains_page(read_routes(managers.control), shared.traffic.latest(), rights, now),
         "volumes": lambda: items_page(path, *(shared.volumes.latest() or (None,))),

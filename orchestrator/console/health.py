@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from swarm.specs.modes import is_job
 from swarm.specs.wording import enum_word
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
-from swarm.v1.traffic_pb2 import Traffic
+from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.console.traffic import mostly_fails
+from orchestrator.wording.health import service_problems
 from orchestrator.wording.objects import problem_of
 
 GOOD, WAIT, BAD, DONE = "good", "wait", "bad", "done"  # classes in page.css
@@ -64,26 +65,27 @@ UPDATES = {
 }
 
 
-def service_problem(summary: control.ServiceSummary) -> str:
-    """Why tasks are missing, or why an update is paused. Empty if the service is healthy, or if tasks are just starting."""
-    service = summary.service
-    if service.removing or service.stopped:
-        return ""
-    paused = service.update_status.state in (types.UPDATE_STATE_PAUSED, types.UPDATE_STATE_ROLLBACK_PAUSED)
-    return summary.problem or (service.update_status.message if paused else "")
+class Health:
+    """The health of services. Only the managers' findings say that one has a problem. They are None if they are unknown."""
 
+    def __init__(self, findings: Sequence[Finding] | None) -> None:
+        self._is_known = findings is not None
+        self._problems: Mapping[str, Finding] = service_problems(findings or ())
 
-def service_badge(summary: control.ServiceSummary, traffic: Traffic | None = None) -> Badge:
-    service = summary.service
-    if service.removing or service.stopped:
-        return Badge(DONE, "■", "being removed" if service.removing else "stopped")
-    if service_problem(summary):
-        return Badge(BAD, "✕", "failing" if summary.problem else UPDATES[service.update_status.state])
-    if summary.completed >= summary.desired > 0:
-        return Badge(DONE, "■", "completed")
-    if is_job(service.spec):
-        return Badge(DONE, "■", "job")
-    if mostly_fails(service, traffic):
-        return Badge(BAD, "✕", "failing")
-    is_whole = summary.healthy + summary.completed >= summary.desired
-    return Badge(GOOD, "✓", "healthy") if is_whole else Badge(WAIT, "…", "starting")
+    def problem(self, summary: control.ServiceSummary) -> Finding | None:
+        return None if summary.service.removing else self._problems.get(summary.service.spec.name)
+
+    def badge(self, summary: control.ServiceSummary) -> Badge:
+        service = summary.service
+        if (found := self.problem(summary)) is not None:
+            return Badge(BAD, "✕", "failing") if found.severity == "critical" else Badge(BAD, "!", "needs attention")
+        if service.removing or service.stopped:
+            return Badge(DONE, "■", "being removed" if service.removing else "stopped")
+        if not self._is_known:
+            return Badge(WAIT, "?", "health unknown")
+        if summary.completed >= summary.desired > 0:
+            return Badge(DONE, "■", "completed")
+        if is_job(service.spec):
+            return Badge(DONE, "■", "job")
+        is_whole = summary.healthy + summary.completed >= summary.desired
+        return Badge(GOOD, "✓", "healthy") if is_whole else Badge(WAIT, "…", "starting")

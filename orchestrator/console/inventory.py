@@ -16,7 +16,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.client.calls import ALL_NODES_TIMEOUT, listed, pages
-from orchestrator.console.health import BAD, service_badge
+from orchestrator.console.health import Health
 from orchestrator.console.paths import stack_path
 from orchestrator.console.reading import read_services
 from orchestrator.wording import words
@@ -53,15 +53,15 @@ class Disk:
     missing: Sequence[str] = ()  # a message for each node that did not respond
 
 
-def read_stacks(managers: Caller[ControlStub]) -> list[Item]:
+def read_stacks(managers: Caller[ControlStub], health: Health) -> list[Item]:
     stacks: dict[str, list[control.ServiceSummary]] = defaultdict(list)
     for summary in read_services(managers):
         stacks[summary.service.spec.labels.get(STACK_LABEL, "")].append(summary)
-    return [_stack(name, summaries) for name, summaries in sorted(stacks.items()) if name]
+    return [_stack(name, summaries, health) for name, summaries in sorted(stacks.items()) if name]
 
 
-def _stack(name: str, summaries: Sequence[control.ServiceSummary]) -> Item:
-    failing = [each.service.spec.name for each in summaries if service_badge(each).kind == BAD]
+def _stack(name: str, summaries: Sequence[control.ServiceSummary], health: Health) -> Item:
+    failing = [each.service.spec.name for each in summaries if health.problem(each) is not None]
     return Item(
         name,
         [
@@ -69,7 +69,7 @@ def _stack(name: str, summaries: Sequence[control.ServiceSummary]) -> Item:
             words.plural(sum(each.running for each in summaries), "running task"),
         ],
         sorted(each.service.spec.name for each in summaries),
-        f"failing: {some_of(failing, MAX_NAMED)}" if failing else "",
+        f"problems in {some_of(failing, MAX_NAMED)}" if failing else "",
         stack_path(name),
     )
 

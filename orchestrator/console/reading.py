@@ -81,6 +81,7 @@ class StackDetails:
     history: control.GetStackResponse
     curves: Curves
     rights: Rights
+    findings: Sequence[overview.Finding] | None = ()  # None: unknown
 
 
 @dataclass(frozen=True)
@@ -95,6 +96,7 @@ class ServiceDetails:
     neighbours: Mapping[str, Sequence[str]] = field(default_factory=dict)  # the other services on each of its networks
     rights: Rights = ADMIN
     usage: Usage = Usage()  # noqa: RUF009 – immutable
+    findings: Sequence[overview.Finding] | None = ()  # None: unknown
 
 
 @dataclass(frozen=True)
@@ -140,7 +142,7 @@ def read_cluster(connections: Managers, curves: CurveReader, usage: Usage, now: 
         statuses = manager_statuses(page)
     services = read_services(managers)
     tasks = without_past_runs(_tasks(managers, control.Filter(key="desired-state", value="running")))
-    findings = read_findings(connections, info.leader_id)
+    findings = read_findings(connections)
     return Cluster(
         info, nodes, statuses, services, tasks, curves.read(managers, now), findings, usage, connections.rights
     )
@@ -156,7 +158,8 @@ def read_service(connections: Managers, reference: str, usage: Usage, now: float
     tasks = _tasks(managers, control.Filter(key="service", value=id_))
     health = _health(managers, id_).get(id_, ())
     neighbours = _neighbours(managers, summary.service)
-    return ServiceDetails(now, summary, tasks, revisions, health, neighbours, connections.rights, usage)
+    findings = read_findings(connections)
+    return ServiceDetails(now, summary, tasks, revisions, health, neighbours, connections.rights, usage, findings)
 
 
 def read_node(connections: Managers, reference: str, usage: Usage) -> NodeDetails:
@@ -180,7 +183,8 @@ def read_stack(connections: Managers, name: str, curves: CurveReader, now: float
         history = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
     if not services and not history.releases:
         raise NotFound(f"nothing found in stack: {name}")
-    return StackDetails(now, name, services, history, curves.read(managers, now), connections.rights)
+    findings = read_findings(connections)
+    return StackDetails(now, name, services, history, curves.read(managers, now), connections.rights, findings)
 
 
 def read_task(managers: Caller[ControlStub], reference: str) -> NamedTask:
@@ -221,11 +225,12 @@ def _health(managers: Caller[ControlStub], *service_ids: str) -> dict[str, Point
     return {}
 
 
-def read_findings(connections: Managers, leader_id: str) -> Sequence[overview.Finding] | None:
-    """The findings, which only the leader knows. None if there is no leader."""
-    if leader_id:
-        with suppress(Unavailable, FailedPrecondition):  # it was lost a moment ago, or is of the previous version
-            return connections.overview.call(lambda stub: stub.GetStatus, overview.GetStatusRequest()).findings
+def read_findings(connections: Managers) -> Sequence[overview.Finding] | None:
+    """As in `status`: those of the leader, or of any manager if there is no leader. None if they are unknown."""
+    _, _, leader_id = state_index(connections)
+    request = overview.GetStatusRequest(stale=not leader_id)
+    with suppress(Unavailable, FailedPrecondition):  # the leader was lost a moment ago, or is of the first release
+        return connections.overview.call(lambda stub: stub.GetStatus, request).findings
     return None
 
 

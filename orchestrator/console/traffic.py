@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from swarm.errors import FailedPrecondition, Unavailable
 from swarm.names import and_more
 from swarm.specs.routes import route_name
-from swarm.traffic import are_mostly_errors, count, errors, summary, total
+from swarm.traffic import count, errors, summary, total
 from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequest
 
@@ -53,11 +53,6 @@ def route_rows(service: types.Service, traffic: Traffic | None) -> Iterator[tupl
     if service.spec.routes and traffic is not None:
         text = "; ".join(("Requests of the last minute", *traffic.missing))
         yield "counted", tag("li", f"{text}.", class_="note", id="counted")
-
-
-def mostly_fails(service: types.Service, traffic: Traffic | None) -> bool:
-    """Whether most of its requests got a 5xx response."""
-    return are_mostly_errors(total(traffic_of(service.id, traffic).routes.values()))
 
 
 def route_link(name: str) -> Markup:

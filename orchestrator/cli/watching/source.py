@@ -14,6 +14,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.task_table import in_order, task_row
 from orchestrator.client.session import Session
 from orchestrator.wording import words
+from orchestrator.wording.health import service_problems
 from orchestrator.wording.objects import manager_statuses, name_of
 
 MAX_ROWS = 1000  # one page of the managers' lists
@@ -62,16 +63,16 @@ class Swarm:
             return ViewData(status, self._problems(status))
         if query.view == "tasks":
             return ViewData(status, self._tasks(query))
-        return ViewData(status, self._nodes() if query.view == "nodes" else self._services())
+        return ViewData(status, self._nodes() if query.view == "nodes" else self._services(status))
 
     def close(self) -> None:
         """Also cancels a running call."""
         self._session.close()
 
-    def _services(self) -> list[Row]:
+    def _services(self, status: overview.GetStatusResponse) -> list[Row]:
         request = control.ListRequest(page_size=MAX_ROWS)
         response = self._control.call(lambda stub: stub.ListServices, request, timeout=TIMEOUT)
-        return [service_line(summary) for summary in response.services]
+        return service_lines(response.services, status.findings)
 
     def _nodes(self) -> list[Row]:
         request = control.ListRequest(page_size=MAX_ROWS)
@@ -100,17 +101,24 @@ class Swarm:
         for number, finding in enumerate(status.findings):
             style = "" if finding.note else "red"
             cells = (Cell(finding.type), Cell(finding.name, "bold"), Cell(finding.problem, style))
-            detail = f"{finding.problem}\n→ {finding.advice}" if finding.advice else finding.problem
-            rows.append(Row(str(number), cells, finding.name if finding.type == "service" else "", detail))
+            rows.append(Row(str(number), cells, finding.name if finding.type == "service" else "", _detail(finding)))
         return rows
 
 
-def service_line(summary: control.ServiceSummary) -> Row:
+def service_lines(services: Sequence[control.ServiceSummary], findings: Sequence[overview.Finding]) -> list[Row]:
+    problems = service_problems(findings)
+    return [_service_line(each, problems.get(each.service.spec.name)) for each in services]
+
+
+def _service_line(summary: control.ServiceSummary, found: overview.Finding | None) -> Row:
     _, name, _, replicas, image, ports = _cells(service_row(summary, whole=False))
+    problem, detail = (found.problem, _detail(found)) if found else ("", "")
     service = summary.service
-    return Row(
-        service.id, (name, replicas, image, ports, Cell(summary.problem, "red")), service.spec.name, summary.problem
-    )
+    return Row(service.id, (name, replicas, image, ports, Cell(problem, "red")), service.spec.name, detail)
+
+
+def _detail(finding: overview.Finding) -> str:
+    return f"{finding.problem}\n→ {finding.advice}" if finding.advice else finding.problem
 
 
 def _cells(row: Sequence[str | Cell]) -> list[Cell]:

@@ -15,11 +15,12 @@ from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.console.chart import PERCENT, RATE, SECONDS
 from orchestrator.console.curve import Curves
-from orchestrator.console.health import BAD, DONE, GOOD, UPDATES, WAIT, Badge, badge_of, service_badge, service_problem
+from orchestrator.console.health import BAD, DONE, GOOD, UPDATES, WAIT, Badge, Health, badge_of
 from orchestrator.console.markup import Content, Markup, Page, Region, breakable, moment, prose, tag, titled
 from orchestrator.console.pages.parts import block, heading, pill
 from orchestrator.console.paths import node_path, service_path, stack_path
 from orchestrator.console.reading import Cluster, NamedTask
+from orchestrator.console.rights import ADMIN, Rights
 from orchestrator.console.traffic import routes_line
 from orchestrator.console.usage import TaskUsage, meters
 from orchestrator.wording import words
@@ -33,9 +34,10 @@ MAX_FINDINGS = 6
 def overview(cluster: Cluster, wanted: str = "", traffic: Traffic | None = None) -> Page:
     """The page shows only services whose names contain `wanted`."""
     shown = [each for each in cluster.services if wanted.lower() in each.service.spec.name.lower()]
-    used = usage_of_services(cluster)
+    used, health = usage_of_services(cluster), Health(cluster.findings)
     rows = {
-        f"s-{each.service.id}": service_row(each, cluster.curves, used.get(each.service.id), traffic) for each in shown
+        f"s-{each.service.id}": service_row(each, health, cluster.curves, used.get(each.service.id), traffic)
+        for each in shown
     }
     if not rows:
         text = (
@@ -74,9 +76,10 @@ def verdict(cluster: Cluster) -> Badge:
 def headline(cluster: Cluster) -> Markup:
     """The most urgent findings."""
     findings = cluster.findings or ()
+    rows = (finding_row(each, cluster.rights) for each in findings[:MAX_FINDINGS])
     return tag(
         "div",
-        tag("ul", *map(finding_row, findings[:MAX_FINDINGS]), class_="findings") if findings else None,
+        tag("ul", *rows, class_="findings") if findings else None,
         tag("p", tag("a", f"Show all {len(findings)}", href="findings")) if len(findings) > MAX_FINDINGS else None,
         id="summary",
     )
@@ -106,16 +109,15 @@ def _tile(name: Content, value: str, detail: str) -> Markup:
     return tag("li", tag("span", name, class_="note"), tag("b", value), tag("span", detail, class_="note"))
 
 
-def findings_page(findings: Sequence[Finding] | None) -> Page:
+def findings_page(findings: Sequence[Finding] | None, rights: Rights = ADMIN) -> Page:
     nothing = "The leader does not respond." if findings is None else "No problems."
-    rows = (
-        tag("ul", *map(finding_row, findings), id="all", class_="findings") if findings else tag("p", nothing, id="all")
-    )
-    return titled("Findings", Region("findings", {"all": rows}))
+    rows = [finding_row(each, rights) for each in findings or ()]
+    listed = tag("ul", *rows, id="all", class_="findings") if rows else tag("p", nothing, id="all")
+    return titled("Findings", Region("findings", {"all": listed}))
 
 
-def finding_row(finding: Finding) -> Markup:
-    paths = {"service": service_path, "node": node_path, "manager": node_path}
+def finding_row(finding: Finding, rights: Rights) -> Markup:
+    paths = {"service": service_path} | ({"node": node_path, "manager": node_path} if rights.may_open("node") else {})
     name: Markup | str = finding.name
     if finding.name and finding.type in paths:
         name = tag("a", finding.name, href=paths[finding.type](finding.name))
@@ -255,13 +257,13 @@ def usage_of_services(cluster: Cluster) -> dict[str, TaskUsage]:
 
 
 def service_row(
-    summary: control.ServiceSummary, curves: Curves, use: TaskUsage | None, traffic: Traffic | None
+    summary: control.ServiceSummary, health: Health, curves: Curves, use: TaskUsage | None, traffic: Traffic | None
 ) -> Markup:
     service = summary.service
-    seen = service_badge(summary, traffic)
+    seen = health.badge(summary)
     stack = service.spec.labels.get(STACK_LABEL, "")
-    problem = service_problem(summary)
-    under_way = "" if problem else UPDATES.get(service.update_status.state, "canary" if service.canary.tasks else "")
+    found = health.problem(summary)
+    under_way = UPDATES.get(service.update_status.state, "canary" if service.canary.tasks else "")
     return tag(
         "li",
         tag(
@@ -282,7 +284,7 @@ def service_row(
             class_="note",
         ),
         routes_line(service, traffic),
-        tag("p", words.shorten(problem, 200), class_="problem") if problem else None,
+        tag("p", words.shorten(found.problem, 200), class_="problem") if found else None,
         id=f"s-{service.id}",
     )
 

@@ -12,8 +12,8 @@ from swarm.v1.monitoring_pb2 import UsageHistory
 from swarm.v1.traffic_pb2 import Responses, Traffic
 
 from orchestrator.console import curve
-from orchestrator.console.health import BAD, badge_of, service_badge, service_problem
-from orchestrator.console.markup import Markup, Page, Region, breakable, join, tag
+from orchestrator.console.health import BAD, Health, badge_of
+from orchestrator.console.markup import Markup, Page, Region, breakable, join, prose, tag
 from orchestrator.console.pages.charts import charts
 from orchestrator.console.pages.overview import counted, short_name, sign_of
 from orchestrator.console.pages.parts import READ_ONLY, Row, age, block, form, heading, link_button, table
@@ -61,11 +61,11 @@ def service_page(
 
 def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
     """The health, now and in the last hours."""
-    summary = details.summary
-    seen = service_badge(summary, traffic)
+    summary, health = details.summary, Health(details.findings)
+    seen, found = health.badge(summary), health.problem(summary)
     used = details.usage.of(each.task.id for each in details.tasks)
     span = curve.span_of([details.health], details.now)
-    update, problem = summary.service.update_status, service_problem(summary)
+    update, problem = summary.service.update_status, found.problem if found else ""
     return tag(
         "div",
         tag(
@@ -76,8 +76,9 @@ def state(details: ServiceDetails, traffic: Traffic | None) -> Markup:
         ),
         routes_line(summary.service, traffic),
         tag("p", f"Uses {used} of memory", class_="note") if used else None,
-        tag("p", problem, class_="problem") if problem else None,
-        tag("p", f"Last change: {update.message}", class_="note") if update.message not in ("", problem) else None,
+        tag("p", f"It {problem}", class_="problem") if problem else None,
+        tag("p", prose(found.advice), class_="note") if found and found.advice else None,
+        tag("p", f"Last change: {update.message}", class_="note") if update.message not in problem else None,
         curve.draw(details.health, details.now, span),
         tag("p", tag("span", words.ago(span)), tag("span", "now"), class_="axis", aria_hidden="true"),
         id="now",

@@ -6,7 +6,7 @@ from swarm.names import some_of
 from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED, Release
 from swarm.v1.traffic_pb2 import Traffic
 
-from orchestrator.console.health import BAD, DONE, GOOD, WAIT
+from orchestrator.console.health import BAD, DONE, GOOD, WAIT, Health
 from orchestrator.console.markup import Page, Region, breakable, prose, tag
 from orchestrator.console.pages.overview import service_row
 from orchestrator.console.pages.parts import READ_ONLY, Row, age, block, form, heading, pill, table
@@ -19,7 +19,10 @@ _NO_RELEASES = "No releases yet. `swarmctl stack deploy` records them, once all 
 
 
 def stack_page(details: StackDetails, traffic: Traffic | None) -> Page:
-    services = {f"s-{each.service.id}": service_row(each, details.curves, None, traffic) for each in details.services}
+    health = Health(details.findings)
+    services = {
+        f"s-{each.service.id}": service_row(each, health, details.curves, None, traffic) for each in details.services
+    }
     releases = {str(release.number): _row(release, details) for release in details.history.releases}
     warnings = [
         f"Release #{last.number} warned: {text}" for last in details.history.releases[:1] for text in last.warnings

@@ -8,6 +8,7 @@ from swarm.names import STACK_LABEL
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.console.health import Health
 from orchestrator.console.inventory import disk, read_files, read_stacks
 from orchestrator.console.pages.inventory import images_page, items_page
 from orchestrator.store import Create
@@ -29,7 +30,7 @@ def test_stacks_volumes_secrets_and_configs_name_their_services(tmp_path: Path) 
             ]
         )
         managers, now = api.session.control(stale=True), api.api.clock.wall()
-        stacks = items_page("stacks", read_stacks(managers)).html()
+        stacks = items_page("stacks", read_stacks(managers, Health(()))).html()
         secrets = items_page("secrets", read_files(managers, "secret", now)).html()
         configs = items_page("configs", read_files(managers, "config", now)).html()
     assert words_in(stacks) == "Stacks shop 1 service · 0 running tasks shop_web"

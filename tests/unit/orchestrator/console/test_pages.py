@@ -147,14 +147,22 @@ def test_a_service_says_what_is_wrong_with_it() -> None:
     paused.service.update_status.state = types.UPDATE_STATE_PAUSED
     paused.service.update_status.message = "update paused: 1 failed"
     done.completed = 1
-    page = overview(cluster(services=[paused, done, starting, summary("failing", 2, 1, "exit code 3")]))
+    findings = [
+        Finding(type="service", name="failing", severity="critical", problem="keeps failing: exit code 3"),
+        Finding(type="service", name="failing", severity="warning", problem="runs its previous version"),
+        Finding(type="service", name="paused", severity="warning", problem="has stopped changing"),
+        Finding(type="service", name="starting", severity="note", note=True, problem="is starting"),
+        Finding(type="volume", name="done", severity="warning", problem="has no backup"),
+    ]
+    page = overview(cluster(services=[paused, done, starting, summary("failing", 1, 1)], findings=findings))
     rows = {id_: words_in(html) for id_, html in page.regions()["services"].children.items()}
     assert rows == {
-        "s-paused": "✕ paused 2/2 update paused update paused: 1 failed",
+        "s-paused": "! paused 2/2 needs attention update paused has stopped changing",
         "s-done": "■ done 1 completed completed",
         "s-starting": "… starting 1/2 starting",
-        "s-failing": "✕ failing 1/2 failing exit code 3",
+        "s-failing": "✕ failing 1/1 failing keeps failing: exit code 3",
     }
+    assert "Health unknown" in service_page(ServiceDetails(NOW, summary("web", 1, 1), findings=None)).html()
 
 
 def test_services_can_be_searched() -> None:
@@ -244,5 +252,3 @@ def test_routes_are_shown_with_their_requests() -> None:
     assert "&lt;i&gt;" in page and 'href="https://shop.test"' in page
     assert "no requests" not in service_page(ServiceDetails(NOW, shop), None).html(), "nothing is known"
     assert "Healthy" in page
-    traffic.services["shop"].routes["shop.test"].classes[5] = 600
-    assert "Failing" in service_page(ServiceDetails(NOW, shop), traffic).html()
