@@ -30,11 +30,15 @@ groups:
           action: "`swarmctl status` says whether a manager is down, or a firewall is in the way."
 
       - alert: SwarmProblem # every problem that `swarmctl status` reports
-        expr: max by (type, name, finding, severity) (swarm_finding{severity!="note"})
+        expr: max by (type, name, finding, severity, team) (swarm_finding{severity!="note"})
         for: 1m
         keep_firing_for: 30s
         annotations:
           summary: "{{ $labels.type }} {{ $labels.name }}: {{ $labels.finding }}"
+          # The texts change while a problem lasts. As labels they would end the alert.
+          description: >-
+            {{ with printf "swarm_finding_info{type=%q, name=%q, finding=%q}" $labels.type $labels.name $labels.finding | query -}}
+            {{ with first . }}{{ .Labels.reason }}{{ with .Labels.advice }} → {{ . }}{{ end }}{{ end }}{{ end }}
           action: "`swarmctl status` says why, and what to do."
 
       - alert: TargetDown # unless the whole node is down
@@ -59,10 +63,16 @@ groups:
       - record: service:swarm_route_responses:rate5m
         expr: sum by (service) (rate(swarm_route_responses_total[5m]))
 
+      - record: service:swarm_busy:info # the services with enough requests, with their teams if they have one
+        expr: >
+          topk by (service) (1, max by (service, team) (last_over_time(swarm_service_team_info[2m])))
+          and on (service) service:swarm_route_responses:rate5m >= 0.1
+          or on (service) group by (service) (service:swarm_route_responses:rate5m >= 0.1)
+
       - alert: ServerErrors # earlier than `swarmctl status`, which waits for half of the requests
         expr: >
-          sum by (service) (rate(swarm_route_responses_total{code="5xx"}[5m])) / service:swarm_route_responses:rate5m > 0.05
-          and service:swarm_route_responses:rate5m >= 0.1
+          sum by (service) (rate(swarm_route_responses_total{code="5xx"}[5m])) / service:swarm_route_responses:rate5m
+          * on (service) group_left (team) service:swarm_busy:info > 0.05
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -70,8 +80,8 @@ groups:
 
       - alert: SlowResponses
         expr: >
-          histogram_quantile(0.95, sum by (service, le) (rate(swarm_route_latency_seconds_bucket[5m]))) > 2.5
-          and service:swarm_route_responses:rate5m >= 0.1
+          histogram_quantile(0.95, sum by (service, le) (rate(swarm_route_latency_seconds_bucket[5m])))
+          * on (service) group_left (team) service:swarm_busy:info > 2.5
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import yaml
+from swarm.errors import InvalidArgument
 from swarm.names import MONITORING_SERVER_NAME
 
 RULES = Path(__file__).with_name("rules.yaml")
@@ -47,10 +52,30 @@ def _job(name: str, url: str, access: Yaml) -> Yaml:
     return {"job_name": name, "scrape_interval": INTERVAL, "http_sd_configs": [discovery]}
 
 
-def prometheus_file(*jobs: Yaml) -> str:
-    """A whole configuration. The rules must be in its directory."""
+def prometheus_file(*jobs: Yaml, alertmanagers: Sequence[str] = ()) -> str:
+    """A whole configuration. The rules must be in its directory. Raises InvalidArgument for a wrong URL."""
+    alerting = {"alerting": {"alertmanagers": list(map(_alertmanager, alertmanagers))}} if alertmanagers else {}
     return as_yaml(
-        {"global": {"evaluation_interval": INTERVAL}, "rule_files": [RULES.name], "scrape_configs": list(jobs)}
+        {
+            "global": {"evaluation_interval": INTERVAL},
+            "rule_files": [RULES.name],
+            **alerting,
+            "scrape_configs": list(jobs),
+        }
+    )
+
+
+def _alertmanager(url: str) -> Yaml:
+    with suppress(ValueError):
+        parts = urlsplit(url)
+        if re.fullmatch(r"https?://[\w.:\[\]-]+(/[\w./~-]*)?", url, re.ASCII) and parts.hostname and parts.port != 0:
+            return {
+                "scheme": parts.scheme,
+                "path_prefix": parts.path or "/",
+                "static_configs": [{"targets": [parts.netloc]}],
+            }
+    raise InvalidArgument(  # without the URL, which may hold a password
+        "--alertmanager: write http://HOST[:PORT][/PATH] or https://…, without a user, a password or a query"
     )
 
 

@@ -5,7 +5,7 @@ Prometheus and Grafana have no passwords. So they publish no port, join only the
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
@@ -18,6 +18,7 @@ from orchestrator.monitoring.settings import Yaml, as_yaml
 
 NETWORK = MONITORING_STACK
 TOKEN, CERTIFICATE = f"{MONITORING_STACK}-token", f"{MONITORING_STACK}-certificate"  # secrets
+ALERTMANAGERS_LABEL = "swarm.alertmanagers"  # of the service: their URLs, for `monitoring config`
 
 
 class Program(NamedTuple):
@@ -49,7 +50,8 @@ PROMETHEUS = Program("prometheus", 9090, "docker.io/prom/prometheus:v3.5.0")
 GRAFANA = Program("grafana", 3000, "docker.io/grafana/grafana:12.1.0")
 
 
-def compose_file(prometheus: Program, grafana: Program | None) -> str:
+def compose_file(prometheus: Program, grafana: Program | None, alertmanagers: Sequence[str] = ()) -> str:
+    """Raises InvalidArgument."""
     model: Yaml = {
         "name": MONITORING_STACK,
         "services": {},
@@ -58,7 +60,7 @@ def compose_file(prometheus: Program, grafana: Program | None) -> str:
         "secrets": {name: {"external": True} for name in (TOKEN, CERTIFICATE)},
         "configs": {},
     }
-    _add(model, prometheus, "/prometheus", _prometheus(prometheus), _prometheus_files())
+    _add(model, prometheus, "/prometheus", _prometheus(prometheus, alertmanagers), _prometheus_files(alertmanagers))
     if grafana is not None:
         _add(model, grafana, "/var/lib/grafana", _grafana(grafana), _grafana_files())
     return f"# `swarmctl monitoring enable` creates the external secrets.\n{as_yaml(model)}".replace("$", "$$")
@@ -79,7 +81,8 @@ def _add(model: Yaml, program: Program, data: str, keys: Yaml, files: Mapping[st
     model["configs"] |= {name: {"content": files[path]} for path, name in names.items()}
 
 
-def _prometheus(program: Program) -> Yaml:
+def _prometheus(program: Program, alertmanagers: Sequence[str]) -> Yaml:
+    labels = {"labels": {ALERTMANAGERS_LABEL: " ".join(alertmanagers)}} if alertmanagers else {}
     return {
         "command": [
             "--config.file=/etc/prometheus/prometheus.yml",
@@ -89,17 +92,17 @@ def _prometheus(program: Program) -> Yaml:
             *([f"--web.external-url={_url(program)}"] if program.route else []),
         ],
         "extra_hosts": [f"manager={HOST_GATEWAY}"],
-        "deploy": {"placement": {"constraints": ["node.role == manager"]}},
+        "deploy": {"placement": {"constraints": ["node.role == manager"]}, **labels},
         "secrets": [TOKEN, CERTIFICATE],
     }
 
 
-def _prometheus_files() -> dict[str, str]:
+def _prometheus_files(alertmanagers: Sequence[str]) -> dict[str, str]:
     address = f"manager:{MONITORING_PORT}"
     access = settings.access_by_files(f"/run/secrets/{TOKEN}", f"/run/secrets/{CERTIFICATE}")
     jobs = settings.nodes_job(address, access), settings.tasks_job(address, access, NETWORK)
     return {
-        "/etc/prometheus/prometheus.yml": settings.prometheus_file(*jobs),
+        "/etc/prometheus/prometheus.yml": settings.prometheus_file(*jobs, alertmanagers=alertmanagers),
         f"/etc/prometheus/{settings.RULES.name}": settings.RULES.read_text("utf-8"),
     }
 

@@ -7,7 +7,7 @@ with the state. `counters` has the rest.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from swarm.clock import seconds_of
 from swarm.identity.keys import expiry
@@ -29,12 +29,13 @@ from orchestrator.store.kinds import KINDS, VOLUME
 from orchestrator.store.tables import node_name
 from orchestrator.web.counters import TaskCounters
 
+MAX_TEXT = 500  # characters of a label
 _NONE: Counter[types.TaskState.ValueType] = Counter()
 _ENDS = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_REJECTED)
 
 
 def manager_page(
-    snapshot: Snapshot, consensus: Consensus, sessions: int, counters: TaskCounters, findings: Iterable[Finding] = ()
+    snapshot: Snapshot, consensus: Consensus, sessions: int, counters: TaskCounters, findings: Sequence[Finding] = ()
 ) -> bytes:
     """`sessions` is the number of agents with a session at this manager."""
     page = Page()
@@ -52,8 +53,7 @@ def manager_page(
                 page.add(table.VOLUME_BACKUP, seconds_of(volume.backup.contents_at), volume.spec.name)
             for copy in copies_of(snapshot, volume) if volume.home.node_id else ():
                 page.add(table.VOLUME_COPY, seconds_of(copy.held.contents_at), volume.spec.name, node_name(copy.node))
-        for found in {(each.type, each.name, each.kind, each.severity) for each in findings}:
-            page.add(table.FINDING, 1, *found)
+        _add_findings(page, findings)
     status = consensus.status()
     page.add(table.RAFT_LEADER, consensus.leadership().is_leader)
     page.add(table.RAFT_HAS_LEADER, bool(status.leader_id))
@@ -62,6 +62,13 @@ def manager_page(
     page.add(table.RAFT_APPLIED, status.applied_index)
     page.add(table.SESSIONS, sessions)
     return page.text()
+
+
+def _add_findings(page: Page, findings: Sequence[Finding]) -> None:
+    for labels in {(each.type, each.name, each.kind, each.severity, each.team) for each in findings}:
+        page.add(table.FINDING, 1, *labels)
+    for key, each in {(each.type, each.name, each.kind): each for each in findings if not each.note}.items():
+        page.add(table.FINDING_TEXTS, 1, *key, each.problem[:MAX_TEXT], each.advice[:MAX_TEXT])
 
 
 def _add_objects(page: Page, snapshot: Snapshot) -> None:
@@ -113,6 +120,8 @@ def _add_services(page: Page, snapshot: Snapshot, counters: TaskCounters) -> Non
         page.add(table.TASKS_RUNNING, counted.running, *labels)
         page.add(table.TASKS_HEALTHY, counted.healthy, *labels)
         page.add(table.TASKS_SERVING, snapshot.tasks.serving(service.id), *labels)
+        if not service.removing and (team := snapshot.teams.owner_of(service.spec.name)) is not None:
+            page.add(table.SERVICE_TEAM, 1, *labels, team.spec.name)
         ended = counters.ended.get(service.id, _NONE)
         for state in _ENDS:
             page.add(table.TASKS_ENDED, ended[state], *labels, enum_word(types.TaskState.DESCRIPTOR, state))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import sys
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
@@ -14,7 +15,7 @@ from swarm.addresses import join_address, split_address, with_default_port
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.identity.authorization import is_member
 from swarm.names import MONITORING_PORT, MONITORING_STACK, is_domain
-from swarm.specs.routes import parse_route
+from swarm.specs.routes import parse_route, show_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.monitoring_pb2 import SetMonitoringRequest, SetMonitoringResponse
@@ -32,14 +33,14 @@ from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.client.objects import get_node, get_service, list_services, self_id
 from orchestrator.monitoring import settings
-from orchestrator.monitoring.stack import CERTIFICATE, GRAFANA, PROMETHEUS, TOKEN, compose_file
+from orchestrator.monitoring.stack import ALERTMANAGERS_LABEL, CERTIFICATE, GRAFANA, PROMETHEUS, TOKEN, compose_file
 
 
 @dataclass
 class StackFlags:
     """What the stack contains."""
 
-    image: Annotated[str, typer.Option("--image", metavar="IMAGE", help="Image of Prometheus")] = PROMETHEUS.image
+    image: Annotated[str, typer.Option("--image", metavar="IMAGE", help="Image of Prometheus")] = ""
     domain: Annotated[
         str,
         typer.Option("--domain", metavar="NAME[,OPTION…]", help="Serve Prometheus here, behind the console's login"),
@@ -51,6 +52,10 @@ class StackFlags:
     grafana_domain: Annotated[
         str, typer.Option("--grafana-domain", metavar="NAME[,OPTION…]", help="As --domain; implies --grafana")
     ] = ""
+    alertmanager: Annotated[
+        list[str] | None,
+        typer.Option("--alertmanager", metavar="URL", help="Send the alerts to this Alertmanager; can be repeated"),
+    ] = None
 
     @property
     def has_grafana(self) -> bool:
@@ -59,9 +64,8 @@ class StackFlags:
     def compose_file(self) -> str:
         """Raises InvalidArgument."""
         grafana = GRAFANA.chosen(self.grafana_image or GRAFANA.image, self.grafana_domain, "--grafana-domain")
-        return compose_file(
-            PROMETHEUS.chosen(self.image, self.domain, "--domain"), grafana if self.has_grafana else None
-        )
+        prometheus = PROMETHEUS.chosen(self.image or PROMETHEUS.image, self.domain, "--domain")
+        return compose_file(prometheus, grafana if self.has_grafana else None, self.alertmanager or ())
 
 
 @dataclass
@@ -114,9 +118,38 @@ def disable(context: typer.Context) -> None:
 
 
 @takes(StackFlags)
-def config(*, options: StackFlags) -> None:
-    """Print the Compose file that `monitoring enable` deploys. You can change it, and use `stack deploy`."""
+def config(context: typer.Context, *, options: StackFlags) -> None:
+    """Print the Compose file of what is enabled. You can change it, and use `stack deploy`.
+
+    With flags, prints what `monitoring enable` would deploy with these flags.
+    """
+    if options == StackFlags():
+        try:
+            options = _enabled_flags(session(context).control())
+        except SwarmError as error:  # the defaults need no swarm
+            output.note(f"These are the defaults, because the swarm's settings cannot be read: {error}")
     sys.stdout.write(options.compose_file())
+
+
+def _enabled_flags(managers: Managers) -> StackFlags:
+    """The flags that result in the deployed services."""
+    specs = {each.spec.name: each.spec for each in list_services(managers, [of_stack(MONITORING_STACK)])}
+    prometheus, grafana = (specs.get(each.service, types.ServiceSpec()) for each in (PROMETHEUS, GRAFANA))
+    return StackFlags(
+        image=prometheus.task.container.image,
+        domain=_domain(prometheus),
+        grafana_image=grafana.task.container.image,
+        grafana_domain=_domain(grafana),
+        alertmanager=prometheus.labels.get(ALERTMANAGERS_LABEL, "").split(),
+    )
+
+
+def _domain(spec: types.ServiceSpec) -> str:
+    if not spec.routes:
+        return ""
+    route = deepcopy(spec.routes[0])
+    route.ClearField("port")
+    return show_route(route)
 
 
 def open_(

@@ -52,7 +52,18 @@ FINDING = _cluster.gauge(
     "name",
     "finding",
     "severity",
+    "team",
 )
+FINDING_TEXTS = _cluster.gauge(
+    "swarm_finding_info",
+    "1 for each problem, with its reason and the advice. These texts change while it lasts, so do not alert on this metric.",
+    "type",
+    "name",
+    "finding",
+    "reason",
+    "advice",
+)
+SERVICE_TEAM = _cluster.gauge("swarm_service_team_info", "1 for each service that a team owns.", *SERVICE, "team")
 VOLUME_BACKUP = _cluster.gauge(
     "swarm_volume_backup_timestamp_seconds",
     "Point in time of a volume's newest backup; 0 if it has none.",

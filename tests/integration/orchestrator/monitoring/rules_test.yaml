@@ -49,12 +49,12 @@ tests:
         eval_time: 75s
         exp_alerts:
           - exp_labels: {severity: warning, type: node, name: w1, finding: down}
-            exp_annotations: {summary: "node w1: down", action: "`swarmctl status` says why, and what to do."}
+            exp_annotations: {summary: "node w1: down", description: "", action: "`swarmctl status` says why, and what to do."}
       - alertname: SwarmProblem
         eval_time: 2m
         exp_alerts:
           - exp_labels: {severity: warning, type: node, name: w1, finding: down}
-            exp_annotations: {summary: "node w1: down", action: "`swarmctl status` says why, and what to do."}
+            exp_annotations: {summary: "node w1: down", description: "", action: "`swarmctl status` says why, and what to do."}
       - {alertname: SwarmProblem, eval_time: 5m}
 
   - name: One disk will be full in two hours, another has little space and keeps it
@@ -87,12 +87,15 @@ tests:
     input_series:
       - {series: 'swarm_route_responses_total{service="shop", code="2xx"}', values: "0+90x30"}
       - {series: 'swarm_route_responses_total{service="shop", code="5xx"}', values: "0+10x15 150x15"}
+      - {series: 'swarm_service_team_info{instance="m1", service="shop", team="sales"}', values: "1x9 stale"}
+      - {series: 'swarm_service_team_info{instance="m2", service="shop", team="sales"}', values: "_x11 1x20"}
+      - {series: 'swarm_service_team_info{instance="m2", service="rare", team="sales"}', values: "1x30"}
       - {series: 'swarm_route_responses_total{service="rare", code="5xx"}', values: "0+1x30"}
     alert_rule_test:
       - alertname: ServerErrors
         eval_time: 12m
         exp_alerts:
-          - exp_labels: {severity: warning, service: shop}
+          - exp_labels: {severity: warning, service: shop, team: sales}
             exp_annotations: {summary: 10% of the requests to shop get a server error.}
       - {alertname: ServerErrors, eval_time: 25m}
 

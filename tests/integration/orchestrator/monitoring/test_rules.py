@@ -44,11 +44,13 @@ async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path) ->
     waiting.status.message = waits_for(types.Node(id="w1"), "is not ready", "rows", db.spec).message
     await world.commit(Create(db), Create(waiting))
     snapshot = world.store.snapshot()
-    page = manager_page(snapshot, world.log, 1, TaskCounters(), service_findings(snapshot, time.time()))
+    (found,) = service_findings(snapshot, time.time())
+    page = manager_page(snapshot, world.log, 1, TaskCounters(), [found])
     alert = {
         "exp_labels": {"type": "service", "name": "db", "finding": "waits-for-data", "severity": "critical"},
         "exp_annotations": {
             "summary": "service db: waits-for-data",
+            "description": f"{found.problem} → {found.advice}",
             "action": "`swarmctl status` says why, and what to do.",
         },
     }

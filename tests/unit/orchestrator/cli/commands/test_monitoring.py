@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import yaml
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 
 from orchestrator.store import Update, copy_of, features, kinds
@@ -46,6 +47,9 @@ def test_a_refused_command_leaves_nothing_behind(swarm: Swarm, tmp_path: Path) -
         ("enable --image typo", NotFound, "typo"),
         ("enable --domain a.test", FailedPrecondition, "console enable"),
         ("enable --domain a.test/metrics", InvalidArgument, "without a wildcard, path"),
+        ("enable --alertmanager alerts:9093", InvalidArgument, "write http://HOST"),
+        ("enable --alertmanager http://ann:secret@alerts", InvalidArgument, "without a user"),
+        ("enable --alertmanager http://alerts:99999", InvalidArgument, "write http://HOST"),
         ("scrape-config --address https://a.test/", InvalidArgument, "is not HOST[:PORT]"),
         (f"scrape-config --output {tmp_path}", InvalidArgument, "new directory"),
         ("open --grafana", NotFound, "monitoring enable --grafana"),
@@ -65,3 +69,18 @@ def test_enable_ends_with_the_way_to_each_program(swarm: Swarm) -> None:
     swarm.run("console enable --domain console.test")
     said = swarm.run("monitoring enable --detach --grafana --domain a.test")
     assert "Prometheus is at https://a.test" in said and "monitoring open --grafana" in said
+
+
+def test_config_prints_what_is_enabled(swarm: Swarm) -> None:
+    defaults = swarm.run("monitoring config")
+    swarm.run("console enable --domain console.test")
+    flags = "--image own:1 --domain a.test,login=ops --grafana-domain b.test"
+    flags += " --alertmanager http://alerts:9093 --alertmanager https://c.test/alerts"
+    swarm.run("team create ops")
+    swarm.run(f"monitoring enable --detach {flags}")
+    assert swarm.run("monitoring config") == swarm.run(f"monitoring config {flags}") != defaults
+    settings = yaml.safe_load(swarm.api.snapshot.table(kinds.CONFIG).by_name("swarm-monitoring_prometheus").spec.data)
+    assert settings["alerting"]["alertmanagers"] == [
+        {"scheme": "http", "path_prefix": "/", "static_configs": [{"targets": ["alerts:9093"]}]},
+        {"scheme": "https", "path_prefix": "/alerts", "static_configs": [{"targets": ["c.test"]}]},
+    ]
