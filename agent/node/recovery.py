@@ -188,4 +188,6 @@ def _restored(result: dict[str, Any]) -> node.RestoreResponse:
         index=result["index"],
         services=result["services"],
         standby=result.get("standby", False),
+        users=result.get("user_names"),
+        providers=result.get("provider_names"),
     )

@@ -222,7 +222,13 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
         paths.bootstrap.unlink(missing_ok=True)
         paths.superseded.unlink(missing_ok=True)
     standby = member.node_id not in snapshot.nodes or is_on_standby(cluster)
-    return {"node_id": member.node_id, "standby": standby, **inspect(path)}
+    return {
+        "node_id": member.node_id,
+        "standby": standby,
+        "user_names": sorted(user.spec.name for user in snapshot.table(kinds.USER) if not user.spec.disabled),
+        "provider_names": sorted(provider.spec.name for provider in snapshot.table(kinds.PROVIDER)),
+        **inspect(path),
+    }
 
 
 def _new_identity(options: OfflineOptions, cluster: types.Cluster, clock: Clock, ids: IdSource) -> Member:

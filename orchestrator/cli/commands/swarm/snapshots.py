@@ -183,9 +183,21 @@ def restore(
     )
     output.note(
         "Nodes, certificates and join tokens that were removed, revoked or rotated after the snapshot was saved are valid "
-        "again. Remove these nodes with `swarmctl node rm`, then replace all certificates and tokens with "
+        "again. Remove these nodes with `swarmctl node rm`, then replace all certificates and join tokens with "
         "`swarmctl swarm ca --rotate`."
     )
+    if restored.users:
+        output.note(
+            "Warning: these users can log in with the rights, sessions and tokens that they had in the snapshot, also after "
+            f"a CA rotation: {', '.join(restored.users)}.\n"
+            "Repeat each `swarmctl user rm`, `user update` and `user revoke` since then; the audit log may have lost them. "
+            "If in doubt, end all sessions and tokens on this host, and invite the users again:\n"
+            "  swarmctl user ls --quiet | xargs -n 1 swarmctl user revoke"
+        )
+    if restored.providers:
+        output.note(
+            f"Warning: these identity providers admit the groups of the snapshot again: {', '.join(restored.providers)}."
+        )
     if restored.standby:
         output.note(
             "The swarm is on standby: it makes no backups, sends no notifications and orders no certificates. "

@@ -11,6 +11,7 @@ from swarm.clock import SystemClock
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument, ResourceExhausted
 from swarm.ids import id_source
 from swarm.v1 import types_pb2 as types
+from swarm.v1.users_pb2 import IdentityProvider, User
 
 from orchestrator.consensus import Member
 from orchestrator.identity.authority import RootAuthority
@@ -179,9 +180,8 @@ def test_a_key_is_made_with_the_log_and_never_after_it(tmp_path: Path) -> None:
     assert data_key(paths) == paths.data_key
 
 
-def test_a_restore_that_is_killed_keeps_the_former_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Repeated after that, it threw away what the first attempt had put aside: the only copy of the former log. And the only
-    manager of a swarm, which went on with the log that it had, cut that swarm's history all the same."""
+def restore_options(tmp_path: Path, *more: Create) -> OfflineOptions:
+    """Saves a snapshot of a new swarm, with further objects."""
     changes = bootstrap_objects(
         types.ClusterSpec(name="default"),
         cluster_id="c1",
@@ -194,10 +194,24 @@ def test_a_restore_that_is_killed_keeps_the_former_log(tmp_path: Path, monkeypat
         rng=random.Random(1),
     )
     saved = SnapshotStore(LocalDirectory(tmp_path)).write(
-        0, 1, membership.initial([Member("m1", "192.0.2.1:2378")]), dump(Snapshot().with_changes(changes), ())
+        0, 1, membership.initial([Member("m1", "192.0.2.1:2378")]), dump(Snapshot().with_changes([*changes, *more]), ())
     )
     paths = ManagerPaths(tmp_path / "state", tmp_path / "run")
-    options = OfflineOptions("restore", paths, "192.0.2.1", "m1", 2378, False, tmp_path / saved.name)
+    return OfflineOptions("restore", paths, "192.0.2.1", "m1", 2378, False, tmp_path / saved.name)
+
+
+def test_a_restore_reports_who_can_log_in(tmp_path: Path) -> None:
+    users = [User(id=name, spec={"name": name, "disabled": name == "bob"}) for name in ("cat", "bob", "ann")]
+    options = restore_options(tmp_path, *map(Create, users), Create(IdentityProvider(id="p", spec={"name": "okta"})))
+    result = restore(options, SystemClock(), id_source())
+    assert (result["user_names"], result["provider_names"]) == (["ann", "cat"], ["okta"])
+
+
+def test_a_restore_that_is_killed_keeps_the_former_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Repeated after that, it threw away what the first attempt had put aside: the only copy of the former log. And the only
+    manager of a swarm, which went on with the log that it had, cut that swarm's history all the same."""
+    options = restore_options(tmp_path)
+    paths = options.paths
     paths.raft.mkdir(parents=True)
     (paths.raft / "former").touch()
 

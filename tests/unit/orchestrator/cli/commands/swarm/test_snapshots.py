@@ -27,6 +27,14 @@ def test_a_member_gives_up_its_state_only_on_request(script: Script, swarmctl: R
     done = swarmctl("swarm", "snapshot", "restore", "--force", "/tmp/file")
     assert done.out == "Restored entry 7 with 1 service; this host, m1, is the manager.\n"
     assert "are valid again" in done.err and "`swarmctl swarm ca --rotate`" in done.err
+    assert "user" not in done.err
+
+
+def test_a_restore_names_everybody_who_can_log_in_again(script: Script, swarmctl: Run) -> None:
+    script.answers["GetState"] = node.LocalState()
+    script.answers["Restore"] = node.RestoreResponse(users=["ann", "cat"], providers=["okta"])
+    said = swarmctl("swarm", "snapshot", "restore", "/tmp/file").err
+    assert "CA rotation: ann, cat." in said and "swarmctl user revoke" in said and ": okta." in said
 
 
 def test_a_snapshot_whose_sending_broke_is_of_one_manager_only(
