@@ -115,13 +115,15 @@ def unmount_below(directory: Path) -> None:
         unmount(point)
 
 
-def mount_points(mountinfo: str, below: Path) -> set[Path]:
-    """Returns the mount points below a directory. `mountinfo` is the text of /proc/self/mountinfo."""
+def mount_points(mountinfo: str, below: Path, *, whole: bool = False) -> set[Path]:
+    """Returns the mount points below a directory. `mountinfo` is the text of /proc/self/mountinfo.
+
+    With `whole`, it leaves out the bind mounts that show only a part of a filesystem."""
     found = set()
     prefix = f"{below}/"
     for line in mountinfo.splitlines():
         fields = line.split(" ", 5)
-        if len(fields) > 4:
+        if len(fields) > 4 and (not whole or fields[3] == "/"):
             point = _unescape(fields[4]) if "\\" in fields[4] else fields[4]
             if point.startswith(prefix):
                 found.add(Path(point))

@@ -84,10 +84,10 @@ async def _address_of(host: str) -> str:
     return str(found[0][4][0])
 
 
-def is_mounted(path: Path) -> bool:
-    """Does not look into the mount, which may hang."""
+def is_mounted(path: Path, *, whole: bool = False) -> bool:
+    """Does not look into the mount, which may hang. With `whole`, it must show the root of a filesystem."""
     directory = path.parent.resolve()
-    return directory / path.name in mount_points(Path("/proc/self/mountinfo").read_text(), directory)
+    return directory / path.name in mount_points(Path("/proc/self/mountinfo").read_text(), directory, whole=whole)
 
 
 async def is_dead(path: Path) -> bool:

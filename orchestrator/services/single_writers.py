@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from swarm.errors import FailedPrecondition
 from swarm.specs.modes import is_job, mode_name
-from swarm.specs.volumes import binds, has_primary, is_directory, is_single_writer, volume_mounts
+from swarm.specs.volumes import binds, has_primary, is_directory, is_single_writer, plugin_of, volume_mounts
 from swarm.specs.writers import written_volumes
 from swarm.v1 import types_pb2 as types
 
@@ -90,9 +90,15 @@ def writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, before: types.S
 def _warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
     for mount in _written(spec):
         volume = volume_named(snapshot, mount.source)
-        if not binds(mount.volume.spec, volume.spec) or not (why := _overlap(spec, mount, volume.spec)):
+        plugin = plugin_of(mount.volume.spec) or plugin_of(volume.spec)
+        if not (plugin or binds(mount.volume.spec, volume.spec)) or not (why := _overlap(spec, mount, volume.spec)):
             continue
-        if has_primary(volume) or _starts_first(spec):
+        if plugin:
+            yield (
+                f"two tasks may write to the volume {mount.source} at once, because {why}; "
+                f"if the plugin {plugin} attaches a disk, one task can take it from the other"
+            )
+        elif has_primary(volume) or _starts_first(spec):
             yield f"two tasks may write to the volume {mount.source} at once, because {why}"
         else:
             yield f"each node has its own volume {mount.source}, empty at first; replicas on one node write to it at once"

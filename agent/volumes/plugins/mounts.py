@@ -6,6 +6,8 @@ directory, where containers find it. Plugins refuse repeated calls, and forget v
 * The id of a mount is on disk before the plugin gets it, and stays until the plugin has answered its `Unmount`.
 * A mount that is in doubt is never repaired. It is unmounted, and the next one has a new id.
 * Before each mount, the plugin is asked to create the volume unless it knows it.
+* A plugin that counts its mounts may skip the next one after a failed `Unmount`, and return the empty directory below. So
+  if a volume was a filesystem of its own, it must be one again, until the plugin has unmounted it without an error.
 
 A container cannot get a new mount while it runs. So the holders of a dead mount are killed, and their restart policies apply.
 Only child processes look into a mount, because that blocks while the plugin hangs.
@@ -80,12 +82,13 @@ class PluginVolumes:
                 try:
                     await plugin.call("VolumeDriver.Remove", CALL_TIMEOUT, Name=spec.name)
                 except PluginRefused:
-                    if await _has(plugin, spec.name):  # else another node was faster
+                    if not await _lacks(plugin, spec.name):  # else another node was faster
                         raise
             except FailedPrecondition as error:
                 if not force:
                     raise FailedPrecondition(f"{error}; with --force, the node only forgets the volume") from error
             self._forget(spec.name)
+            durable.remove(self._filesystem_mark(spec.name))
 
     async def hold(self, container_id: str, spec: VolumeSpec, image: Path | None) -> None:
         """Mounts the volume until `let_go`. An empty one is filled with the directory `image`."""
@@ -149,6 +152,10 @@ class PluginVolumes:
             raise PluginRefused(plugin.name, f"returned a mount point that cannot be used: {error}") from error
         # If the plugin has exited meanwhile, this may be the empty directory below its mount.
         await self.drivers.require(plugin.name)
+        if is_mounted(self._directory / name, whole=True):
+            await carried_through(asyncio.to_thread(durable.write_atomically, self._filesystem_mark(name), b""))
+        elif self._filesystem_mark(name).exists():
+            raise PluginRefused(plugin.name, "did not mount the volume again after a failure; restart the plugin")
 
     async def _unmount(self, name: str) -> None:
         """Kills the holders first."""
@@ -163,15 +170,19 @@ class PluginVolumes:
             with suppress(NotFound):
                 await self._kill(holder)
         known.holders = []
+        is_clean = is_mounted(self._directory / name, whole=True)
         await carried_through(asyncio.to_thread(unmount, self._directory / name))
         plugin = await self.drivers.require(known.plugin)
-        # Not before the plugin is back: rclone 1.73 hangs at its start if it can restore a mount.
-        if known.source and await is_dead(Path(known.source)):
-            await asyncio.to_thread(unmount, Path(known.source))
         try:
             await plugin.call("VolumeDriver.Unmount", CALL_TIMEOUT, Name=name, ID=known.id)
         except PluginRefused as error:  # usual after a crash
             log.warning("volume %s: %s", name, error)
+            is_clean = False
+        # Not earlier: JuiceFS must unmount it itself, and rclone 1.73 hangs at its start if it can restore a mount.
+        if known.source and await is_dead(Path(known.source)):
+            await asyncio.to_thread(unmount, Path(known.source))
+        elif is_clean:
+            durable.remove(self._filesystem_mark(name))
         self._forget(name)
 
     async def _plugin(self, spec: VolumeSpec) -> Endpoint:
@@ -190,6 +201,9 @@ class PluginVolumes:
         text = json.dumps(asdict(self._mounts[name])).encode()
         await carried_through(asyncio.to_thread(durable.write_atomically, self._records / f"{name}.json", text))
 
+    def _filesystem_mark(self, name: str) -> Path:
+        return self._records / f"{name}.fs"
+
     def _forget(self, name: str) -> None:
         durable.remove(self._records / f"{name}.json")
         self._mounts.pop(name, None)
@@ -201,3 +215,15 @@ async def _has(plugin: Endpoint, name: str) -> bool:
         return bool((await plugin.call("VolumeDriver.Get", CALL_TIMEOUT, Name=name)).get("volume"))
     except PluginRefused:
         return False
+
+
+async def _lacks(plugin: Endpoint, name: str) -> bool:
+    """Whether the volume is certainly gone. `Get` also fails if the plugin cannot reach its storage."""
+    try:
+        listed = (await plugin.call("VolumeDriver.List", CALL_TIMEOUT)).get("volumes") or []
+    except PluginRefused:
+        return False
+    is_unlisted = isinstance(listed, list) and all(
+        isinstance(each, dict) and each.get("name") != name for each in listed
+    )
+    return is_unlisted and not await _has(plugin, name)

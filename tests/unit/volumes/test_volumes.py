@@ -430,6 +430,13 @@ def test_a_volume_with_a_single_writer_refuses_a_second_one_and_others_warn(swar
     )
 
 
+def test_several_writers_of_a_plugins_volume_cause_a_warning(swarm: Swarm) -> None:
+    mount = "type=volume,source=disk,target=/data,volume-driver=cloud"
+    created = swarm.run("service", "create", "-d", "--no-resolve-image", "--name", "db", "--mount", mount, "web")
+    assert created.code == 0 and "two tasks" not in created.errors
+    assert "if the plugin cloud attaches a disk" in swarm.run("service", "scale", "-d", "db=2").errors
+
+
 def test_a_refused_restore_of_a_lost_volume_leaves_its_service_started(swarm: Swarm) -> None:
     swarm.make("w1", "other")
     archive = swarm.run("volume", "backup", "other").output

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import subprocess
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from swarm.v1.types_pb2 import VolumeSpec
 
 from agent.host.layout import Directories
 from agent.host.mounting import unmount, unmount_below
+from agent.volumes.mounting import mount
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.store import VolumeStore
 from tests.support.waiting import until
@@ -60,6 +62,8 @@ class Plugin:
 
     def _answer(self, method: str, name: str, id_: str) -> dict:
         mounts = self.volumes.get(name)
+        if method == "List":
+            return {"Volumes": [{"Name": each} for each in self.volumes] or None}
         if method == "Create" and mounts is None:
             self.volumes[name] = set()
         elif method == "Mount" and mounts is not None and id_ not in mounts:
@@ -152,6 +156,67 @@ async def test_no_local_volume_stands_in_and_only_force_removes_without_the_plug
     await store.create(VolumeSpec(name="data"))
     with pytest.raises(FailedPrecondition, match="with the driver local, not fake"):
         await store.provide("one", SPEC, None)
+
+
+async def test_a_refused_removal_counts_only_if_the_plugin_no_longer_lists_the_volume(plugin: Plugin) -> None:
+    store = plugin.store()
+    await store.create(SPEC)
+    for method in ("Remove", "Get", "List"):
+        plugin.answers[method] = {"Err": "the token was revoked"}
+        with pytest.raises(FailedPrecondition, match="refused Remove: the token was revoked"):
+            await store.remove("data")
+    plugin.answers.clear()
+    plugin.volumes.clear()
+    await store.remove("data")
+    assert not await store.listed(sizes=False)
+
+
+def mount_like_juicefs(plugin: Plugin, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It mounts only for its first user, and keeps counting that user if it cannot unmount."""
+    answer, users = plugin._answer, 0
+
+    def counting(method: str, name: str, id_: str) -> dict:
+        nonlocal users
+        if method == "Mount" and not users:
+            subprocess.run(["mount", "-t", "tmpfs", "storage", plugin.data], check=True)
+        if method == "Unmount" and users == 1 and subprocess.run(["umount", plugin.data], check=False).returncode:
+            return {"Err": "not mounted"}
+        users += (method == "Mount") - (method == "Unmount")
+        return answer(method, name, id_)
+
+    monkeypatch.setattr(plugin, "_answer", counting)
+
+
+async def test_the_plugin_unmounts_its_dead_mount_itself(plugin: Plugin, monkeypatch: pytest.MonkeyPatch) -> None:
+    mount_like_juicefs(plugin, monkeypatch)
+    store = plugin.store()
+    await store.provide("old", SPEC, None)
+    (plugin.data / "dead").touch()
+
+    async def is_dead(path: Path) -> bool:
+        return (path / "dead").exists()
+
+    monkeypatch.setattr("agent.volumes.plugins.mounts.is_dead", is_dead)
+    await store.provide("new", SPEC, None)
+    assert plugin.killed == ["old"] and plugin.data.is_mount() and store.path("data").samefile(plugin.data)
+
+
+async def test_the_directory_below_a_lost_mount_never_stands_in(
+    plugin: Plugin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        mount_like_juicefs(plugin, patch)
+        await plugin.store().provide("old", SPEC, None)
+        unmount(plugin.data)
+        await plugin.store().release("old")
+        for _ in range(3):
+            with pytest.raises(FailedPrecondition, match="did not mount the volume again"):
+                await plugin.store().provide("new", SPEC, None)
+    await mount({"type": "tmpfs", "device": "storage"}, plugin.data)
+    await plugin.store().provide("new", SPEC, None)
+    await plugin.store().release("new")
+    unmount(plugin.data)
+    await plugin.store().provide("new", SPEC, None)  # after a clean unmount, a plugin may serve a directory
 
 
 async def test_an_anonymous_volume_is_removed_with_its_task(plugin: Plugin) -> None:
