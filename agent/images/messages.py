@@ -35,6 +35,14 @@ class RegistryDenied(PermissionDenied):
     """The registry refused access to the image."""
 
 
+class RateLimited(Unavailable):
+    """The registry wants fewer requests."""
+
+
+class Unsupported(Unavailable):
+    """The registry does not accept this kind of request."""
+
+
 def progress_of(line: str) -> str:
     """Returns the progress message in a line of stderr, without the log format around it.
 
@@ -64,8 +72,15 @@ _UNKNOWN_CA = re.compile(r"pinging container registry ([^\s/]+): .*: certificate
 _UNREACHABLE = (
     *("connection refused", "no such host", "i/o timeout", "network is unreachable", "no route to host", "tls: "),
     *("x509:", "connection reset", "server gave http response", "context deadline exceeded", "timeout exceeded"),
-    *("service unavailable", "bad gateway", "internal server error", "too many requests", "toomanyrequests"),
+    *("service unavailable", "bad gateway", "internal server error"),
 )
+_RATE_LIMITED = ("too many requests", "toomanyrequests")
+
+
+def rate_limited(subject: str, registry: str) -> RateLimited:
+    return RateLimited(
+        f"{subject}: the registry's rate limit is reached, and `swarmctl login {registry}` may raise it; try again later"
+    )
 
 
 def untrusted(registry: str) -> str:
@@ -95,8 +110,10 @@ def _about_image(subject: str, text: str, short: str) -> SwarmError:
     lower = text.lower()
     if any(marker in lower for marker in _NOT_FOUND):
         return ImageNotFound(f"{subject} was not found; push it to that registry first, or check its name")
+    registry = (re.findall(r"\bimage ([^\s/]+)/", subject) or ["REGISTRY"])[-1]
+    if any(marker in lower for marker in _RATE_LIMITED):
+        return rate_limited(subject, registry)
     if any(marker in lower for marker in _DENIED):
-        registry = (re.findall(r"\bimage ([^\s/]+)/", subject) or ["REGISTRY"])[-1]
         start = min(lower.index(marker) for marker in _DENIED if marker in lower)  # skips what was tried
         return RegistryDenied(
             f"{subject}: the registry refused access; log in with `swarmctl login {registry}`, or check the image's name: "

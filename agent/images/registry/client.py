@@ -32,7 +32,7 @@ from swarm.identity.peers import TlsFiles
 from swarm.specs.platforms import architecture_of
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
-from agent.images.messages import ImageNotFound, RegistryDenied, untrusted
+from agent.images.messages import ImageNotFound, RegistryDenied, Unsupported, rate_limited, untrusted
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
 from agent.images.registry.challenges import Challenge, parse_challenges
 from agent.images.registry.manifests import MANIFESTS, config_digest, layer_digests, platforms_of, variants_of
@@ -308,7 +308,10 @@ class Client:
             raise ImageNotFound(f"{self._subject} was not found; push it to that registry first, or check its name")
         if response.status in (401, 403):
             raise self._refused()
-        raise Unavailable(f"{self._subject}: the registry answered with status {response.status}; try again later")
+        if response.status == 429:
+            raise rate_limited(self._subject, self._reference.registry)
+        kind = Unsupported if response.status in (400, 405, 406, 415, 501) else Unavailable
+        raise kind(f"{self._subject}: the registry answered with status {response.status}; try again later")
 
     async def _log_in(self, method: str, path: str, challenges: Sequence[Challenge]) -> http.Response:
         """Repeats a request with each authentication scheme that the registry offers. If none works, raises the first error."""

@@ -144,10 +144,18 @@ async def _of_host(registry: str) -> dict[str, Any]:
             for key, entry in config["auths"].items():  # Docker leaves an empty entry for each stored login
                 if not entry and registry in ("", registry_name(key)):
                     config["auths"][key] = await _stored(config, registry_name(key))
+        if config.get("credsStore") and registry and not _names(config, registry):  # as ECR's helper needs no login
+            stored = await _stored(config, registry)
+            merged["auths"] = {server_of(registry): stored, **merged["auths"]} if stored else merged["auths"]
         for name, table in merged.items():
             found = config.get(name)
             merged[name] = {**found, **table} if isinstance(found, dict) else table
     return merged
+
+
+def _names(config: Mapping[str, Any], registry: str) -> bool:
+    tables = (config.get("auths"), config.get("credHelpers"))
+    return any(registry_name(key) == registry for table in tables if isinstance(table, dict) for key in table)
 
 
 async def _stored(config: Mapping[str, Any], registry: str) -> dict[str, str]:

@@ -13,7 +13,9 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
-from swarm.errors import NotFound, SwarmError
+from swarm.errors import NotFound, PermissionDenied, SwarmError
+
+from agent.images.messages import RateLimited, Unsupported
 
 Read = Callable[[str], Awaitable[bytes]]  # takes a path below the repository, as in manifests/TAG
 Signature = dict[str, Any]  # `content` in base64; in the format of cosign 2 also `annotations`
@@ -41,13 +43,22 @@ async def find_signatures(read: Read, digest: str) -> list[Signature]:
 
 async def _layers(read: Read, digest: str) -> AsyncIterator[dict[str, Any]]:
     tag = digest.replace(":", "-")
-    for layer in _entries(await _if_present(read, f"manifests/{tag}.sig"), "layers"):
+    layers = _entries(await _if_present(read, f"manifests/{tag}.sig"), "layers")
+    for layer in layers:
         yield layer
+    referrers, failure = [], None
     try:
         referrers = _entries(await read(f"referrers/{digest}"), "manifests")
-    except SwarmError:  # registries without this API answer with all kinds of errors
-        referrers = []
-    for referrer in referrers or _entries(await _if_present(read, f"manifests/{tag}"), "manifests"):
+    except (NotFound, PermissionDenied, Unsupported):  # the registry lacks this API
+        pass
+    except RateLimited:
+        raise
+    except SwarmError as error:  # it may always fail, so the signatures in tags must still count
+        failure = error
+    referrers = referrers or _entries(await _if_present(read, f"manifests/{tag}"), "manifests")
+    if failure and not (layers or referrers):
+        raise failure
+    for referrer in referrers:
         for layer in _entries(await _if_present(read, f"manifests/{referrer['digest']}"), "layers")[:1]:
             yield layer
 

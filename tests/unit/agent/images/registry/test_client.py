@@ -19,6 +19,7 @@ from swarm.errors import NotFound, PermissionDenied, Unavailable
 from swarm.http import client as http
 from swarm.v1.types_pb2 import LoginSpec
 
+from agent.images.messages import explain
 from agent.images.reference import parse
 from agent.images.registry.client import Registries, Timeouts
 from agent.images.registry.sources import Source
@@ -65,6 +66,10 @@ class _Handler(BaseHTTPRequestHandler):
             self._send(401, b"", {"WWW-Authenticate": f'Bearer realm="{scheme}://auth.test/token",service="here"'})
         elif self.path.startswith("/v2/plain/"):
             self._send(401, b"", {"WWW-Authenticate": f'Bearer realm="https://{host}/token",service="here"'})
+        elif self.path.startswith("/v2/limited/"):
+            self._send(429, b"")
+        elif self.path.startswith("/v2/status/") and "/referrers/" in self.path:
+            self._send(int(self.path.split("/")[3]), b"")
         elif self.path.startswith("/v2/broken/"):
             self._send(503, b"")
         else:
@@ -122,6 +127,25 @@ async def test_refusals_name_the_registry(registry: str) -> None:
         await ask(f"{registry}/nothing")
     with pytest.raises(Unavailable, match="503"):
         await ask(f"{registry}/broken")
+    with pytest.raises(Unavailable, match=f"rate limit.*`swarmctl login {registry}`"):
+        await ask(f"{registry}/limited")
+
+
+def test_a_pull_above_the_rate_limit_advises_a_login() -> None:
+    error = explain("image docker.io/library/web:1", "Error: reading manifest 1: toomanyrequests: slow down")
+    assert isinstance(error, Unavailable) and "`swarmctl login docker.io`" in str(error)
+
+
+@pytest.mark.parametrize(("status", "is_absent"), [(404, True), (400, True), (403, True), (429, False), (503, False)])
+async def test_a_failure_of_the_referrers_api_does_not_mean_unsigned(
+    registry: str, status: int, is_absent: bool
+) -> None:
+    async def no_login(_: str) -> None:
+        return None
+
+    with contextlib.nullcontext() if is_absent else pytest.raises(Unavailable):
+        sources = [Source(parse(f"{registry}/status/{status}@{DIGEST}"))]
+        assert await Registries().signatures(sources, no_login) == (DIGEST, [])
 
 
 async def test_an_invalid_address_gives_a_clear_error(registry: str) -> None:

@@ -123,6 +123,14 @@ async def test_a_login_in_the_hosts_credential_store_is_found(home: Path, monkey
         assert (await Logins().file(registry))["auths"] == {"r.example": {"auth": coded("host:fresh")}}
 
 
+async def test_the_hosts_credential_store_needs_no_docker_login(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write(home / ".docker/config.json", {"credsStore": "test"})
+    assert await Logins().find("r.example") is None
+    install_helper(home, monkeypatch)
+    assert await Logins().find("r.example") == login("r.example", "host", "fresh")
+    assert (await Logins().file("r.example"))["auths"] == {"r.example": {"auth": coded("host:fresh")}}
+
+
 async def test_the_hosts_helper_follows_a_refused_login_once(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write(home / ".docker/config.json", {"credHelpers": {"r.example": "test"}})
     install_helper(home, monkeypatch)
