@@ -27,7 +27,7 @@ def check_rule(spec: TrustRuleSpec) -> None:
     """Raises InvalidArgument."""
     if spec.ByteSize() > MAX_RULE_BYTES:
         raise refuse("rule", f"its keys, identities and trusted root may have {MAX_RULE_BYTES >> 10} KiB together")
-    is_keyless = spec.issuer or spec.identities or spec.trusted_root
+    is_keyless = spec.issuer or spec.identities or spec.trusted_root or spec.source_repositories or spec.source_refs
     if not ((spec.issuer and spec.identities) if is_keyless else spec.keys):
         raise refuse("signer", "give --key FILE, or both --issuer and --identity")
     for number, pem in enumerate(spec.keys, 1):
@@ -38,6 +38,12 @@ def check_rule(spec: TrustRuleSpec) -> None:
         raise refuse("issuer", "write its URL, as in https://token.actions.githubusercontent.com")
     for identity in spec.identities:
         check_text("identity", identity, maximum=MAX_TEXT, empty=False)
+    for repository in spec.source_repositories:
+        check_text("source repository", repository, maximum=MAX_TEXT, empty=False)
+        if not repository.startswith(("https://", "http://", "*")):
+            raise refuse("source repository", "write its URL, as in https://github.com/acme/shop")
+    for ref in spec.source_refs:
+        check_text("source ref", ref, maximum=MAX_TEXT, empty=False)
     if spec.trusted_root and not _is_trusted_root(spec.trusted_root):
         raise refuse("trusted root", "this is not a trusted_root.json with a CA and a transparency log")
 

@@ -41,6 +41,14 @@ def claim_of(signature: Signature, digest: str) -> Claim | None:
         return None
 
 
+def is_attestation(signature: Signature, digest: str) -> bool:
+    """Whether it says something else about the image, such as how it was built."""
+    try:
+        return _predicate_about(json.loads(b64decode(signature["content"])), digest) not in ("", _SIGNS_IMAGE)
+    except MALFORMED:
+        return False
+
+
 def _of_payload(payload: bytes, annotations: dict[str, Any], digest: str) -> Claim | None:
     said = json.loads(payload)["critical"]
     if (said["type"], said["image"]["docker-manifest-digest"]) != ("cosign container image signature", digest):
@@ -54,14 +62,21 @@ def _of_payload(payload: bytes, annotations: dict[str, Any], digest: str) -> Cla
 
 
 def _of_bundle(bundle: bytes, digest: str) -> Claim | None:
-    envelope = json.loads(bundle)["dsseEnvelope"]
-    payload = b64decode(envelope["payload"])
-    said = json.loads(payload)
-    subjects = [f"sha256:{subject['digest'].get('sha256')}" for subject in said["subject"]]
-    if said["predicateType"] != _SIGNS_IMAGE or digest not in subjects:
+    document = json.loads(bundle)
+    if _predicate_about(document, digest) != _SIGNS_IMAGE:
         return None
+    envelope = document["dsseEnvelope"]
+    payload = b64decode(envelope["payload"])
+    is_keyless = document.get("verificationMaterial", {}).keys() & {"certificate", "x509CertificateChain"}
     message = b"DSSEv1 %d %b %d %b" % (len(_STATEMENT), _STATEMENT, len(payload), payload)
-    return Claim(message, b64decode(envelope["signatures"][0]["sig"]), bundle)
+    return Claim(message, b64decode(envelope["signatures"][0]["sig"]), bundle if is_keyless else b"")
+
+
+def _predicate_about(bundle: Any, digest: str) -> object:
+    """The type of the bundle's statement. Empty if it is about another image."""
+    said = json.loads(b64decode(bundle["dsseEnvelope"]["payload"]))
+    subjects = [f"sha256:{subject['digest'].get('sha256')}" for subject in said["subject"]]
+    return said["predicateType"] if digest in subjects else ""
 
 
 def is_signed_by(key: object, message: bytes, signature: bytes) -> bool:

@@ -90,7 +90,7 @@ class Verifier:
             found = await self.verify(f"{name.partition('@')[0]}@{digest}", "", rule)
             if is_signed(found) or found.result == Verification.RESULT_UNREACHABLE:
                 return found
-            if found.result == Verification.RESULT_WRONG_SIGNER:
+            if found.result == Verification.RESULT_WRONG_SIGNER or worst.result == Verification.RESULT_UNSIGNED:
                 worst = found
         with suppress(NotFound):
             if is_signed(await self.verify(name, "", rule)):

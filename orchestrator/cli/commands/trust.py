@@ -36,6 +36,13 @@ class RuleFlags(NewFlags):
         list[str] | None,
         typer.Option("--identity", metavar="NAME", help="E-mail address or URL of a keyless signer; * is any text"),
     ] = None
+    source_repository: Annotated[
+        list[str] | None,
+        typer.Option("--source-repository", metavar="URL", help="Repository that a keyless signer's CI job ran for"),
+    ] = None
+    source_ref: Annotated[
+        list[str] | None, typer.Option("--source-ref", metavar="REF", help="Its branch or tag, as refs/heads/main")
+    ] = None
     trusted_root: Annotated[
         str | None, typer.Option("--trusted-root", metavar="FILE", help="trusted_root.json of another Sigstore")
     ] = None
@@ -58,6 +65,8 @@ def add(
         keys=map(_public_key, options.key or ()),
         issuer=options.issuer,
         identities=options.identity,
+        source_repositories=options.source_repository,
+        source_refs=options.source_ref,
         trusted_root="" if options.trusted_root is None else _read(options.trusted_root, "--trusted-root"),
         warn=options.warn,
     )
@@ -70,6 +79,11 @@ def add(
             ) from error
         RULES.change(session(context).control(), name, lambda stored: stored.CopyFrom(spec))
     output.line(name)
+    if not spec.source_repositories and any("://" in each for each in spec.identities):
+        output.note(
+            "Warning: if the identity is a reusable workflow, every repository that calls it can sign; "
+            "--source-repository and --source-ref say which may"
+        )
 
 
 def _read(path: str, flag: str) -> str:

@@ -64,7 +64,8 @@ def signer_of_key(pem: str) -> str:
 
 
 def signer_of_identity(rule: TrustRuleSpec, identity: str) -> str:
-    return hashlib.sha256(f"{identity}\0{rule.issuer}\0{rule.trusted_root}".encode()).hexdigest()
+    sources = [f"repository {each}" for each in rule.source_repositories] + [f"ref {each}" for each in rule.source_refs]
+    return hashlib.sha256("\0".join((identity, rule.issuer, rule.trusted_root, *sorted(sources))).encode()).hexdigest()
 
 
 def signers_of(rule: TrustRuleSpec) -> set[str]:

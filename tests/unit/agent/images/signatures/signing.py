@@ -10,6 +10,7 @@ from hashlib import sha256
 from typing import Any
 
 from cryptography import x509
+from cryptography.hazmat import asn1
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
@@ -72,6 +73,7 @@ class Sigstore:
     """Its certificates are valid for ten minutes from THEN. `root` stays the same if a test replaces `ca` or `log`."""
 
     def __init__(self) -> None:
+        self.extensions: dict[int, str] = {}  # of further certificates, by the last number of Fulcio's OID
         self.ca, self.log, self.logged_at = Key(), Key(), int(THEN.timestamp()) + 60
         ca, valid = (
             self._builder(self.ca, is_ca=True).sign(self.ca.private, SHA256()),
@@ -160,6 +162,9 @@ class Sigstore:
             .add_extension(x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.CODE_SIGNING]), False)
             .add_extension(issuer, False)
         )
+        for number, value in self.extensions.items():
+            oid = x509.ObjectIdentifier(f"1.3.6.1.4.1.57264.1.{number}")
+            builder = builder.add_extension(x509.UnrecognizedExtension(oid, asn1.encode_der(value)), False)
         draft, at = builder.sign(self.ca.private, SHA256()).tbs_certificate_bytes, int(THEN.timestamp()) * 1000
         signature = self.log.sign(struct.pack("!HQH", 0, at, 1) + self.ca.id + len(draft).to_bytes(3) + draft + b"\0\0")
         stamp = b"\0" + self.log.id + struct.pack("!QHBBH", at, 0, 4, 3, len(signature)) + signature

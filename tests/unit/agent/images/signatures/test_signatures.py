@@ -36,7 +36,9 @@ def test_only_a_signature_of_this_image_by_a_key_of_the_rule_counts(form: str) -
     assert check(rule, DIGEST, [foreign, sign(DIGEST)]).signer in signers_of(rule)
     assert check(rule, DIGEST, [foreign]).result == Verification.RESULT_WRONG_SIGNER
     attestation = key.cosign3(DIGEST, "https://spdx.dev/Document")
-    assert check(rule, DIGEST, [sign(OTHER), attestation]).result == Verification.RESULT_UNSIGNED
+    for signatures, detail in (([sign(OTHER), attestation], "it has only attestations"), ([sign(OTHER)], "")):
+        found = check(rule, DIGEST, signatures)
+        assert (found.result, found.detail) == (Verification.RESULT_UNSIGNED, detail)
 
 
 @FORMATS
@@ -46,8 +48,52 @@ def test_a_keyless_signer_needs_the_identity_the_issuer_and_the_root(form: str) 
     assert is_signed(check(keyless_rule(sigstore), DIGEST, signatures))
     other = check(keyless_rule(sigstore, identities=["https://forge.test/acme/shop"]), DIGEST, signatures)
     assert (other.result, other.detail) == (Verification.RESULT_WRONG_SIGNER, JOB)
-    for changed in ({"issuer": f"{ISSUER}/x"}, {"trusted_root": ""}):
-        assert not is_signed(check(keyless_rule(sigstore, **changed), DIGEST, signatures))
+    for changed, reason in (
+        ({"issuer": f"{ISSUER}/"}, f'{JOB} of the issuer "{ISSUER}"'),
+        ({"trusted_root": ""}, "an invalid signature: "),
+    ):
+        found = check(keyless_rule(sigstore, **changed), DIGEST, [*signatures, getattr(Key(), form)(DIGEST)])
+        assert not is_signed(found) and found.detail.startswith(reason) and "more" not in found.detail
+
+
+@FORMATS
+@pytest.mark.parametrize(
+    ("extensions", "obstacle"),
+    [
+        ({8: ISSUER, 12: "https://forge.test/acme/shop", 14: "refs/heads/main"}, ""),
+        (
+            {12: "https://forge.test/eve/x", 14: "refs/heads/main"},
+            ' with the source repository "https://forge.test/eve/x"',
+        ),
+        ({12: "https://forge.test/acme/shop", 14: "refs/heads/try"}, ' with the source ref "refs/heads/try"'),
+        ({}, " without a source repository without a source ref"),
+    ],
+)
+def test_the_caller_of_a_reusable_workflow_must_be_a_source_of_the_rule(
+    form: str, extensions: dict[int, str], obstacle: str
+) -> None:
+    sigstore = Sigstore()
+    sigstore.extensions = extensions
+    signatures = [getattr(sigstore, form)(DIGEST, JOB)]
+    rule = keyless_rule(sigstore, source_repositories=["https://forge.test/acme/*"], source_refs=["refs/heads/main"])
+    found, without_sources = check(rule, DIGEST, signatures), check(keyless_rule(sigstore), DIGEST, signatures)
+    assert (found.signer in signers_of(rule), found.detail) == (not obstacle, JOB + obstacle)
+    assert is_signed(without_sources) and without_sources.signer not in signers_of(rule)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "ref", "matches"),
+    [
+        ("https://forge.test/acme/*@refs/heads/main", "refs/heads/x@refs/heads/main", False),
+        ("*@acme.test", "refs/heads/x@acme.test", False),
+        ("https://forge.test/acme/*@refs/tags/*", "refs/tags/shop@1.0", True),
+        ("https://forge.test/acme/*", "refs/heads/main", True),
+    ],
+)
+def test_the_name_of_a_branch_cannot_imitate_another_identity(pattern: str, ref: str, matches: bool) -> None:
+    sigstore = Sigstore()
+    signature = sigstore.cosign2(DIGEST, f"https://forge.test/acme/shop@{ref}")
+    assert is_signed(check(keyless_rule(sigstore, identities=[pattern]), DIGEST, [signature])) == matches
 
 
 @FORMATS
@@ -97,6 +143,17 @@ async def test_bundles_are_found_through_the_referrers_api_whatever_else_it_answ
     for path in [*good] * 100:
         served |= good | {path: damaged(good[path], rng)}
         assert len(await find_signatures(read, DIGEST)) <= 1
+
+
+async def test_signatures_in_tags_count_if_the_referrers_api_is_broken() -> None:
+    layer = {"mediaType": "application/vnd.dev.cosign.simplesigning.v1+json", "size": 1, "digest": OTHER}
+
+    async def read(path: str) -> bytes:
+        if path.startswith("referrers/"):
+            raise Unavailable("status 500")
+        return compact({"layers": [layer]})
+
+    assert len(await find_signatures(read, DIGEST)) == 1
 
 
 async def test_the_rules_for_standalone_containers_survive_a_restart(tmp_path: Path) -> None:

@@ -109,6 +109,15 @@ def test_no_request_skips_an_enforced_rule_and_nothing_that_runs_stops(swarm: Sw
     assert [service.spec.task.container.image for service in swarm.api.snapshot.services] == ["app:2"]
 
 
+def test_a_keyless_rule_names_its_sources_or_causes_a_warning(swarm: Swarm) -> None:
+    keyless = "trust add --replace app --issuer https://issuer.test --identity https://forge.test/acme/*"
+    assert "reusable workflow" in swarm.run(keyless)
+    assert "write its URL" in swarm.run(f"{keyless} --source-repository acme/shop", InvalidArgument.exit_code)
+    assert "Warning" not in swarm.run(f"{keyless} --source-repository https://forge.test/acme/shop --source-ref main")
+    (rule,) = swarm.api.snapshot.table(kinds.TRUST_RULE)
+    assert (rule.spec.source_repositories, rule.spec.source_refs) == (["https://forge.test/acme/shop"], ["main"])
+
+
 def test_no_rollback_returns_to_an_unsigned_image(swarm: Swarm, agent: Agent) -> None:
     swarm.deploy(COMPOSE)
     swarm.run(f"trust add --key {agent.key} app")
