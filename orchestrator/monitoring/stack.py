@@ -46,7 +46,7 @@ class Program(NamedTuple):
         return self._replace(image=image, route=show_route(route))
 
 
-PROMETHEUS = Program("prometheus", 9090, "docker.io/prom/prometheus:v3.5.0")
+PROMETHEUS = Program("prometheus", 9090, "docker.io/prom/prometheus:v3.5.5")
 GRAFANA = Program("grafana", 3000, "docker.io/grafana/grafana:12.1.0")
 
 
