@@ -189,7 +189,9 @@ CREDENTIAL = declare(
         since=features.USERS,
     )
 )
-PROVIDER = declare(Kind("provider", IdentityProvider, hidden=("spec.client_secret",), since=features.USERS))
+PROVIDER = declare(
+    Kind("provider", IdentityProvider, hidden=("spec.client_secret", "spec.device_client_secret"), since=features.USERS)
+)
 
 
 def kind_of(obj: StoreObject) -> Kind[Any]:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple
 
+from google.protobuf import any_pb2
 from google.protobuf.descriptor import FieldDescriptor
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 from swarm.errors import FailedPrecondition
 from swarm.mesh import ENCRYPTED_OPTION, asks_for_encryption
 from swarm.names import OWN_PLACEHOLDERS, OWNER_LABEL
+from swarm.packing import unpacked
 from swarm.v1 import types_pb2
 from swarm.v1.options_pb2 import known_since
 
@@ -51,6 +54,9 @@ class Need(NamedTuple):
 
 def needed_level(message: Message) -> Need:
     """The lowest level at which managers and nodes know all fields that are set in `message`."""
+    if isinstance(message, any_pb2.Any) and message.type_url.endswith("Spec"):  # of a generic object
+        with suppress(DecodeError):  # the call's handler refuses it
+            message = unpacked(message) or message
     if isinstance(message, types_pb2.PortConfig) and ":" in message.host_ip:
         return Need(IPV6_PORTS, "host_ip")
     need = Need()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import logging
 import math
 from collections.abc import Callable
 from contextlib import suppress
@@ -33,6 +34,8 @@ from orchestrator.identity.users import credentials, logins
 from orchestrator.identity.users.logins import Login
 from orchestrator.identity.users.rights import identity_of, with_rights
 from orchestrator.store import Snapshot, Store, Transactions, kinds
+
+log = logging.getLogger(__name__)
 
 CERTIFICATE_VALIDITY = 12 * credentials.HOUR
 # Average per second, and burst.
@@ -112,7 +115,7 @@ class LoginService(UserLoginServicer):
 
         try:
             claims = await oidc.finish_login(
-                provider.spec, request.grant, now, needed_claim=logins.groups_claim(provider)
+                provider.spec, request.grant, now, needed_claims=logins.needed_claims(provider)
             )
         except oidc.Pending as pending:
             return users.LogInResponse(pending=True, slow_down=pending.slow_down)
@@ -125,8 +128,10 @@ class LoginService(UserLoginServicer):
         """Calls only an issuer that an administrator has named."""
         from orchestrator.identity.users import id_tokens, oidc
 
-        snapshot = self.store.snapshot()
-        trust = logins.trusting(snapshot, id_tokens.unverified_claims(token)).spec.jobs
+        snapshot, claims = self.store.snapshot(), id_tokens.unverified_claims(token)
+        if reason := logins.why_untrusted(snapshot, claims):
+            log.warning("a CI job cannot log in: %s", reason)
+        trust = logins.trusting(snapshot, claims).spec.jobs
         issuer = await oidc.Issuer.discover(trust.issuer, trust.ca_pem)
         return await issuer.verify(token, require_cluster(snapshot).id, now)
 

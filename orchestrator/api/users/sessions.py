@@ -1,4 +1,4 @@
-"""The service `Users`: creates, lists and ends the credentials of users."""
+"""The service `Users`: creates, lists and ends the credentials of users, and checks their providers."""
 
 from __future__ import annotations
 
@@ -56,6 +56,12 @@ class UsersService(UsersServicer):
     async def GetRights(self, request: users.RightsRequest, context: object) -> users.Rights:
         peer = Peer(request.name, Role.USER, "", session=request.session_id)
         return rights_of(with_rights(await self._read(), peer, self.clock.wall()))
+
+    async def CheckProvider(self, request: users.CheckProviderRequest, context: object) -> users.CheckProviderResponse:
+        spec = find(await self._read(), kinds.PROVIDER, request.reference).spec
+        from orchestrator.identity.users import oidc
+
+        return users.CheckProviderResponse(problem=await oidc.problem_of(spec))
 
     async def Invite(self, request: users.InviteRequest, context: object) -> users.TokenResponse:
         if request.HasField("validity"):

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from swarm.errors import DeadlineExceeded, FailedPrecondition, Unauthenticated
 from swarm.http.messages import Document, Request, plain
 from swarm.http.server import HttpServer
+from swarm.identity.provider_errors import explanation
 from swarm.rpc.cancellation import wake_on_signals
 from swarm.v1.users_pb2 import LogInRequest, LogInResponse, StartLoginRequest, StartLoginResponse
 
@@ -40,9 +41,8 @@ def by_browser(port: LoginPort, provider: str, csr_pem: bytes, show: Show, callb
     started = port.call(lambda stub: stub.StartLogin, request)
     query = asyncio.run(_redirected(started, show, callback_port))
     if not query.get("code"):
-        raise Unauthenticated(
-            f"the provider refused the login with {query.get('error', '')[:80]!r}; ask an administrator"
-        )
+        said = explanation(query) or "it sent no code"
+        raise Unauthenticated(f"the provider refused the login ({said}); ask an administrator")
     started.grant.code = query["code"]
     return port.call(lambda stub: stub.LogIn, LogInRequest(csr_pem=csr_pem, grant=started.grant))
 

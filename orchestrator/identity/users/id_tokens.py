@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import warnings
 from contextlib import suppress
 from typing import Any
 
@@ -11,9 +13,11 @@ from joserfc.errors import ExpiredTokenError, JoseError
 from swarm.errors import Unauthenticated
 
 # Only those with public keys. With HS256, whoever knows the issuer's public key could sign.
-ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "Ed25519")
+ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "Ed25519", "EdDSA")
 LEEWAY = 60  # seconds by which clocks may differ
 _MALFORMED = (JoseError, ValueError, TypeError, LookupError, AttributeError, RecursionError)
+
+warnings.filterwarnings("ignore", "EdDSA is deprecated")  # only its name is; providers still send it
 
 
 def unverified_claims(token: str) -> dict[str, Any]:
@@ -27,6 +31,7 @@ def unverified_claims(token: str) -> dict[str, Any]:
 
 def verified_claims(token: str, key_set: dict[str, Any], *, issuer: str, audience: str, now: float) -> dict[str, Any]:
     """`key_set` is the issuer's JWKS. Raises Unauthenticated."""
+    _check_algorithm(token, issuer)
     claims = _signed_claims(token, key_set)
     if claims is None or claims.get("iss") != issuer:
         raise Unauthenticated(f"the token is not signed by {issuer}")
@@ -41,6 +46,17 @@ def verified_claims(token: str, key_set: dict[str, Any], *, issuer: str, audienc
     except _MALFORMED:
         raise Unauthenticated("the token lacks a subject or an expiry, or is not valid yet; check the clocks") from None
     return claims
+
+
+def _check_algorithm(token: str, issuer: str) -> None:
+    """Only explains a refusal; `_signed_claims` enforces the list."""
+    name = ""
+    with suppress(*_MALFORMED):
+        name = str(jws.extract_compact(token.encode()).headers()["alg"])
+    if name not in ALGORITHMS and re.fullmatch(r"[A-Za-z0-9-]{1,16}", name):
+        raise Unauthenticated(
+            f"the token's algorithm {name} is not accepted; an administrator must give {issuer} a signing key, as for RS256"
+        )
 
 
 def _signed_claims(token: str, key_set: dict[str, Any]) -> dict[str, Any] | None:

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import InvalidArgument, PermissionDenied, Unauthenticated
 from swarm.ids import ID_LENGTH, format_id
+from swarm.names import some_of
 from swarm.v1.users_pb2 import Credential, IdentityProvider, JobTrust, ProviderAccount, User, UserSpec
 
 from orchestrator.identity.users import credentials
@@ -26,6 +27,7 @@ from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds
 
 Claims = Mapping[str, Any]
 MAX_JOB_TOKEN_VALIDITY = 31 * DAY  # the store remembers a token until it expires
+MAX_QUOTED = 100  # characters of a claim in a message
 
 
 class Login(NamedTuple):
@@ -52,10 +54,27 @@ def groups_claim(provider: IdentityProvider) -> str:
     return provider.spec.groups_claim or "groups"
 
 
+def needed_claims(provider: IdentityProvider) -> set[str]:
+    """The claims that decide a user's rights."""
+    claim = groups_claim(provider)
+    return {claim, "email_verified"} if claim == "email" else {claim}
+
+
+def _has_unverified_group(provider: IdentityProvider, claims: Claims) -> bool:
+    """Users may type any address at the provider. Some providers never send the claim, and some send it as text."""
+    return groups_claim(provider) == "email" and claims.get("email_verified", True) not in (True, "true")
+
+
+def _groups(provider: IdentityProvider, claims: Claims) -> list[Any]:
+    claimed = claims.get(groups_claim(provider))
+    if not claimed or _has_unverified_group(provider, claims):
+        return []
+    return claimed if isinstance(claimed, list) else [claimed]
+
+
 def _account(provider: IdentityProvider, claims: Claims) -> ProviderAccount:
     """Keeps only the groups that are mapped: a user may be in thousands."""
-    claimed = claims.get(groups_claim(provider))
-    groups = claimed if isinstance(claimed, list) else [claimed]
+    groups = _groups(provider, claims)
     mapped = sorted(group for group in provider.spec.groups if group in groups)
     return ProviderAccount(provider_id=provider.id, subject=claims["sub"], groups=mapped)
 
@@ -83,14 +102,28 @@ def by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: Claims, 
         user = User(id=_id_from(token), spec=UserSpec(name=name), account=_account(provider, claims))
         created.append(Create(user))
     if not any(each.admin or each.teams for each in granted(snapshot, user)):
-        claim = groups_claim(provider)
-        reason = "is in no group that has rights here" if claim in claims else f'has no claim "{claim}"'
+        reason = _why_no_rights(provider, claims)
         raise PermissionDenied(
             f'{user.spec.name!r} {reason}; ask an administrator to check the groups of provider "{provider.spec.name}"'
         )
     ends_at = now + (seconds_of(provider.spec.session_duration) or DAY)
     session = new_credential(token, user, Credential.SESSION, ends_at, ends_at)
     return Login(user, session, token, [*created, *credentials.add(snapshot, session, now)], "oidc")
+
+
+def _why_no_rights(provider: IdentityProvider, claims: Claims) -> str:
+    """Shows users only what the provider said about themselves."""
+    claim = groups_claim(provider)
+    if claim not in claims:
+        return f'has no claim "{claim}", only {some_of([_quoted(name) for name in sorted(claims)], 30)}'
+    if _has_unverified_group(provider, claims):
+        return "has an email address that the provider has not verified"
+    groups = some_of([_quoted(group) for group in _groups(provider, claims)], 20)
+    return f"is in no group that has rights here (the provider sent {groups or 'none'})"
+
+
+def _quoted(value: object) -> str:
+    return repr(value)[:MAX_QUOTED]
 
 
 def _free_name(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> str:
@@ -110,7 +143,7 @@ def trusting(snapshot: Snapshot, claims: Claims) -> User:
     users = [user for user in snapshot.table(kinds.USER) if not user.spec.disabled and _trusts(user.spec.jobs, claims)]
     if not users:
         raise Unauthenticated(
-            "no user trusts the issuer and the claims of this job's token; compare them with `swarmctl user inspect`"
+            "no user trusts the issuer and the claims of this job's token; the leader's log says what differs"
         )
     if len(users) > 1:
         raise Unauthenticated("several users trust this job's token; ask an administrator to make their claims differ")
@@ -118,9 +151,29 @@ def trusting(snapshot: Snapshot, claims: Claims) -> User:
 
 
 def _trusts(trust: JobTrust, claims: Claims) -> bool:
-    if not trust.issuer or claims.get("iss") != trust.issuer:
-        return False
-    return all(name in claims and _matches(claims[name], pattern) for name, pattern in trust.claims.items())
+    return bool(trust.issuer) and claims.get("iss") == trust.issuer and not _differing(trust, claims)
+
+
+def _differing(trust: JobTrust, claims: Claims) -> list[str]:
+    return sorted(name for name in trust.claims if name not in claims or not _matches(claims[name], trust.claims[name]))
+
+
+def why_untrusted(snapshot: Snapshot, claims: Claims) -> str:
+    """Compares a job's claims with those of the closest user. Empty if a user trusts them.
+
+    Only administrators may see the result, because anybody can send a token."""
+    issuer = claims.get("iss")
+    specs = [user.spec for user in snapshot.table(kinds.USER) if issuer and user.spec.jobs.issuer == issuer]
+    if not specs:
+        return f"no user has the --job-issuer {_quoted(issuer)}"
+    closest = min(specs, key=lambda spec: (len(_differing(spec.jobs, claims)), spec.disabled, spec.name))
+    differences = [
+        f"{name}={closest.jobs.claims[name]!r}, but the token has {_quoted(claims[name]) if name in claims else 'none'}"
+        for name in _differing(closest.jobs, claims)
+    ]
+    if differences:
+        return f"user {closest.name!r} needs {'; '.join(differences)}"
+    return f"user {closest.name!r} is disabled" if closest.disabled else ""
 
 
 def _matches(value: Any, pattern: str) -> bool:

@@ -13,17 +13,19 @@ import base64
 import hashlib
 import json
 import secrets
+from collections.abc import Set
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from ssl import SSLContext
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote_plus, urlencode
 
-from swarm.errors import FailedPrecondition, Unauthenticated
+from swarm.errors import FailedPrecondition, ResourceExhausted, SwarmError, Unauthenticated
 from swarm.host.tls import client_context
 from swarm.http import client as http
 from swarm.identity.keys import ders_of
+from swarm.identity.provider_errors import explanation
 from swarm.v1.users_pb2 import IdentityProviderSpec, ProviderGrant, StartLoginResponse
 
 from orchestrator.identity.users.id_tokens import verified_claims
@@ -33,6 +35,7 @@ TIMEOUT = 15.0  # seconds for one request
 MAX_BODY = 1 << 20
 LOGIN_SECONDS = 600  # for the user to log in
 POLL_SECONDS = 5  # the default of RFC 8628
+_CLIENT_ERRORS = ("invalid_client", "unauthorized_client")  # Keycloak sends the second for wrong credentials
 
 Json = dict[str, Any]
 
@@ -42,6 +45,18 @@ class Pending(Exception):
     """The user has not confirmed the device's code yet."""
 
     slow_down: bool
+
+
+class IssuerFailure(FailedPrecondition):
+    def __init__(self, problem: str) -> None:
+        super().__init__(f"{problem}; ask an administrator to check its settings")
+        self.problem = problem
+
+
+class _Client(NamedTuple):
+    id: str
+    secret: str
+    is_for_devices: bool
 
 
 @lru_cache(maxsize=8)
@@ -93,22 +108,42 @@ class Issuer:
             raise self.failure("has a certificate from an unknown CA") from None
         except (TimeoutError, http.HttpError) as error:
             raise self.failure(f"cannot be reached from the leader ({str(error) or 'timed out'})") from None
+        said = ""
         with suppress(ValueError, RecursionError):
             document = json.loads(response.body)
-            if isinstance(document, dict) and (response.status == 200 or (form and "error" in document)):
-                return document
-        raise self.failure(f"sent no response of OpenID Connect (HTTP {response.status})")
+            if isinstance(document, dict):
+                if form and "error_code" in document:  # Google's name, if a client starts too many logins
+                    document.setdefault("error", document["error_code"])
+                if response.status == 200 or (form and "error" in document):
+                    return document
+                said = explanation(document)
+        raise self.failure(f"sent no response of OpenID Connect (HTTP {response.status}{said and ', '}{said})")
 
     def failure(self, problem: str) -> FailedPrecondition:
-        return FailedPrecondition(f"the issuer {self.url} {problem}; ask an administrator to check its settings")
+        return IssuerFailure(f"the issuer {self.url} {problem}")
+
+
+async def problem_of(spec: IdentityProviderSpec) -> str:
+    """Why no login can work, as far as the issuer's settings show it. Empty if they are in order."""
+    try:
+        issuer = await Issuer.discover(spec.issuer, spec.ca_pem)
+        issuer.endpoint("token_endpoint")
+        if not (await issuer.request(issuer.endpoint("jwks_uri"))).get("keys"):
+            raise issuer.failure("publishes no keys, so it needs a signing key")
+    except IssuerFailure as failure:
+        return failure.problem
+    return ""
 
 
 async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLoginResponse:
     """Without a `redirect_uri`, starts the device flow."""
     issuer = await Issuer.discover(spec.issuer, spec.ca_pem)
+    client = _client(spec, device=not redirect_uri)
+    if spec.callback_host:
+        redirect_uri = redirect_uri.replace("http://127.0.0.1:", f"http://{spec.callback_host}:", 1)
     grant = ProviderGrant(provider=spec.name, redirect_uri=redirect_uri, verifier=secrets.token_urlsafe(32))
     asked = {
-        "client_id": spec.client_id,
+        "client_id": client.id,
         "scope": " ".join(dict.fromkeys(("openid", "profile", "email", *spec.scopes))),
         "code_challenge": _digest(grant.verifier),
         "code_challenge_method": "S256",
@@ -118,11 +153,13 @@ async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLog
         asked |= {"response_type": "code", "redirect_uri": redirect_uri, "state": state, "nonce": _nonce(grant)}
         url += ("&" if "?" in url else "?") + urlencode(asked)
         return StartLoginResponse(url=url, grant=grant, state=state, valid_seconds=LOGIN_SECONDS)
-    device = await _post(issuer, spec, "device_authorization_endpoint", asked)
+    device = await _post(issuer, client, "device_authorization_endpoint", asked)
+    if device.get("error"):
+        raise _refusal(issuer, spec, device)
     try:
         grant.device_code = device["device_code"]
         return StartLoginResponse(
-            url=device.get("verification_uri_complete") or device["verification_uri"],
+            url=device.get("verification_uri_complete") or device.get("verification_uri") or device["verification_url"],
             grant=grant,
             user_code=device["user_code"],
             poll_seconds=max(1, int(device.get("interval", POLL_SECONDS))),
@@ -132,18 +169,25 @@ async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLog
         raise issuer.failure("sent no code for the device") from None
 
 
-async def finish_login(spec: IdentityProviderSpec, grant: ProviderGrant, now: float, *, needed_claim: str) -> Json:
+async def finish_login(
+    spec: IdentityProviderSpec, grant: ProviderGrant, now: float, *, needed_claims: Set[str]
+) -> Json:
     """The user's verified claims. Raises Pending, and the errors of `Issuer`."""
     issuer = await Issuer.discover(spec.issuer, spec.ca_pem)
     if grant.device_code:
         form = {"grant_type": "urn:ietf:params:oauth:grant-type:device_code", "device_code": grant.device_code}
     else:
         form = {"grant_type": "authorization_code", "code": grant.code, "redirect_uri": grant.redirect_uri}
-    tokens = await _post(issuer, spec, "token_endpoint", {**form, "code_verifier": grant.verifier})
-    claims = await issuer.verify(str(tokens.get("id_token")), spec.client_id, now)
+    client = _client(spec, device=bool(grant.device_code))
+    tokens = await _post(issuer, client, "token_endpoint", {**form, "code_verifier": grant.verifier})
+    if grant.device_code and tokens.get("error") in ("authorization_pending", "slow_down"):
+        raise Pending(tokens["error"] == "slow_down")
+    if tokens.get("error"):
+        raise _refusal(issuer, spec, tokens)
+    claims = await issuer.verify(str(tokens.get("id_token")), client.id, now)
     if not grant.device_code and claims.get("nonce") != _nonce(grant):
         raise Unauthenticated("the provider's code belongs to another login; log in again")
-    if needed_claim in claims or "userinfo_endpoint" not in issuer.settings:
+    if needed_claims <= claims.keys() or "userinfo_endpoint" not in issuer.settings:
         return claims
     more = await issuer.request(
         issuer.endpoint("userinfo_endpoint"), authorization=f"Bearer {tokens.get('access_token')}"
@@ -153,24 +197,52 @@ async def finish_login(spec: IdentityProviderSpec, grant: ProviderGrant, now: fl
     return more | claims
 
 
-async def _post(issuer: Issuer, spec: IdentityProviderSpec, endpoint: str, form: Json) -> Json:
-    """Sends a form with the client's credentials."""
-    form, authorization = {**form, "client_id": spec.client_id}, ""
-    methods = issuer.settings.get("token_endpoint_auth_methods_supported")
-    if spec.client_secret and isinstance(methods, list) and "client_secret_basic" not in methods:
-        form["client_secret"] = spec.client_secret
-    elif spec.client_secret:
-        pair = f"{quote_plus(spec.client_id)}:{quote_plus(spec.client_secret)}"
-        authorization = f"Basic {base64.b64encode(pair.encode()).decode()}"
-    response = await issuer.request(issuer.endpoint(endpoint), form, authorization)
-    match error := response.get("error"):
-        case None:
+def _client(spec: IdentityProviderSpec, *, device: bool) -> _Client:
+    if device and spec.device_client_id:
+        return _Client(spec.device_client_id, spec.device_client_secret, device)
+    return _Client(spec.client_id, spec.client_secret, device)
+
+
+def _proofs(client: _Client, methods: object) -> list[tuple[Json, str]]:
+    """The ways in which the client can identify itself, in the order in which to try them: form fields, and `Authorization`.
+
+    A provider lists the methods of all its clients, and may accept only one of them from ours."""
+    named = {"client_id": client.id}
+    if not client.secret:
+        return [(named, "")]
+    in_form = (named | {"client_secret": client.secret}, "")
+    offered = methods if isinstance(methods, list) else ["client_secret_basic"]
+    if "client_secret_basic" not in offered:
+        return [in_form]
+    pair = f"{quote_plus(client.id)}:{quote_plus(client.secret)}"
+    basic = f"Basic {base64.b64encode(pair.encode()).decode()}"
+    if not client.is_for_devices:
+        return [({}, basic), in_form]  # Okta refuses `client_id` beside the header
+    # Dex reads only the form, and reports a missing secret only to the browser.
+    return [in_form, (named, basic)] if "client_secret_post" in offered else [(named, basic)]
+
+
+async def _post(issuer: Issuer, client: _Client, endpoint: str, form: Json) -> Json:
+    """Sends a form with the client's credentials. If the provider refuses each way to send them, returns its first error."""
+    refusals = []
+    for fields, authorization in _proofs(client, issuer.settings.get("token_endpoint_auth_methods_supported")):
+        response = await issuer.request(issuer.endpoint(endpoint), form | fields, authorization)
+        if response.get("error") not in _CLIENT_ERRORS:
             return response
-        case "authorization_pending" | "slow_down":
-            raise Pending(error == "slow_down")
+        refusals.append(response)
+    return refusals[0]
+
+
+def _refusal(issuer: Issuer, spec: IdentityProviderSpec, response: Json) -> SwarmError:
+    said = explanation(response, hidden=(spec.client_secret, spec.device_client_secret))
+    match response["error"]:
+        case "slow_down" | "rate_limit_exceeded":
+            return ResourceExhausted(
+                f'provider "{spec.name}" limits how many logins the swarm may start ({said}); repeat later'
+            )
         case "invalid_grant" | "expired_token" | "access_denied":
-            raise Unauthenticated(f'provider "{spec.name}" refused the login ({error}); log in again')
-    raise issuer.failure(f"refused the request with {str(error)[:80]!r}")
+            return Unauthenticated(f'provider "{spec.name}" refused the login ({said}); log in again')
+    return issuer.failure(f"refused the request ({said})")
 
 
 def _nonce(grant: ProviderGrant) -> str:

@@ -50,6 +50,11 @@ def check_user_spec(spec: UserSpec) -> None:
 def check_provider_spec(spec: IdentityProviderSpec) -> None:
     _check_issuer("--issuer", spec.issuer, spec.ca_pem)
     check_text("--client-id", spec.client_id, empty=False)
+    check_text("--device-client-id", spec.device_client_id)
+    if spec.device_client_secret and not spec.device_client_id:
+        raise InvalidArgument("--device-client-secret-file: name its client with --device-client-id")
+    if spec.callback_host not in ("", "127.0.0.1", "localhost"):
+        raise InvalidArgument("--callback-host: write 127.0.0.1 or localhost")
     for flag, texts in (("--scope", spec.scopes), ("--group", spec.groups)):
         check_count(flag, len(texts), MAX_ENTRIES)
         for text in texts:

@@ -149,6 +149,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.Users/GetRights": _LOCAL,
     **{"/swarm.v1.Users/" + method: _WRITE | {Role.USER} for method in ("CreateLink", "LogOut")},
     **{"/swarm.v1.Users/" + method: _WRITE for method in ("Invite", "ListCredentials", "RevokeCredentials")},
+    "/swarm.v1.Users/CheckProvider": _WRITE,
     "/swarm.v1.SiteLogin/CreateSiteCode": frozenset({Role.USER, Role.ADMIN}),
     "/swarm.v1.SiteLogin/RedeemSiteCode": _ANONYMOUS,
     "/swarm.v1.Enrolment/GetSource": _NODE,

@@ -172,7 +172,9 @@ async def _plant(api: Api) -> None:
     objects = (
         types.Secret(id="s1", number=1, spec=hidden),
         User(id="u1", spec={"name": NAME}),
-        IdentityProvider(id="p1", spec={"name": NAME, "client_secret": FOR_NO_ROLE}),
+        IdentityProvider(
+            id="p1", spec={"name": NAME, "client_secret": FOR_NO_ROLE, "device_client_secret": FOR_NO_ROLE}
+        ),
         types.Config(id="c1", number=1, spec=types.FileSpec(name=NAME)),
         types.Login(id="l1", spec=types.LoginSpec(name=NAME, username="ann", password=FOR_NO_ROLE)),
         Plugin(id="p1", spec=PluginSpec(name=f"{NAME}:latest", settings={"KEY.value": FOR_NO_ROLE})),

@@ -10,8 +10,10 @@ import pytest
 from google.protobuf import descriptor_pb2
 from swarm.errors import FailedPrecondition
 from swarm.feature_levels import Need, check_managers, known_to_nodes, level_of_node, needed_level
+from swarm.packing import packed
 from swarm.v1 import control_pb2, inside_pb2, overview_pb2, system_pb2, types_pb2
 from swarm.v1.options_pb2 import known_since
+from swarm.v1.users_pb2 import IdentityProviderSpec
 
 from orchestrator.store import features
 from tests.support.releases import RELEASES, descriptors
@@ -63,6 +65,14 @@ def test_every_new_field_of_a_request_says_since_when_it_is_known(tmp_path: Path
 
 def test_each_release_is_in_the_table() -> None:
     assert features.SUPPORTED - max(RELEASES) in (0, 1), "add the last release to tests/support/releases.py"
+
+
+def test_a_packed_spec_needs_the_level_of_its_fields() -> None:
+    def needed(**fields: Any) -> Any:
+        return needed_level(control_pb2.CreateObjectRequest(spec=packed(IdentityProviderSpec(**fields))))
+
+    assert needed(callback_host="localhost") == (7, "spec.callback_host")
+    assert needed(client_id="swarm").level < 7
 
 
 def test_a_message_needs_the_level_of_its_newest_field() -> None:

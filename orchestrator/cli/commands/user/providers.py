@@ -2,21 +2,44 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, SwarmError
 from swarm.specs.quantities import duration
-from swarm.v1.users_pb2 import IdentityProviderSpec
+from swarm.v1.users_pb2 import CheckProviderRequest, IdentityProviderSpec
+from swarm.v1.users_pb2_grpc import UsersStub
 
 from orchestrator.cli.commands.user.objects import LoginCommands
 from orchestrator.cli.commands.user.rights import TEAM, change_teams
+from orchestrator.cli.formatting import output
 from orchestrator.cli.generic import ChangeFlags, NewFlags
+from orchestrator.cli.invocation import session
 from orchestrator.cli.text_files import read_text
 
-PROVIDERS = LoginCommands("provider", {"ISSUER": lambda provider: provider.spec.issuer})
+
+class ProviderCommands(LoginCommands):
+    def new(self, context: typer.Context, name: str, options: NewFlags, spec: Any) -> Any:
+        """Only warns, because the provider may be a service that is not deployed yet."""
+        made = super().new(context, name, options, spec)
+        with suppress(SwarmError):  # older managers lack the call
+            request = CheckProviderRequest(reference=made.id)
+            if problem := session(context).managers(UsersStub).call(lambda stub: stub.CheckProvider, request).problem:
+                output.note(f"Warning: nobody can log in yet: {problem}")
+        return made
+
+
+PROVIDERS = ProviderCommands("provider", {"ISSUER": lambda provider: provider.spec.issuer})
+
+
+def _secret(flag: str, file: str) -> str:
+    secret = read_text(file).strip() if file else ""
+    if file and not secret:
+        raise InvalidArgument(f"{flag} {file} is empty; put the secret into it")
+    return secret
 
 
 @dataclass
@@ -24,6 +47,17 @@ class ProviderFlags:
     client_id: Annotated[str, typer.Option("--client-id", metavar="ID", help="The swarm's client at the provider")] = ""
     client_secret_file: Annotated[
         str, typer.Option("--client-secret-file", metavar="FILE|-", help="The client's secret, if it has one")
+    ] = ""
+    device_client_id: Annotated[
+        str,
+        typer.Option("--device-client-id", metavar="ID", help="The client for `user login --device`, if it differs"),
+    ] = ""
+    device_client_secret_file: Annotated[
+        str, typer.Option("--device-client-secret-file", metavar="FILE|-", help="That client's secret, if it has one")
+    ] = ""
+    callback_host: Annotated[
+        str,
+        typer.Option("--callback-host", metavar="HOST", help="In the redirect URI: 127.0.0.1 (default) or localhost"),
     ] = ""
     group: Annotated[
         list[str] | None, typer.Option("--group", metavar=f"GROUP={TEAM}", help="Add a group's users to a team")
@@ -49,19 +83,19 @@ class ProviderFlags:
     )
 
     @cached_property
-    def _secret(self) -> str:
+    def _secrets(self) -> IdentityProviderSpec:
         """Standard input can be read only once."""
-        secret = read_text(self.client_secret_file).strip()
-        if not secret:
-            raise InvalidArgument(f"--client-secret-file {self.client_secret_file} is empty; put the secret into it")
-        return secret
+        return IdentityProviderSpec(
+            client_secret=_secret("--client-secret-file", self.client_secret_file),
+            device_client_secret=_secret("--device-client-secret-file", self.device_client_secret_file),
+        )
 
     def apply(self, spec: IdentityProviderSpec) -> None:
         spec.MergeFrom(
             IdentityProviderSpec(client_id=self.client_id, groups_claim=self.groups_claim, name_claim=self.name_claim)
         )
-        if self.client_secret_file:
-            spec.client_secret = self._secret
+        spec.MergeFrom(IdentityProviderSpec(device_client_id=self.device_client_id, callback_host=self.callback_host))
+        spec.MergeFrom(self._secrets)
         if self.issuer_ca:
             spec.ca_pem = read_text(self.issuer_ca)
         if self.scope:
