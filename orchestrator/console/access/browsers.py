@@ -16,16 +16,21 @@ SESSION_COOKIE = "__Host-swarm-session"
 ATTEMPTS_AT_ONCE, ATTEMPTS_A_SECOND = 30, 0.5  # of one address
 
 
-def cookie_of(request: Request, name: str) -> str:
-    """Empty if there is none. `http.cookies` would drop it after any odd cookie of a sibling domain."""
+def cookies_of(request: Request) -> list[tuple[str, str]]:
+    """The cookies that could be ours. `http.cookies` would drop them after any odd cookie of a sibling domain."""
     pairs = (pair.strip(" ").partition("=") for header in request.headers.every("cookie") for pair in header.split(";"))
-    return next((value for key, _, value in pairs if key == name and re.fullmatch(r"[A-Za-z0-9_=-]+", value)), "")
+    return [(name, value) for name, _, value in pairs if re.fullmatch(r"[A-Za-z0-9_=-]+", value)]
+
+
+def cookie_of(request: Request, name: str) -> str:
+    """Empty if there is none."""
+    return next((value for key, value in cookies_of(request) if key == name), "")
 
 
 def with_cookie(response: Document, name: str, value: str, seconds: int) -> Document:
     """`Lax`, because identity providers and sites with `login` send the browser here."""
     cookie = f"{name}={value}; Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Lax"
-    return replace(response, headers={**response.headers, "Set-Cookie": cookie})
+    return replace(response, cookies=(*response.cookies, cookie))
 
 
 def redirect(location: str) -> Document:

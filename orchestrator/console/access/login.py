@@ -1,17 +1,21 @@
 """Begins and ends sessions. The managers check each proof, and talk to the identity provider.
 
 While the browser is at the provider, a cookie holds the secrets of its attempt. So only that browser can finish it.
+Each attempt has a cookie of its own, because several tabs may be at the provider.
 """
 
 from __future__ import annotations
 
 import base64
 import hmac
+import re
+import secrets
 from contextlib import suppress
 from urllib.parse import parse_qsl, urlencode
 
 from swarm.errors import Unauthenticated
 from swarm.http.messages import Document, Request
+from swarm.identity.provider_errors import explanation
 from swarm.v1.users_pb2 import LoginOptionsRequest, LogInRequest, LogOutRequest, ProviderGrant, StartLoginRequest
 from swarm.v1.users_pb2_grpc import UserLoginStub, UsersStub
 
@@ -23,10 +27,11 @@ from orchestrator.console.access.managers import CALL_TIMEOUT, Managers
 from orchestrator.console.access.sessions import Sessions
 
 CALLBACK = "/callback"
-ATTEMPT_COOKIE = "__Host-swarm-attempt"
+ATTEMPT_COOKIE = "__Host-swarm-attempt"  # and a random suffix
 ATTEMPT_SECONDS = 600
 SESSION_SECONDS = 30 * 86400  # the managers may end a session earlier
 MAX_ATTEMPT = 2800  # bytes; browsers drop a cookie of more than 4096
+MAX_ATTEMPTS, MAX_ATTEMPT_BYTES = 16, 12 << 10  # of one browser; the proxy refuses requests with too many cookies
 
 
 class Login:
@@ -52,14 +57,12 @@ class Login:
         return await self._finish(request, LogInRequest(token=form.get("token", "")), "/")
 
     async def from_provider(self, request: Request) -> Document:
-        attempt: dict[str, str] = {}
-        with suppress(ValueError):
-            attempt.update(parse_qsl(base64.urlsafe_b64decode(browsers.cookie_of(request, ATTEMPT_COOKIE)).decode()))
-        state = request.query.get("state", "")
-        if not state or not hmac.compare_digest(state.encode(), attempt.get("state", "").encode()):
-            raise Unauthenticated("this login began in another browser, or too long ago; log in again")
+        name, attempt = _attempt_of(request)
+        back = local_path(attempt.get("back", ""))
+        if await self._sessions.of(request):  # another tab was faster; a logout would miss a second session
+            return with_cookie(redirect(back), name, "", 0)
         if "code" not in request.query:
-            reason = request.query.get("error_description") or request.query.get("error", "it sent no code")
+            reason = explanation(request.query) or "it sent no code"
             raise Unauthenticated(f"the identity provider did not log you in: {reason}")
         grant = ProviderGrant(
             provider=attempt.get("provider", ""),
@@ -67,7 +70,7 @@ class Login:
             redirect_uri=self._callback(request),
             code=request.query["code"],
         )
-        return await self._finish(request, LogInRequest(grant=grant), local_path(attempt.get("back", "")))
+        return with_cookie(await self._finish(request, LogInRequest(grant=grant), back), name, "", 0)
 
     async def end(self, request: Request) -> Document:
         if session := await self._sessions.of(request):
@@ -88,7 +91,7 @@ class Login:
         needed = {"state": started.state, "provider": started.grant.provider, "verifier": started.grant.verifier}
         attempt = urlencode({**needed, "back": back})
         cookie = base64.urlsafe_b64encode((attempt if len(attempt) <= MAX_ATTEMPT else urlencode(needed)).encode())
-        return with_cookie(redirect(started.url), ATTEMPT_COOKIE, cookie.decode(), ATTEMPT_SECONDS)
+        return _with_attempt(redirect(started.url), request, cookie.decode())
 
     async def _finish(self, request: Request, proof: LogInRequest, back: str) -> Document:
         session = await self._sessions.log_in(request, proof)
@@ -96,3 +99,29 @@ class Login:
 
     def _callback(self, request: Request) -> str:
         return browsers.origin_at(self._managers.settings.domain, request) + CALLBACK
+
+
+def _attempt_cookies(request: Request) -> list[tuple[str, str]]:
+    """Browsers send the oldest first."""
+    return [each for each in browsers.cookies_of(request) if re.fullmatch(f"{ATTEMPT_COOKIE}(-[0-9a-f]+)?", each[0])]
+
+
+def _attempt_of(request: Request) -> tuple[str, dict[str, str]]:
+    """The name and the content of the cookie that has the request's state. Raises Unauthenticated."""
+    state = request.query.get("state", "")
+    for name, value in _attempt_cookies(request):
+        with suppress(ValueError):
+            attempt = dict(parse_qsl(base64.urlsafe_b64decode(value).decode()))
+            if state and hmac.compare_digest(state.encode(), attempt.get("state", "").encode()):
+                return name, attempt
+    raise Unauthenticated("this login began in another browser, or too long ago; log in again")
+
+
+def _with_attempt(response: Document, request: Request, cookie: str) -> Document:
+    """Adds the cookie of a new attempt, and deletes the oldest ones beyond the limits."""
+    size = len(cookie)
+    for count, (name, value) in enumerate(reversed(_attempt_cookies(request)), start=2):
+        size += len(value)
+        if count > MAX_ATTEMPTS or size > MAX_ATTEMPT_BYTES:
+            response = with_cookie(response, name, "", 0)
+    return with_cookie(response, f"{ATTEMPT_COOKIE}-{secrets.token_hex(6)}", cookie, ATTEMPT_SECONDS)

@@ -5,6 +5,9 @@
 3. At the site, the code and the first cookie yield the real cookie. The managers send its digest to the proxies.
 
 So a code works only once, and only in the browser that began. The site's tasks see none of these requests.
+
+Tabs that begin together each get a first cookie, and the browser keeps only the last. The other tabs notice that in the third
+step, and begin again with that cookie. So the browser holds one cookie, however many logins are under way.
 """
 
 from __future__ import annotations
@@ -30,11 +33,14 @@ async def at_site(managers: Managers, attempts: Attempts, request: Request) -> D
     host, back = browsers.host_of(request), browsers.local_path(request.query.get("back", ""))
     if USER_HEADER in request.headers:  # another tab was faster
         return redirect(back)
-    first = browsers.cookie_of(request, SITE_COOKIE) or secrets.token_urlsafe()
-    if "code" not in request.query:
+    kept = browsers.cookie_of(request, SITE_COOKIE)
+    first = kept or secrets.token_urlsafe()
+    was_replaced = kept and request.query.get("state") not in (None, cookie_digest(kept))
+    if "code" not in request.query or was_replaced:
         query = urlencode({"host": host, "state": cookie_digest(first), "back": back})
         to_console = redirect(f"{origin_at(managers.settings.domain, request)}{AUTHORIZE}?{query}")
-        return with_cookie(to_console, SITE_COOKIE, first, SITE_COOKIE_SECONDS)
+        # If it were set again, it could replace the real cookie that another tab has just got.
+        return to_console if kept else with_cookie(to_console, SITE_COOKIE, first, SITE_COOKIE_SECONDS)
     attempts.count(request)
     cookie = secrets.token_urlsafe()
     wanted = RedeemSiteCodeRequest(
@@ -48,5 +54,5 @@ async def at_console(session: BrowserSession, request: Request) -> Document:
     """The second step. The managers refuse a host that has no route for this user."""
     wanted = CreateSiteCodeRequest(host=request.query.get("host", ""), state=request.query.get("state", ""))
     made = await session.caller.call(lambda channel: SiteLoginStub(channel).CreateSiteCode, wanted, CALL_TIMEOUT)
-    query = urlencode({"code": made.code, "back": request.query.get("back", "")})
+    query = urlencode({"code": made.code, "state": wanted.state, "back": request.query.get("back", "")})
     return redirect(f"{origin_at(wanted.host, request)}{SITE_LOGIN_PATH}?{query}")

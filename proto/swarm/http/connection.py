@@ -168,7 +168,8 @@ class Connection:
             headers["Connection"] = "close"
         if isinstance(body, bytes) and status not in (204, 304):
             headers["Content-Length"] = str(len(body))
-        head = h11.Response(status_code=status, reason=document.status[4:], headers=list(headers.items()))
+        lines = [*headers.items(), *(("Set-Cookie", cookie) for cookie in document.cookies)]
+        head = h11.Response(status_code=status, reason=document.status[4:], headers=lines)
         start = self._wire.send(head) or b""
         if isinstance(body, bytes):
             content = self._wire.send(h11.Data(data=body)) or b"" if method != "HEAD" and body else b""

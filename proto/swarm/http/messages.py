@@ -111,6 +111,7 @@ class Document:
     status: str = "200 OK"
     headers: Mapping[str, str] = field(default_factory=dict)
     takeover: Takeover | None = None
+    cookies: tuple[str, ...] = ()  # each needs a header `Set-Cookie` of its own
 
 
 def plain(status: str, message: str, **headers: str) -> Document:

@@ -57,7 +57,14 @@ def test_members_see_their_own_things_until_their_session_ends(shop: TestLab) ->
 
     seen = ann.open(f"{SHOP}?a=%26").json()["headers"]
     assert (seen["x-forwarded-user"], seen.get("cookie"), ann.visited[-1]) == ("ann", None, f"{SHOP}?a=%26")
-    assert stranger.open(next(url for url in ann.visited if f"{SITE_LOGIN_PATH}?code=" in url)).status == 401
+    with_code = next(url for url in ann.visited if f"{SITE_LOGIN_PATH}?code=" in url)
+    assert b"Log in" in stranger.open(with_code).body
+    assert stranger.open(re.sub("&state=[^&]*", "", with_code)).status == 401
+
+    ann.cookies[SHOP_DOMAIN].clear()
+    tabs = [ann.request(f"{SHOP}{SITE_LOGIN_PATH[1:]}?back=/?tab={number}", Cookie="") for number in range(3)]
+    for number, tab in enumerate(tabs):
+        assert (ann.open(tab.headers["location"]).status, ann.visited[-1]) == (200, f"{SHOP}?tab={number}")
 
     domains = ann.open(f"{CONSOLE}domains").body.decode()
     assert SHOP_DOMAIN in domains and DOMAIN not in domains
