@@ -110,6 +110,16 @@ async def test_a_name_from_a_provider_never_leads_to_another_user(api: Api) -> N
     assert found[-1] == found[0] and len({ANN.id, *found}) == len(found)
 
 
+async def test_the_log_compares_an_untrusted_job_with_the_closest_user(api: Api) -> None:
+    other = UserSpec(name="a", jobs=JobTrust(issuer="https://ci", claims={"id": "8", "ref": "main", "x": "y"}))
+    await api.transactions.commit([Create(User(id="u2", spec=other))])
+    assert logins.why_untrusted(api.snapshot, JOB) == ""
+    said = logins.why_untrusted(api.snapshot, JOB | {"id": "\n" * 999})
+    assert said.startswith("user 'ann' needs id='7', but") and said.isprintable() and len(said) < 200
+    for issuer in (None, "", ["https://ci"]):
+        assert logins.why_untrusted(api.snapshot, JOB | {"iss": issuer}).startswith("no user has")
+
+
 async def test_a_job_needs_every_claim_and_its_token_is_remembered_beyond_its_session(api: Api) -> None:
     for wrong in ({"iss": "https://other"}, {"id": 77}, {"ref": "v1.2"}, {"protected": False}, {"exp": 1e30}):
         with pytest.raises(Unauthenticated):
