@@ -324,6 +324,7 @@ def _users(site: Site) -> Iterator[str]:
 def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:
     route = site.route
     yield from logins.track_streams(route)
+    yield from logins.share_responses(route)
     yield from _private_responses(site)  # before the counters, which skip later rules for responses
     yield from counters.RULES
     if site.closed:
@@ -343,7 +344,7 @@ def _backend(site: Site, paths: _Paths, thumbprint: str) -> Iterator[str]:
         yield f"http-response {_proof(thumbprint)} if {_HAS_TOKEN} !{{ status 200 }}"
     yield from _limits(route)
     if route.login:
-        yield from logins.admit(route.login)
+        yield from logins.admit(route)
     if paths.have_login:
         yield from logins.STRIP_COOKIE
     if site.users:

@@ -21,6 +21,7 @@ from agent.proxy.responses import answer
 
 MAP = "logins.map"
 STREAMS = "streams"
+PREFLIGHT_SECONDS = 600  # for which browsers keep the answer
 TABLE = f"backend {STREAMS}\n  stick-table type string len 112 size 100k expire 1s\n"  # entries in use do not expire
 
 # `txn.began` is the time of the request in milliseconds (`traffic.counters`).
@@ -28,6 +29,7 @@ _LOOK_UP = (
     f"http-request set-var(txn.login) req.cook({SITE_COOKIE}),sha2,hex,concat(@,txn.host),map_str({MAP})",
     "acl logged_in var(txn.login),field(1,:),sub(txn.began) gt 0",
 )
+_IS_NAMED = "{ var(txn.named_origin) -m found }"
 _NAME_USER = f"http-request add-header {USER_HEADER} %[var(txn.login),field(2,:)]"  # frontends remove the client's
 
 IDENTIFY = (*_LOOK_UP, f"{_NAME_USER} if logged_in")
@@ -64,8 +66,30 @@ def track_streams(route: Route) -> Iterator[str]:
     yield f"http-response track-sc{2 if route.rate else 0} var(txn.stream) table {STREAMS}"
 
 
-def admit(team: str) -> Iterator[str]:
+def share_responses(route: Route) -> Iterator[str]:
+    """Lets the pages of the named origins read all responses, also refusals. Must precede the rules of `traffic.counters`."""
+    if not route.allow_origins:
+        return
+    yield from (f"acl named_origin req.fhdr(origin) -m str {origin}" for origin in route.allow_origins)
+    yield "http-request set-var(txn.named_origin) req.fhdr(origin) if named_origin"
+    yield f"http-after-response set-header access-control-allow-origin %[var(txn.named_origin)] if {_IS_NAMED}"
+    yield f"http-after-response set-header access-control-allow-credentials true if {_IS_NAMED}"
+    yield "http-after-response add-header vary origin"
+
+
+def _preflight() -> str:
+    """It never has the cookie, and anybody can send one. So it must not reach a task, which may treat it like a GET."""
+    method, headers = (f"req.fhdr(access-control-request-{what})" for what in ("method", "headers"))
+    allowed = f"hdr access-control-allow-methods %[{method}] hdr access-control-allow-headers %[{headers}]"
+    is_preflight = f"METH_OPTIONS {_IS_NAMED} {{ {method} -m found }}"
+    return f"http-request return status 204 {allowed} hdr access-control-max-age {PREFLIGHT_SECONDS} if {is_preflight}"
+
+
+def admit(route: Route) -> Iterator[str]:
     """Lets only the team's members and administrators pass."""
+    team = route.login
+    if route.allow_origins:
+        yield _preflight()
     yield from _LOOK_UP
     yield "acl navigates req.hdr(sec-fetch-mode) -m str navigate"
     yield "acl navigates req.hdr_cnt(sec-fetch-mode) eq 0"
@@ -75,6 +99,8 @@ def admit(team: str) -> Iterator[str]:
     # Browsers also send the cookie from sibling domains, which may be another team's.
     yield "acl own_origin req.hdr_cnt(origin) eq 0"
     yield "acl own_origin req.hdr(sec-fetch-site) -m str same-origin"
+    if route.allow_origins:
+        yield "acl own_origin var(txn.named_origin) -m found"
     yield "http-request set-var-fmt(txn.origin) https://%[req.hdr(host)] unless own_origin"
     foreign = "{ var(txn.origin) -m found } !{ req.fhdr(origin),strcmp(txn.origin) eq 0 }"
     yield f"{answer(403, 'This request comes from another site.')} if {foreign}"

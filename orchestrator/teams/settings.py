@@ -31,7 +31,7 @@ _FREE = {
     "Schedule": "cron time_zone concurrency catch_up",
     "ServiceDependency": "service condition",
     "Route": """domain path port protocol strip_path redirect issuer certificate basic_auth allow sticky max_body_bytes
-        timeout rate label label_text strip_auth login""",
+        timeout rate label label_text strip_auth login allow_origins""",
     "RouteSecret": "id name",
     "TaskSpec": "container pre_start reservations limits restart placement networks force_update log one_off",
     "Resources": "nano_cpus memory_bytes pids swap_bytes memory_swappiness generic",

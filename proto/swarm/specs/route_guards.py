@@ -31,7 +31,8 @@ def prefix_of(route: Route) -> Prefix:
 
 def guards_of(route: Route) -> Mapping[str, object]:
     """The values of the route's guards, by option."""
-    guards = {"basic-auth": route.basic_auth.name, "login": route.login, "allow": frozenset(route.allow)}
+    login = route.login and (route.login, frozenset(route.allow_origins))
+    guards = {"basic-auth": route.basic_auth.name, "login": login, "allow": frozenset(route.allow)}
     return {option: value for option, value in guards.items() if value}
 
 
@@ -47,6 +48,7 @@ def with_guards_of(route: Route, other: Route) -> Route:
         made.strip_auth = other.strip_auth
     if other.login:
         made.login = other.login
+        made.allow_origins[:] = other.allow_origins
     if other.allow:
         made.allow[:] = other.allow
     return made

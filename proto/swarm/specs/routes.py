@@ -36,6 +36,7 @@ MAX_TEXT = 16 << 10  # characters of one route
 MAX_PATH = 255  # characters
 MAX_RATE = 1_000_000  # requests a second
 MAX_TIMEOUT = 24 * 3600.0  # seconds
+MAX_ORIGINS = 32
 MAX_SECRET_NAME = 64  # characters
 _MAX_QUOTED = 100  # characters of the user's text in an error
 _NO_DOMAIN = (
@@ -85,6 +86,14 @@ def _parse_team(text: str) -> str:
     if text != ADMINS and not re.fullmatch(r"[a-z0-9][a-z0-9-]{0,62}", text):
         raise InvalidArgument(f"login takes the name of a team, or {ADMINS} for administrators only")
     return text
+
+
+def _parse_origin(text: str) -> str:
+    """As browsers write it in the header `Origin`."""
+    found = re.fullmatch(r"(?i)(?:https://)?([^:/*]+)(?::([0-9]{1,5}))?/?", text.strip())
+    if not found or not 0 < (port := int(found[2] or 443)) <= 65535:
+        raise InvalidArgument(f"allow-origin takes one site with HTTPS, as in https://app.example.com, not {text!r}")
+    return f"https://{parse_domain(found[1])}{'' if port == 443 else f':{port}'}"
 
 
 def _parse_name(text: str) -> tuple[str, str]:
@@ -179,12 +188,14 @@ _OPTIONS = {
     "basic-auth": _Option("basic_auth", _Secret("")),
     "strip-auth": _Option("strip_auth", _Truth("")),
     "login": _Option("login", _Stored(_parse_team)),
+    "allow-origin": _Option("allow_origins", _Stored(_parse_origin)),
     "allow": _Option("allow", _Stored(parse_subnet)),
     "sticky": _Option("sticky", _Truth("")),
     "max-body": _Option("max_body_bytes", _Size()),
     "timeout": _Option("timeout", Span(1, MAX_TIMEOUT)),
     "rate": _Option("rate", Count(MAX_RATE)),
 }
+_REPEATED = ("allow", "allow-origin")
 
 
 def parse_route(text: str, where: str = "--domain") -> Route:
@@ -206,11 +217,11 @@ def _parsed(text: str) -> Route:
         raise InvalidArgument(
             "a comma begins an option; write one flag or label for each domain, and allow= for each address"
         )
-    allowed: list[str] = []
+    lists: dict[str, list[str]] = {key: [] for key in _REPEATED}
     named = text if re.match(r'"?[\w -]+=', text) else f"name={text}"
     try:
         given = pairs(named, "", ("name", "path", *_OPTIONS), {"domain": "name"}, ("strip-path", "strip-auth", "sticky"),
-                      lists={"allow": allowed}, once=True)  # fmt: skip
+                      lists=lists, once=True)  # fmt: skip
     except InvalidArgument as error:  # the caller quotes the text
         raise InvalidArgument(str(error).removeprefix(f" {named!r}").lstrip(": ")) from None
     given = {key: value.strip() for key, value in given.items()}
@@ -221,7 +232,8 @@ def _parsed(text: str) -> Route:
         raise InvalidArgument("it has two paths; write one route for each")
     path = path or _parse_path(given.pop("path", ""))
     values = {_OPTIONS[key].field: _OPTIONS[key].type.parse(value, key) for key, value in given.items()}
-    values["allow"] = list(dict.fromkeys(map(parse_subnet, allowed)))
+    for key, texts in lists.items():
+        values[_OPTIONS[key].field] = list(dict.fromkeys(_OPTIONS[key].type.parse(each, key) for each in texts))
     if "timeout" in values:
         values["timeout"].nanos -= values["timeout"].nanos % 1_000_000  # proxies count milliseconds
         if not values["timeout"].ByteSize():
@@ -234,7 +246,7 @@ def _options(route: Route) -> Iterator[tuple[str, Any]]:
     for key, option in _OPTIONS.items():
         value = value_at(route, option.field)
         if value is not None:
-            yield from ((key, each) for each in (value if key == "allow" else [value]))
+            yield from ((key, each) for each in (value if key in _REPEATED else [value]))
 
 
 def show_route(route: Route) -> str:
@@ -260,6 +272,7 @@ def matches_label(route: Route) -> bool:
 
 def _check_options(route: Route) -> None:
     check_count("allow", len(route.allow), MAX_SUBNETS)
+    check_count("allow-origin", len(route.allow_origins), MAX_ORIGINS)
     for key, value in _options(route):
         _OPTIONS[key].type.check(key, value)
         if route.redirect and _OPTIONS[key].needs_tasks:
@@ -270,6 +283,8 @@ def _check_options(route: Route) -> None:
         raise InvalidArgument("strip-path needs a path, as in shop.example.com/api,strip-path")
     if route.strip_auth and not route.basic_auth.name:
         raise InvalidArgument("strip-auth needs basic-auth, as in shop.example.com,basic-auth=SECRET,strip-auth")
+    if route.allow_origins and not route.login:
+        raise InvalidArgument("allow-origin needs login; without that, the tasks decide about origins")
     if route.issuer and route.certificate.name:
         raise InvalidArgument("issuer and certificate exclude each other; leave one out")
 

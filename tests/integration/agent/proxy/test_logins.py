@@ -71,6 +71,38 @@ def test_only_the_teams_members_and_administrators_pass(node: Node, one: int) ->
     assert (status(node, "ann"), status(node, "bob"), node.proxy.pid) == (302, 200, before)
 
 
+def test_pages_of_named_origins_call_a_route_with_the_users_login(node: Node, one: int) -> None:
+    app, other = "https://app.shop.test", "https://b.shop.test:8443"
+    routes = f"shop.test,login=shop,allow-origin={app},allow-origin={other}", "shop.test/admin,login=shop"
+    services = [service("a", *routes), service(CONSOLE_ID, "console.test")]
+    node.apply(replace(snapshot(services, [task("a", "a1", one)]), logins=[login("ann", "shop"), login("bob", "blog")]))
+
+    def call(method: str, origin: str, user: str = "", path: str = "/", **headers: str) -> http.client.HTTPResponse:
+        sent = {"Origin": origin, "Cookie": f"{SITE_COOKIE}={user}", "Sec-Fetch-Mode": "cors"}
+        sent |= {f"Access-Control-Request-{name}": value for name, value in headers.items()}
+        with contextlib.closing(node.site("shop.test").connection()) as connection:
+            connection.request(method, path, headers=sent)
+            return connection.getresponse()
+
+    def allowed(response: http.client.HTTPResponse, *names: str) -> tuple[object, ...]:
+        return response.status, *(response.headers[f"access-control-allow-{name}"] for name in names)
+
+    preflight = call("OPTIONS", app, Method="PUT", Headers="content-type,x-%[src]")
+    expected = 204, app, "true", "PUT", "content-type,x-%[src]"
+    assert allowed(preflight, "origin", "credentials", "methods", "headers") == expected
+    assert allowed(call("OPTIONS", other, Method="DELETE"), "origin") == (204, other)
+    assert call("OPTIONS", app).status == call("GET", app, Method="GET").status == 401
+    for user, expected_status in (("ann", 200), ("bob", 403), ("", 401)):
+        response = call("POST", app, user)
+        assert allowed(response, "origin", "credentials") == (expected_status, app, "true")
+        assert "origin" in response.headers.get_all("vary")
+    assert allowed(call("POST", "https://shop.test", "ann"), "origin") == (200, None)
+    strangers = f"{app}.test", f"{app}:8443", f"https://c.test, {app}", "http://app.shop.test", "null"
+    for origin, path in (*((each, "/") for each in strangers), (app, "/admin")):
+        assert allowed(call("OPTIONS", origin, path=path, Method="PUT"), "origin") == (401, None)
+        assert allowed(call("POST", origin, "ann", path), "origin") == (403, None)
+
+
 @pytest.mark.parametrize(("options", "reloads"), [("", False), ("", True), (",rate=100", False)])
 def test_only_the_streams_of_an_ended_login_close(node: Node, one: int, options: str, reloads: bool) -> None:
     services = [service("a", f"shop.test,login=shop{options}"), service(CONSOLE_ID, "console.test")]

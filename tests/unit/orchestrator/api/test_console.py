@@ -42,6 +42,13 @@ def test_the_console_needs_the_ports_of_the_proxy(swarm: Swarm) -> None:
     assert "port 443" in said(swarm, "service create -d --name other --publish 443:443 web", fails=True)
 
 
+def test_a_rollback_lets_no_removed_origin_back_in(swarm: Swarm) -> None:
+    swarm.run("service create -d --domain a.test,login=@admins,allow-origin=b.test web")
+    swarm.run("service update -d --image next --domain a.test,login=@admins web")
+    assert "keeps the guards" in said(swarm, "service rollback -d web")
+    assert swarm.routes("web") == ["a.test,login=@admins"]
+
+
 def test_login_is_a_guard_that_needs_its_team_and_the_console(swarm: Swarm) -> None:
     swarm.run("service create -d --domain a.test web")
     for option, reason in (("login=shop", "names no team"), ("login=A/b", "@admins"), ("login=", "login")):

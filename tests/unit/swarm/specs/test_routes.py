@@ -48,6 +48,10 @@ def shown(spec: ServiceSpec, **given: Any) -> list[str]:
         ),
         ("localhost,protocol=http,issuer=auto,rate=0,max-body=1.5g", "localhost,max-body=1536m"),
         ("a.test,allow=10.0.0.1/32,allow=2001:DB8:0::/48,allow=10.0.0.1", "a.test,allow=10.0.0.1,allow=2001:db8::/48"),
+        (
+            "a.test,login=shop,allow-origin=B.test,allow-origin=https://b.test:443/,allow-origin=https://c.test:8443",
+            "a.test,login=shop,allow-origin=https://b.test,allow-origin=https://c.test:8443",
+        ),
         (ALL, ALL),
     ],
 )
@@ -82,6 +86,13 @@ def test_each_route_has_one_stored_form(text: str, stored: str) -> None:
         ("a.test,protocol=tcp", "write http or h2c"),
         ("a.test,strip-path", "needs a path"),
         ("a.test,strip-auth", "needs basic-auth"),
+        ("a.test,allow-origin=b.test", "needs login"),
+        *(
+            (f"a.test,login=shop,allow-origin={origin}", "takes one site")
+            for origin in ("", "*", "*.b.test", "http://b.test", "https://b.test/c", "b.test:0", "b.test:65536")
+        ),
+        ("a.test,login=shop,allow-origin=b.test if TRUE", "not a domain"),
+        ("a.test,login=shop" + "".join(f",allow-origin=b{number}.test" for number in range(33)), "32"),
         ("a.test,redirect=a.test", "to itself"),
         ("a.test,redirect=b.test/c", "keeps the path"),
         ("a.test,redirect=b.test,basic-auth=users", "basic-auth has no effect"),
