@@ -123,9 +123,9 @@ class OverviewService(OverviewServicer):
 
     async def Notify(self, request: overview_pb2.NotifyRequest, context: Context) -> overview_pb2.NotifyResponse:
         if request.off:
-            await self.notifier.stop()
+            await self.notifier.stop(request.team)
             return overview_pb2.NotifyResponse()
-        return overview_pb2.NotifyResponse(receiver=await self.notifier.test(request.url))
+        return overview_pb2.NotifyResponse(receiver=await self.notifier.test(request.url, request.team))
 
     async def ExplainService(
         self, request: overview_pb2.ExplainServiceRequest, context: Context

@@ -39,7 +39,7 @@ class Observed:
 
     consensus: ConsensusStatus
     losses: Mapping[str, int] = field(default_factory=dict)  # node id → how often the node went down recently
-    undelivered: str = ""  # why notifications do not arrive
+    undelivered: Mapping[str, str] = field(default_factory=dict)  # why notifications fail, by team; "" is the swarm
     failing: Mapping[str, Failing] = field(default_factory=dict)  # by service id
     reached_at: Mapping[str, float] = field(default_factory=dict)  # node id → when that manager was last reachable
     answers: Answers = field(default_factory=dict)  # only without a leader

@@ -37,7 +37,7 @@ class Observer:
         self._store = store
         self._consensus = consensus
         self._clock = clock
-        self.undelivered = ""
+        self.undelivered: Mapping[str, str] = {}
         self._failing: dict[str, Failing] = {}
         self._reached_at: dict[str, float] = {}
 

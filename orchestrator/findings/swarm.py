@@ -34,14 +34,11 @@ def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterat
         yield from _upgrade(snapshot.cluster)
     yield from _networks(snapshot)
     yield from _versions(snapshot)
-    if observed.undelivered:
-        yield finding(
-            "swarm",
-            "",
-            "notifications",
-            f"Notifications do not arrive: {observed.undelivered}",
-            "swarmctl swarm notify sends a test; swarmctl swarm notify URL changes the receiver",
-        )
+    for team, why in sorted(observed.undelivered.items()):
+        command = f"swarmctl swarm notify --team {team}" if team else "swarmctl swarm notify"
+        problem = f"{'gets no notifications' if team else 'Notifications do not arrive'}: {why}"
+        advice = f"{command} sends a test; {command} URL changes the receiver"
+        yield finding("team" if team else "swarm", team, "notifications", problem, advice)
 
 
 def _authority(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iterator[Finding]:

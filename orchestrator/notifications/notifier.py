@@ -10,22 +10,28 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable
-from dataclasses import KW_ONLY, dataclass
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass, field
+from functools import partial
 
 from swarm.clock import Clock, timestamp
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.teams_pb2 import Team
 
 from orchestrator.consensus import Consensus, ConsensusStatus
 from orchestrator.findings.observer import Observer
+from orchestrator.findings.teams import member_of, seen_findings
 from orchestrator.identity.membership import require_cluster
 from orchestrator.notifications import messages, webhook
 from orchestrator.notifications.settling import Changes, Debouncer, Key, key_of, notable
-from orchestrator.store import Snapshot, Store, Transactions, Update, copy_of, features
+from orchestrator.store import Snapshot, Store, Transactions, Update, copy_of, features, kinds
+from orchestrator.store.lookup import find
 from orchestrator.store.standby import is_on_standby
+from orchestrator.store.threads import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +41,20 @@ LEADERLESS_DELAY = 60.0  # seconds without a leader after which a manager report
 _BACKOFF = Backoff(first=10.0, maximum=300.0)
 
 Post = Callable[[str, bytes], Awaitable[None]]
+Owner = types.Cluster | Team  # of a webhook
+
+
+@dataclass
+class _Receiver:
+    """What the leader remembers of one webhook. `team` is empty for that of the swarm."""
+
+    team: str
+    url: str
+    known: dict[Key, types.Notice]
+    delays: Iterator[float]
+    settling: Debouncer = field(default_factory=Debouncer)
+    due_at: float = float("-inf")  # monotonic time
+    failure: str = ""
 
 
 @dataclass(eq=False)
@@ -56,74 +76,78 @@ class Notifier:
     async def _send(self, url: str, message: bytes) -> None:
         await self.post(url, messages.for_receiver(url, message))
 
-    async def test(self, url: str) -> str:
-        """Sends a test message to `url`, or to the current receiver, and returns the receiver's name.
+    async def test(self, url: str, team: str = "") -> str:
+        """Sends a test message to `url`, or to the current receiver of the team or the swarm, and returns the receiver's name.
 
-        If `url` is given and the message arrives, notifications go there from now on. Raises InvalidArgument, or
+        If `url` is given and the message arrives, notifications go there from now on. Raises InvalidArgument, NotFound, or
         FailedPrecondition if the message does not arrive."""
-        cluster = require_cluster(self.store.snapshot())
+        snapshot = self.store.snapshot()
+        cluster, owner = require_cluster(snapshot), _owner(snapshot, team)
         if url:
             webhook.check_url(url)
-            features.check_writable(features.NOTIFICATIONS, features.level_of(cluster), "a URL for notifications")
-        chosen = url or cluster.notifications.url
+            level = features.TEAM_NOTIFICATIONS if team else features.NOTIFICATIONS
+            features.check_writable(level, features.level_of(cluster), "a URL for notifications")
+        chosen = url or owner.notifications.url
         if not chosen:
-            raise FailedPrecondition("there is no receiver of notifications; `swarmctl swarm notify URL` sets one")
-        text = "this is a test. Problems are reported here, and when they are over."
+            flag = f" --team {team}" if team else ""
+            raise FailedPrecondition(
+                f"there is no receiver of notifications; `swarmctl swarm notify{flag} URL` sets one"
+            )
+        text = (
+            f"this is a test. Problems{f' of team {team}' if team else ''} are reported here, and when they are over."
+        )
         try:
             await self._send(chosen, messages.plain(cluster.spec.name, [text]))
         except Unavailable as error:  # the manager itself is available, so clients need not ask another one
             raise FailedPrecondition(str(error)) from error
         if url:
-            await self._set(types.Notifications(url=url))
+            await self.transactions.update(lambda state: _set(_owner(state, team), types.Notifications(url=url)))
         return webhook.receiver(chosen)
 
-    async def stop(self) -> None:
-        """Sends no notifications from now on."""
-        await self._set(None)
-
-    async def _set(self, notifications: types.Notifications | None) -> None:
-        def decide(snapshot: Snapshot) -> list[Update]:
-            cluster = copy_of(require_cluster(snapshot))
-            cluster.ClearField("notifications")
-            if notifications is not None:
-                cluster.notifications.CopyFrom(notifications)
-            return [] if cluster == snapshot.cluster else [Update(cluster)]
-
-        await self.transactions.update(decide)
+    async def stop(self, team: str = "") -> None:
+        """Sends no notifications from now on. Raises NotFound."""
+        await self.transactions.update(lambda snapshot: _set(_owner(snapshot, team), None))
 
     # ---------------------------------------------------------------------------------------------- on the leader
 
     async def run(self) -> None:
         """Reports problems until cancelled."""
-        settling, delays = Debouncer(), _BACKOFF.delays(self.rng)
-        url, known = "", dict[Key, types.Notice]()
-        self.observer.undelivered = ""  # of an earlier leadership
+        receivers: dict[str, _Receiver] = {}
         while True:
+            self.observer.undelivered = {each.team: each.failure for each in receivers.values() if each.failure}
             await self.pause(CHECK_INTERVAL)
-            cluster = self.store.snapshot().cluster
-            if cluster is None or not _notifies(cluster):
-                url = self.observer.undelivered = ""
-                continue
-            if cluster.notifications.url != url:
-                settling, url = Debouncer(), cluster.notifications.url
-                known = {key_of(notice): notice for notice in cluster.notifications.notices}
-            found = notable(await self.observer.findings())
-            changes = settling.changes(found, known, self.clock.monotonic())
-            if changes.appeared or changes.over:
-                try:
-                    await self._send(url, messages.about(cluster.spec.name, changes))
-                except SwarmError as error:
-                    raise_if_cancelled()
-                    log.warning("a notification failed and will be retried: %s", error)
-                    self.observer.undelivered = str(error)
-                    await self.pause(next(delays))
-                    continue
-                delays = _BACKOFF.delays(self.rng)
-                known = self._after(known, changes)
-            self.observer.undelivered = ""
-            await self._record(url, known)
-            if changes.appeared or changes.over:
-                await self.pause(MIN_INTERVAL)
+            owners = _with_webhooks(self.store.snapshot())
+            receivers = {team: self._receiver(team, owner, receivers.get(team)) for team, owner in owners.items()}
+            if due := [each for each in receivers.values() if each.due_at <= self.clock.monotonic()]:
+                findings = await self.observer.findings()
+                async with asyncio.TaskGroup() as group:
+                    for receiver in due:
+                        group.create_task(self._notify(receiver, findings))
+
+    def _receiver(self, team: str, owner: Owner, before: _Receiver | None) -> _Receiver:
+        stored = owner.notifications
+        if before is not None and before.url == stored.url:
+            return before
+        return _Receiver(team, stored.url, {key_of(each): each for each in stored.notices}, _BACKOFF.delays(self.rng))
+
+    async def _notify(self, receiver: _Receiver, findings: Sequence[Finding]) -> None:
+        snapshot = self.store.snapshot()
+        if receiver.team:
+            seen = partial(seen_findings, findings=findings, caller=member_of(receiver.team), now=self.clock.wall())
+            findings = await in_thread(snapshot, seen)
+        changes = receiver.settling.changes(notable(findings), receiver.known, self.clock.monotonic())
+        if changes.appeared or changes.over:
+            try:
+                await self._send(receiver.url, messages.about(require_cluster(snapshot).spec.name, changes))
+            except SwarmError as error:
+                raise_if_cancelled()
+                log.warning("a notification failed and will be retried: %s", error)
+                receiver.failure, receiver.due_at = str(error), self.clock.monotonic() + next(receiver.delays)
+                return
+            receiver.delays, receiver.due_at = _BACKOFF.delays(self.rng), self.clock.monotonic() + MIN_INTERVAL
+            receiver.known = self._after(receiver.known, changes)
+        receiver.failure = ""
+        await self._record(receiver)
 
     def _after(self, known: dict[Key, types.Notice], changes: Changes) -> dict[Key, types.Notice]:
         over = set(map(key_of, changes.over))
@@ -138,16 +162,13 @@ class Notifier:
             )
         return left
 
-    async def _record(self, url: str, known: dict[Key, types.Notice]) -> None:
+    async def _record(self, receiver: _Receiver) -> None:
         """Stores what the receiver knows, for the next leader. If this fails, the next check retries."""
-        wanted = types.Notifications(url=url, notices=known.values())
+        wanted = types.Notifications(url=receiver.url, notices=receiver.known.values())
 
         def decide(snapshot: Snapshot) -> list[Update]:
-            cluster = copy_of(require_cluster(snapshot))
-            if cluster.notifications.url != url or cluster.notifications == wanted:
-                return []
-            cluster.notifications.CopyFrom(wanted)
-            return [Update(cluster)]
+            owner = _with_webhooks(snapshot).get(receiver.team)
+            return _set(owner, wanted) if owner is not None and owner.notifications.url == wanted.url else []
 
         try:
             await self.transactions.update(decide)
@@ -177,6 +198,27 @@ class Notifier:
                 raise_if_cancelled()
                 log.warning("a notification failed and will be retried: %s", error)
                 await self.pause(MIN_INTERVAL)
+
+
+def _owner(snapshot: Snapshot, team: str) -> Owner:
+    """Raises NotFound."""
+    return find(snapshot, kinds.TEAM, team) if team else require_cluster(snapshot)
+
+
+def _with_webhooks(snapshot: Snapshot) -> dict[str, Owner]:
+    """By the name of the team, which is empty for the swarm."""
+    if snapshot.cluster is None or is_on_standby(snapshot.cluster):
+        return {}
+    owners: dict[str, Owner] = {"": snapshot.cluster, **{team.spec.name: team for team in snapshot.teams}}
+    return {name: owner for name, owner in owners.items() if owner.notifications.url}
+
+
+def _set(owner: Owner, notifications: types.Notifications | None) -> list[Update]:
+    changed = copy_of(owner)
+    changed.ClearField("notifications")
+    if notifications is not None:
+        changed.notifications.CopyFrom(notifications)
+    return [] if changed == owner else [Update(changed)]
 
 
 def _notifies(cluster: types.Cluster) -> bool:

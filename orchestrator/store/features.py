@@ -40,6 +40,7 @@ STATUS_CAUSES = 7  # the same for the causes that managers write into the status
 PARALLEL_RELEASES = 7  # an older leader carries out only the newest release of a stack
 LEADER_CHECKS_QUOTAS = 7  # applying an entry does not check them
 EXPENDABLE_IMAGES = 7  # `Image.expendable`: an older leader would keep it when a user names the image
+TEAM_NOTIFICATIONS = 7  # `Team.notifications`: an older manager would show the URL to viewers and members
 SUPPORTED = 7  # the highest level that this program reads and writes
 
 

@@ -160,7 +160,7 @@ SITE_CERTIFICATE = declare(
     Kind("site_certificate", SiteCertificate, hidden=("private_key_pem",), since=features.ROUTES, on_disk=False)
 )
 
-TEAM = declare(Kind("team", Team, TeamTable, check_team, since=features.TEAMS))
+TEAM = declare(Kind("team", Team, TeamTable, check_team, hidden=("notifications",), since=features.TEAMS))
 
 STACK = declare(Kind("stack", Stack, since=features.RELEASES))
 RELEASE = declare(

@@ -20,6 +20,10 @@ def notify(
         str, typer.Argument(metavar="[URL]", help="Webhook that accepts JSON, or @FILE (default: test the current one)")
     ] = "",
     off: Annotated[bool, typer.Option("--off", help="Turn notifications off")] = False,
+    team: Annotated[
+        str,
+        typer.Option("--team", metavar="TEAM", help="The team's own webhook, for the problems that its members see"),
+    ] = "",
 ) -> None:
     """Report problems of the swarm to a webhook: when they appear, and when they are resolved.
 
@@ -31,11 +35,12 @@ def notify(
         from orchestrator.cli.text_files import read_text
 
         url = read_text(url[1:]).strip()  # a file keeps the secret out of the list of processes
-    request = overview.NotifyRequest(url=url, off=off)
+    request = overview.NotifyRequest(url=url, off=off, team=team)
     response = session(context).overview().call(lambda stub: stub.Notify, request, timeout=TIMEOUT)
+    whose = f"the problems of team {team}" if team else "its problems"
     if off:
-        output.line("The swarm sends no notifications.")
+        output.line(f"Team {team} gets no notifications." if team else "The swarm sends no notifications.")
     elif url:
-        output.line(f"{response.receiver} got a test message. The swarm reports its problems there from now on.")
+        output.line(f"{response.receiver} got a test message. The swarm reports {whose} there from now on.")
     else:
         output.line(f"{response.receiver} got a test message.")

@@ -9,16 +9,19 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import GetStatusRequest, NotifyRequest
+from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.identity.membership import require_cluster
 from orchestrator.notifications.notifier import LEADERLESS_DELAY, Notifier
 from orchestrator.notifications.settling import DEBOUNCE_DELAY
-from orchestrator.store import Update, copy_of
+from orchestrator.store import Create, Update, copy_of, features
+from orchestrator.store.hidden import shown
 from tests.unit.orchestrator.api.support import CONTEXT, Api
+from tests.unit.orchestrator.findings.test_findings import service
 
 URL = "https://chat.example/hooks/secret"
 
@@ -137,6 +140,44 @@ async def test_no_answer_shows_the_url_and_changes_of_the_swarm_keep_it(api: Api
     assert "secret" not in str(read)
     await api.service.UpdateCluster(control.UpdateClusterRequest(spec=read.spec, version=read.meta.version), CONTEXT)
     assert api.snapshot.cluster is not None and api.snapshot.cluster.notifications.url == URL
+
+
+async def add_team(api: Api, name: str, url: str) -> None:
+    """It has a service that is down."""
+    broken = service(f"{name}-db")
+    broken.spec.ports.add(target_port=80)
+    team = Team(id=name, spec=TeamSpec(name=name), notifications=types.Notifications(url=url))
+    await api.transactions.commit([Create(team), Create(broken)])
+
+
+async def test_a_team_hears_only_of_its_own_problems_whatever_other_receivers_do(api: Api) -> None:
+    await add_team(api, "blog", "https://blog.example/broken")
+    await add_team(api, "shop", "")
+    await api.overview.Notify(NotifyRequest(url="https://shop.example/secret", team="shop"), CONTEXT)
+    api.sent.clear()
+    await run_for(api, 500)
+    heard = [(url, [each["team"] for each in json.loads(body)["appeared"]]) for url, body in sorted(api.sent)]
+    assert heard == [(URL, ["blog", "shop"]), ("https://shop.example/secret", ["shop"])]
+    findings = (await api.overview.GetStatus(GetStatusRequest(), CONTEXT)).findings
+    assert [(each.type, each.name) for each in findings if each.kind == "notifications"] == [("team", "blog")]
+    assert "secret" not in str(shown(api.snapshot.teams["shop"]))
+
+    api.notifier = another_leader(api)
+    assert await run_for(api, 200) == []
+    await api.overview.Notify(NotifyRequest(off=True, team="shop"), CONTEXT)
+    assert not api.snapshot.teams["shop"].HasField("notifications") and api.snapshot.cluster.notifications.url == URL
+
+
+async def test_a_webhook_needs_its_team_and_managers_that_hide_it(api: Api) -> None:
+    with pytest.raises(NotFound):
+        await api.overview.Notify(NotifyRequest(url=URL, team="shop"), CONTEXT)
+    await add_team(api, "shop", "")
+    cluster = copy_of(api.snapshot.cluster)
+    cluster.feature_level = features.TEAM_NOTIFICATIONS - 1
+    await api.transactions.commit([Update(cluster)])
+    with pytest.raises(FailedPrecondition, match="feature level"):
+        await api.overview.Notify(NotifyRequest(url=URL, team="shop"), CONTEXT)
+    assert not api.sent
 
 
 async def test_a_swarm_without_a_leader_says_so_once(api: Api) -> None:
