@@ -28,7 +28,8 @@ from swarm.errors import FailedPrecondition
 from swarm.v1.control_pb2 import Backup
 from swarm.v1.types_pb2 import Contents, ContentsVersion, Successor, Term, Volume
 
-MAX_BRANCHES = 12  # a node's description has a limited size
+MAX_BRANCHES = 200  # the metadata of a volume fits one block, so a full disk can still store it
+MAX_REPORTED_BRANCHES = 12  # a node's description has a limited size
 MAX_SUPERSEDED = 8
 OPEN = 1 << 62  # the position that a node reports while containers write: it is past that of any copy
 _TAG = "contents="  # of a backup
@@ -143,7 +144,13 @@ def advanced(version: ContentsVersion, new_branch: int = 0) -> ContentsVersion:
     if new_branch:
         changed.branches.add(id=new_branch, position=max((each.position for each in version.branches), default=0))
     changed.branches[-1].position += 1
-    while len(changed.branches) > MAX_BRANCHES:  # the first one stays, because it shows which contents are related
+    return _shortened(changed, MAX_BRANCHES)
+
+
+def _shortened(version: ContentsVersion, branches: int) -> ContentsVersion:
+    """Drops the oldest branches. The first one stays, because it shows which contents are related."""
+    changed = _copy(version)
+    while len(changed.branches) > branches:
         changed.forgotten = max(changed.forgotten, changed.branches.pop(1).position)
     return changed
 
@@ -222,7 +229,7 @@ def summary(name: str, contents: Versioned) -> Contents:
         volume_id=contents.volume_id,
         generation=contents.generation,
         contents_at=contents.contents_at if contents.contents_at.ToNanoseconds() else None,
-        version=contents.version if has_version(contents) else None,
+        version=_shortened(contents.version, MAX_REPORTED_BRANCHES) if has_version(contents) else None,
         successor=contents.successor if contents.successor.HasField("term") else None,
     )
 

@@ -25,7 +25,7 @@ def test_the_relation_of_two_versions_is_that_of_their_writes(seed: int) -> None
     disks = [
         (volume_versions.advanced(FIRST, next(numbers)), frozenset({0}), True)
     ]  # version, writes, whether it may continue
-    for _ in range(volume_versions.MAX_BRANCHES - 1):
+    for _ in range(volume_versions.MAX_REPORTED_BRANCHES - 1):
         index = rng.randrange(len(disks))
         version, writes, is_live = disks[index]
         disks.append((version, writes, False))  # a copy, or an image of the disk
@@ -39,15 +39,24 @@ def test_the_relation_of_two_versions_is_that_of_their_writes(seed: int) -> None
         assert volume_versions.compare(of(ours), of(other)) is (Relation.OLDER if other_writes <= our_writes else newer)
 
 
-def test_a_long_history_stays_small_and_still_knows_its_past() -> None:
+def history(branches: int) -> list[ContentsVersion]:
     versions = [volume_versions.advanced(FIRST, 1)]
-    for branch in range(2, 100):
+    for branch in range(2, branches + 1):
         versions.append(volume_versions.advanced(versions[-1], branch))
-    assert versions[-1].ByteSize() < 250
-    for old in versions[:-1]:
-        assert not volume_versions.conflicts_with(of(versions[-1]), of(old)) and volume_versions.conflicts_with(
-            of(old), of(versions[-1])
-        )
+    return versions
+
+
+def test_the_report_of_a_long_history_stays_small_and_still_knows_its_past() -> None:
+    *earlier, last = (volume_versions.summary("data", of(version)) for version in history(300))
+    assert last.version.ByteSize() < 250
+    for old in earlier:
+        assert not volume_versions.conflicts_with(last, old) and volume_versions.conflicts_with(old, last)
+
+
+def test_a_node_knows_that_it_has_the_writes_from_before_many_moves_and_restarts() -> None:
+    *earlier, last = history(volume_versions.MAX_BRANCHES)
+    assert all(volume_versions.contains(last, old) for old in earlier)
+    assert history(1000)[-1].ByteSize() < 3000
 
 
 def test_a_decision_supersedes_only_what_it_knew() -> None:

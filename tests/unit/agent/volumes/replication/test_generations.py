@@ -279,14 +279,18 @@ async def test_the_lost_and_found_of_a_disk_is_no_volume(node: Node) -> None:
     assert not await node.store.listed(sizes=False)
 
 
+@pytest.mark.parametrize("moves_and_restarts", [1, 100])
 @pytest.mark.parametrize("wrote_after_the_copy", [False, True])
 async def test_a_volume_that_returns_keeps_only_contents_with_writes_of_their_own(
-    node: Node, wrote_after_the_copy: bool
+    node: Node, wrote_after_the_copy: bool, moves_and_restarts: int
 ) -> None:
     await in_use(node)
+    node.store.history.fork("data")  # the first branch is never dropped
+    node.store.history.before_writes("data")
     await node.store.release("t1")
     returning = node.store.history.before_copy("data", in_use=wrote_after_the_copy)
-    returning.version.CopyFrom(volume_versions.advanced(returning.version, new_branch=7))  # on the other node
+    for branch in range(1, 1 + moves_and_restarts):  # on other nodes
+        returning.version.CopyFrom(volume_versions.advanced(returning.version, branch))
     give_copy(node, returning)
     assert await node.activate(volume(3, contents_at=COPIED_AT)) == "copy"
     kept = [note.read_text() for note in node.place.parent.glob("data.before-*/note")]
