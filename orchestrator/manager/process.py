@@ -309,7 +309,7 @@ class Manager:
             )
         forwarder.register(cluster, add_CertificatesServicer_to_server, renewing, admit=renewing.admit)
         forwarder.register(cluster, add_ImageTrackerServicer_to_server, self._tracker)
-        add_MetricsServicer_to_server(MetricsService(self._metrics.page), cluster.server)
+        add_MetricsServicer_to_server(MetricsService(partial(self._metrics.page, with_reasons=True)), cluster.server)
         self._dispatcher.register(cluster)
         self.consensus.register(cluster)
         add_ManagerLockServicer_to_server(NotLocked(), local.server)

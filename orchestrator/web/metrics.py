@@ -35,9 +35,15 @@ _ENDS = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_RE
 
 
 def manager_page(
-    snapshot: Snapshot, consensus: Consensus, sessions: int, counters: TaskCounters, findings: Sequence[Finding] = ()
+    snapshot: Snapshot,
+    consensus: Consensus,
+    sessions: int,
+    counters: TaskCounters,
+    findings: Sequence[Finding] = (),
+    *,
+    with_reasons: bool = False,
 ) -> bytes:
-    """`sessions` is the number of agents with a session at this manager."""
+    """`sessions` is the number of agents with a session at this manager. Reasons may quote the output of containers."""
     page = Page()
     if consensus.leadership().ready:
         _add_objects(page, snapshot)
@@ -54,6 +60,8 @@ def manager_page(
             for copy in copies_of(snapshot, volume) if volume.home.node_id else ():
                 page.add(table.VOLUME_COPY, seconds_of(copy.held.contents_at), volume.spec.name, node_name(copy.node))
         _add_findings(page, findings)
+        if with_reasons:
+            _add_reasons(page, findings)
     status = consensus.status()
     page.add(table.RAFT_LEADER, consensus.leadership().is_leader)
     page.add(table.RAFT_HAS_LEADER, bool(status.leader_id))
@@ -67,6 +75,9 @@ def manager_page(
 def _add_findings(page: Page, findings: Sequence[Finding]) -> None:
     for labels in {(each.type, each.name, each.kind, each.severity, each.team) for each in findings}:
         page.add(table.FINDING, 1, *labels)
+
+
+def _add_reasons(page: Page, findings: Sequence[Finding]) -> None:
     for key, each in {(each.type, each.name, each.kind): each for each in findings if not each.note}.items():
         page.add(table.FINDING_TEXTS, 1, *key, each.problem[:MAX_TEXT], each.advice[:MAX_TEXT])
 

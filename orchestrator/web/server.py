@@ -39,7 +39,7 @@ class ManagerMetrics:
         """Serves until cancelled. Raises SwarmError if the address is taken, or if the token cannot be used."""
 
         async def metrics(_: Mapping[str, str]) -> Document:
-            return Document(await self.page())
+            return Document(await self.page(with_reasons=False))  # without a token, every user of the host reads it
 
         pages = {path: discovery_page(self._store, targets) for path, targets in discovery.PAGES.items()}
         listener = HttpListener(address, {"/metrics": metrics, **pages}, token_file=token_file, tls=tls)
@@ -49,12 +49,19 @@ class ManagerMetrics:
         finally:
             await listener.stop()
 
-    async def page(self) -> bytes:
+    async def page(self, *, with_reasons: bool) -> bytes:
         from orchestrator.web.metrics import manager_page
 
         await load()
         findings = await self._observer.findings() if self._consensus.leadership().ready else ()
-        return manager_page(self._store.snapshot(), self._consensus, self._sessions(), self._counters, findings)
+        return manager_page(
+            self._store.snapshot(),
+            self._consensus,
+            self._sessions(),
+            self._counters,
+            findings,
+            with_reasons=with_reasons,
+        )
 
 
 def discovery_page(store: Store, targets: discovery.Targets) -> Page:

@@ -56,7 +56,8 @@ FINDING = _cluster.gauge(
 )
 FINDING_TEXTS = _cluster.gauge(
     "swarm_finding_info",
-    "1 for each problem, with its reason and the advice. These texts change while it lasts, so do not alert on this metric.",
+    "1 for each problem, with its reason and the advice. These texts change while it lasts, so do not alert on this metric. "
+    "Only on the monitoring port.",
     "type",
     "name",
     "finding",

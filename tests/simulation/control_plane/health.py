@@ -49,7 +49,9 @@ def metrics_of(world: World) -> bytes:
         cluster = copy_of(world.snapshot.cluster)
         cluster.ca.certificate_pem = _certificate()
         world.commit("api", [Update(cluster)])
-    return manager_page(world.snapshot, LocalConsensus(Store()), 0, TaskCounters(), findings_of(world))
+    return manager_page(
+        world.snapshot, LocalConsensus(Store()), 0, TaskCounters(), findings_of(world), with_reasons=True
+    )
 
 
 @cache

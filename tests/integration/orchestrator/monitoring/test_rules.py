@@ -45,7 +45,7 @@ async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path) ->
     await world.commit(Create(db), Create(waiting))
     snapshot = world.store.snapshot()
     (found,) = service_findings(snapshot, time.time())
-    page = manager_page(snapshot, world.log, 1, TaskCounters(), [found])
+    page = manager_page(snapshot, world.log, 1, TaskCounters(), [found], with_reasons=True)
     alert = {
         "exp_labels": {"type": "service", "name": "db", "finding": "waits-for-data", "severity": "critical"},
         "exp_annotations": {

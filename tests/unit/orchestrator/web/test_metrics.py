@@ -8,6 +8,7 @@ from swarm.clock import timestamp
 from swarm.monitoring import table
 from swarm.names import NODE_LEFT
 from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.identity.authority import RootAuthority
 from orchestrator.store import Change, Create, Remove, SetTaskStatus, Update, copy_of, kinds
@@ -186,3 +187,11 @@ async def test_prometheus_accepts_the_page() -> None:
 def test_every_metric_is_declared_once() -> None:
     names = [metric.name for section in table.SECTIONS for metric in section.metrics]
     assert len(names) == len(set(names))
+
+
+async def test_what_a_container_printed_is_only_on_a_page_with_reasons() -> None:
+    world = await cluster(1)
+    found = Finding(type="service", name="web", kind="crashing", problem="exit code 1: cannot log in with hunter2")
+    parts = world.store.snapshot(), world.log, 1, TaskCounters(), [found]
+    assert b"hunter2" in manager_page(*parts, with_reasons=True)
+    assert b'finding="crashing"' in manager_page(*parts) and b"hunter2" not in manager_page(*parts)
