@@ -348,7 +348,7 @@ class Routes(Many):
     def __init__(self) -> None:
         super().__init__(
             "domain", "routes", "DOMAIN",
-            "Serve it at https://DOMAIN[/PATH]; options follow, as in shop.example.com,port=8080: "
+            "Serve it at https://DOMAIN[/PATH]. Options follow, as in shop.example.com,port=8080. They are "
             + ", ".join(_OPTIONS),
             noun="a domain", title="Domain", parse=parse_route, key=route_name, show=show_route, check=check_route,
             lines=True,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,9 +26,8 @@ class Swarm:
         return self.admin("user", *words, f"--address=127.0.0.1:{self.second.enrolment}")
 
 
-@pytest.fixture(scope="package")
-def swarm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swarm]:
-    directory = tmp_path_factory.mktemp("users")
+@contextmanager
+def two_managers(directory: Path) -> Iterator[Swarm]:
     first, second = Host(directory, "a"), Host(directory, "b")
     first.init()
     with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
@@ -43,6 +43,13 @@ def swarm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swarm]:
                 if host.process is not None:
                     runner.run(host.stop(signal.SIGKILL))
     assert "Traceback" not in first.stderr.read_text() + second.stderr.read_text()
+
+
+@pytest.fixture(scope="package")
+def swarm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swarm]:
+    """Managers allow an address 30 attempts to log in at once. The commands of all tests share that limit."""
+    with two_managers(tmp_path_factory.mktemp("users")) as started:
+        yield started
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 
 from orchestrator.client.login.addresses import parse_address
 from orchestrator.client.login.connection import find_port
-from tests.integration.orchestrator.users.conftest import Swarm
+from tests.integration.orchestrator.users.conftest import Swarm, two_managers
 from tests.support import providers
 from tests.support.commands import swarmctl
 from tests.support.laptop import TIMEOUT, Laptop
@@ -21,6 +21,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:EdDSA is depr
 
 LOGGED_IN = "(shop:deploy)."
 Register = Callable[..., Provider]
+
+
+@pytest.fixture
+def swarm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swarm]:
+    """Together these tests would exceed the managers' limit on logins."""
+    with two_managers(tmp_path_factory.mktemp("users")) as started:
+        yield started
 
 
 @pytest.fixture

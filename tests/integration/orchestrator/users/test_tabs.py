@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import http.client
+import itertools
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
 from contextlib import closing
@@ -27,11 +28,13 @@ from tests.support.laptop import TIMEOUT
 pytestmark = pytest.mark.slow
 
 CONSOLE, SHOP = "https://console.test", "https://shop.test"
+ADDRESSES = (f"192.0.2.{number}" for number in itertools.count(1))  # the limit on logins is for each address
 
 
 class Browser:
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
+        self.address = next(ADDRESSES)
         self.cookies: dict[str, dict[str, str]] = defaultdict(dict)  # by origin
 
     async def step(self, url: str) -> str:
@@ -41,6 +44,7 @@ class Browser:
             return await asyncio.to_thread(_at_provider, url)
         jar = self.cookies[f"https://{parts.netloc}"]
         headers = {"host": parts.netloc, "cookie": "; ".join(f"{name}={value}" for name, value in jar.items())}
+        headers["x-real-ip"] = self.address
         await asyncio.sleep(0)  # tabs that begin together all send their requests before one gets a response
         response = await self.gate.handle(Request("GET", parts.path, Pairs(parse_qsl(parts.query)), Pairs(headers)))
         for cookie in response.cookies:
@@ -113,13 +117,13 @@ async def test_the_oldest_attempts_end(browser: Browser, page: str, count: int) 
 
 
 async def test_tabs_of_a_site_log_in_together(browser: Browser) -> None:
-    await browser.follow(at_provider(""))
+    assert await browser.follow(at_provider("")) == f"{CONSOLE}/tab"
     pages = await asyncio.gather(*(browser.follow(f"{SHOP}{SITE_LOGIN_PATH}?back=/tab{page}") for page in "123"))
     assert (pages, list(browser.cookies[SHOP])) == ([f"{SHOP}/tab{page}" for page in "123"], [SITE_COOKIE])
 
 
 async def test_a_sites_code_opens_nothing_in_another_browser(browser: Browser) -> None:
-    await browser.follow(at_provider(""))
+    assert await browser.follow(at_provider("")) == f"{CONSOLE}/tab"
     begin, other = f"{SHOP}{SITE_LOGIN_PATH}?back=/tab", Browser(browser.gate)
     with_code = await browser.step(await browser.step(begin))
     assert await other.follow(with_code) == "401 Unauthorized"
