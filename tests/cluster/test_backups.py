@@ -122,6 +122,7 @@ def test_backups_that_stay_behind_are_named_and_the_advice_works(lab: TestLab, t
         lab.swarmctl("service", "create", "--name", "db", "--mount", "source=data,target=/data", "web")
         inside(lab, "echo monday > /data/day")
         lab.swarmctl("volume", "create", "--backup-to", str(tmp_path), "--backup-secret", "vault", "data")
+        eventually(lambda: (lab.json("volume", "inspect", "data")[0]["home"] or {}).get("node_id"))
         lab.swarmctl("service", "move", "db", "w1")
         lab.swarmctl("volume", "backups", "--now", "data", timeout=180)
         lab.swarmctl("service", "move", "db", "w2")
