@@ -9,7 +9,7 @@ from swarm.identity.peers import Peer, Role
 from swarm.names import DISK_FULL
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.finding import most_urgent_first
+from orchestrator.findings.finding import CRITICAL, NOTE, most_urgent_first
 from orchestrator.findings.nodes import node_state
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_wanted
@@ -62,4 +62,6 @@ def _of_nodes(snapshot: Snapshot, findings: Sequence[Finding], seen: Snapshot, n
             shown = Finding()
             shown.CopyFrom(found)
             shown.advice = _NODE_ADVICE[found.kind].format(node=found.name)
+            if shown.severity != CRITICAL:  # the member's tasks still work, so `status` must not fail their scripts
+                shown.severity, shown.note = NOTE, True
             yield shown

@@ -50,4 +50,4 @@ def test_members_hear_of_a_lost_manager_only_if_its_node_is_down() -> None:
 
     assert of_nodes() == []
     nodes[2].status.state = types.NODE_STATE_DOWN
-    assert of_nodes() == ["warning m3 down"]
+    assert of_nodes() == ["note m3 down"]
