@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from swarm.v1.types_pb2 import RouteCheck
 
 from agent.tasks.h2c import status_of
 from agent.tasks.route_checks import ask
+from tests.support.https.haproxy_task import haproxy_task
 
 LONG = "/" + "a" * 300
 TASK = f"""
@@ -30,13 +30,8 @@ frontend task
 
 @pytest.fixture
 def port(tmp_path: Path) -> Iterator[int]:
-    (tmp_path / "task.cfg").write_text(TASK)
-    with (
-        socket.create_server(("127.0.0.1", 0)) as listener,
-        subprocess.Popen(["haproxy", "-f", tmp_path / "task.cfg"], stdin=listener) as running,
-    ):
-        yield listener.getsockname()[1]
-        running.kill()
+    with haproxy_task(tmp_path, TASK) as port:
+        yield port
 
 
 @pytest.mark.parametrize("h2c", [False, True])

@@ -3,7 +3,6 @@
 import json
 import re
 import socket
-import subprocess
 from base64 import b64encode
 from collections.abc import Iterator
 from copy import deepcopy
@@ -17,6 +16,7 @@ from agent.proxy.configuration import HEALTH_PATH, MAIN
 from tests.integration.agent.proxy.support import Node, certificate, reserved_port, service, snapshot, task
 from tests.integration.agent.proxy.test_logins import login
 from tests.support.https.balancer import FLEXIBLE, Balancer
+from tests.support.https.haproxy_task import haproxy_task
 from tests.support.https.site import Site
 from tests.support.slow_link import slow_link
 from tests.support.waiting import eventually
@@ -41,13 +41,8 @@ hdr cdn-cache-control public hdr cloudflare-cdn-cache-control public hdr surroga
 @pytest.fixture
 def mirror(tmp_path: Path) -> Iterator[int]:
     """The port of a task that speaks HTTP/1.1 and h2c. It responds with the URL and the cookie that it got."""
-    (tmp_path / "mirror.cfg").write_text(MIRROR)
-    with (
-        socket.create_server(("127.0.0.1", 0)) as listener,
-        subprocess.Popen(["haproxy", "-f", tmp_path / "mirror.cfg"], stdin=listener) as process,
-    ):
-        yield listener.getsockname()[1]
-        process.kill()
+    with haproxy_task(tmp_path, MIRROR) as port:
+        yield port
 
 
 @pytest.mark.slow

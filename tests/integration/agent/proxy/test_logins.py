@@ -5,8 +5,6 @@ import contextlib
 import http.client
 import os
 import signal
-import socket
-import subprocess
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -29,6 +27,7 @@ from agent.proxy import process
 from agent.proxy.console import ConsoleProcess
 from agent.proxy.snapshot import ProxySnapshot
 from tests.integration.agent.proxy.support import Node, service, snapshot, task
+from tests.support.https.haproxy_task import haproxy_task
 from tests.support.waiting import eventually, until
 
 pytestmark = pytest.mark.root
@@ -175,13 +174,8 @@ def test_a_login_ends_while_reloads_fail(
 def h2c(one: int, tmp_path: Path) -> Iterator[int]:
     """The port at which `one` speaks h2c."""
     lines = "global", "maxconn 50", "listen task", "mode http", "bind fd@0 proto h2", f"server one 127.0.0.1:{one}"
-    (tmp_path / "h2c.cfg").write_text("\n".join(lines) + "\n")
-    with (
-        socket.create_server(("127.0.0.1", 0)) as listener,
-        subprocess.Popen(["haproxy", "-f", tmp_path / "h2c.cfg"], stdin=listener) as running,
-    ):
-        yield listener.getsockname()[1]
-        running.kill()
+    with haproxy_task(tmp_path, "\n".join(lines) + "\n") as port:
+        yield port
 
 
 def test_closing_a_stream_of_an_h2c_task_spares_other_clients(node: Node, h2c: int) -> None:
