@@ -48,7 +48,7 @@ def _began_before(job: Service, release: stacks.Release) -> bool:
 def crashing_finding(
     snapshot: Snapshot, service: Service, release: stacks.Release, now: float, *, running: str, severity: str
 ) -> Finding:
-    """For the service because of which `release` has lost `served`. `running` says how many of its tasks run."""
+    """The finding for a service whose crashes made `release` fail. `running` says how many of its tasks run."""
     name = service.spec.name
     advice = f"swarmctl service logs --all {name}{_or_return(snapshot, service, now)}"
     problem = f"keeps failing ({running}), so release {release.number} does not count as served"

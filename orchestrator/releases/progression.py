@@ -93,10 +93,8 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
     is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, present)
     if _is_queued(history, release) or not _has_settled_databases(history, release, stack, is_late=is_late):
         return []
-    planned, draft = (
-        plan(stack, present, prune=bool(release.pruning)),
-        Draft(snapshot, copy_of(release), now, history.ids),
-    )
+    planned = plan(stack, present, prune=bool(release.pruning))
+    draft = Draft(snapshot, copy_of(release), now, history.ids)
     is_whole = False
     try:
         refuse(second_writers(stack, present, prune=bool(release.pruning)))  # another release may have added one

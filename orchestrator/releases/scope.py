@@ -28,7 +28,7 @@ def changed_by(release: Release) -> set[str]:
 
 
 def taken_from(release: Release, releases: Iterable[Release]) -> dict[str, int]:
-    """The services that later releases name, each with the number of such a release."""
+    """Maps each service that a later release names to the number of that release."""
     return {name: later.number for later in releases if later.number > release.number for name in named_by(later)}
 
 
@@ -38,10 +38,8 @@ def wanted_by(snapshot: Snapshot, release: Release) -> Stack:
     if not release.pruning:
         return stack
     is_written = release.state != stacks.RELEASE_STATE_PENDING  # until then it must be able to hand volumes over
-    present, taken = (
-        present_of(snapshot),
-        taken_from(release, snapshot.releases.named(release.stack) if is_written else ()),
-    )
+    taken = taken_from(release, snapshot.releases.named(release.stack) if is_written else ())
+    present = present_of(snapshot)
     for kind in KINDS:
         for obj in present.unused(stack, kind):
             if obj.meta.created_index > release.meta.created_index or (kind == "service" and obj.spec.name in taken):

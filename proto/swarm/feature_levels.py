@@ -32,9 +32,7 @@ MORE_PLACEHOLDERS = 6  # older agents reject a task with one of `names.OWN_PLACE
 PLUGINS = 6  # older managers would take the volume of a plugin for a local one
 SAFE_UPDATES = 6  # `ClusterSpec.safe_updates`
 TAKES_ROUTES = 6  # managers move a route to another service in one transaction
-DEPLOYMENT_HINTS = (
-    7  # `retries_steps` and `for_deployment`: older managers refuse fields that they do not know from members
-)
+DEPLOYMENT_HINTS = 7  # `retries_steps` and `for_deployment`: older managers refuse unknown fields from members
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; the level does not rise while it is set

@@ -35,9 +35,8 @@ SOCKET_GROUP = "swarm"
 STACK_LABEL = "com.docker.stack.namespace"  # on all that belongs to a stack; its value is the stack's name
 AWAITS_CLIENT = "waiting for its client"  # the status message of a one-off task that can start
 RUNS_STEP = "running pre-start step"  # how the status message of a task begins during a step
-DATABASE_LABEL = (
-    "swarm.database"  # on a service; "true" or "false": whether it keeps a version that has opened its data
-)
+# On a service; "true" or "false": whether it keeps a version that has opened its data.
+DATABASE_LABEL = "swarm.database"
 FRESH_LABEL = "swarm.fresh"  # on a volume; "true": a cache, so tasks may start with an empty one on another node
 OWNER_LABEL = "swarm.owner"  # on a volume; UID[:GID] that its files get when it is created
 SINGLE_WRITER_LABEL = "swarm.single-writer"  # on a volume; "true": only one container at a time may write to it

@@ -63,7 +63,7 @@ class View:
     releases: Sequence[Release]  # the newest first
     services: Sequence[str]
     containers: Sequence[Container]
-    silent: Sequence[str]  # "STACK at HOST", where a client got no response
+    silent: Sequence[str]  # "STACK at HOST" for each one that gave a client no response
     copied: frozenset[int]  # the writes that a complete copy has on another node than the writer's
 
 

@@ -1,4 +1,4 @@
-"""Stand-ins for identity providers, on loopback. Each differs from `Provider` where its documentation or source says so.
+"""Stand-ins for identity providers, on loopback. Each follows the real one's documentation or source.
 
 The user consents at once: the authorization endpoint redirects straight back, and a device's code is confirmed already.
 """

@@ -1,4 +1,4 @@
-"""Where the tasks of a service write data that outlives them. Pure."""
+"""The volumes and host paths that the tasks of a service write to. Pure."""
 
 from __future__ import annotations
 

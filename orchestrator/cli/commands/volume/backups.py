@@ -148,7 +148,7 @@ def _backups(managers: Managers, volume: str, node: str) -> Sequence[control.Bac
 
 
 def _with_place(problem: str, managers: Managers, volume: types.Volume, node: str = "") -> FailedPrecondition:
-    """Adds where the backups are, if that is not the node that was asked. A manager stands in for a lost node."""
+    """Names the node that has the backups, if the command asked another one. A manager answers for a lost node."""
     left = left_behind(volume, node or ("" if _is_lost(managers, volume) else volume.home.node_id))
     return FailedPrecondition(
         f'{problem}\nVolume "{volume.spec.name}": {left.problem}; {left.advice}' if left else problem

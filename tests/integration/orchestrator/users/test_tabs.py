@@ -38,7 +38,7 @@ class Browser:
         self.cookies: dict[str, dict[str, str]] = defaultdict(dict)  # by origin
 
     async def step(self, url: str) -> str:
-        """Where the response redirects to, or else its status."""
+        """Returns the target of a redirect, or the status of any other response."""
         parts = urlsplit(url)
         if parts.scheme == "http":
             return await asyncio.to_thread(_at_provider, url)
