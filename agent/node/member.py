@@ -68,6 +68,7 @@ from agent.volumes.leases import Leases
 from agent.volumes.replication.generations import protect_copy
 from agent.volumes.replication.primary import PrimaryVolumes, add_contents
 from agent.volumes.replication.service import NodeCopiesService
+from agent.volumes.reports import VolumeReporter
 from agent.volumes.store import SwarmHooks
 
 log = logging.getLogger(__name__)
@@ -154,6 +155,7 @@ class Member:
             host_name=self._options.hostname,
             is_leased=lambda volume_id: self._leases.holds(volume_id),  # noqa: PLW0108 – the leases are created next
         )
+        self._volume_reporter = VolumeReporter(self.volumes, self.session.report_volumes)
         self.kept_images = ImageKeeper(
             parts.images,
             self.record.node_id,
@@ -198,7 +200,7 @@ class Member:
             node_id=self.record.node_id,
             epoch=lambda: self.assigned.mirror.epoch,
             declared=self.assigned.objects.volume_named,
-            changed=self.primaries.changed,
+            changed=self._volumes_changed,
             admit=self._leases.admit,
             stop_copying=self.primaries.stop_copying,
         )
@@ -233,6 +235,7 @@ class Member:
             "large services": partial(self.assigned.interest.run, self.session.want),
             "session": self.session.run,
             "volume copies": self.primaries.run,
+            "volume reports": self._volume_reporter.run,
             "kept images": partial(self.kept_images.run, self.assigned.ready.wait),
             "volume leases": self._leases.run,
             "plugins": self.plugins.run,
@@ -287,6 +290,10 @@ class Member:
         await self.assigned.load()
         self.recovered.set()
 
+    def _volumes_changed(self) -> None:
+        self.primaries.changed()
+        self._volume_reporter.changed()
+
     def _listen(self, host: str) -> RpcServer | None:
         """Opens the agent port. A node also works without it, but others cannot reach its logs and images."""
         server = RpcServer(is_revoked=lambda peer: is_unknown_manager(peer, self.record.manager_ids))
@@ -295,7 +302,7 @@ class Member:
             self.volumes.copies,
             self.record.node_id,
             lambda: self.assigned.mirror.every(types.Volume),
-            self.primaries.changed,
+            self._volumes_changed,
             lambda volume, start: protect_copy(self.volumes, volume, start, self._parts.clock),
         )
         add_NodeCopiesServicer_to_server(copies, server.server)

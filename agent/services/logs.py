@@ -162,7 +162,7 @@ class NodeAgentService(NodeAgentServicer):
                 await anext(new)
             for part in parts:
                 async for batch in part:
-                    for record in records(batch, in_runs=request.in_runs):
+                    for record in records(batch, request):
                         yield record
 
 

@@ -22,10 +22,11 @@ from swarm.v1.node_pb2_grpc import NodeVolumesServicer
 
 from agent.host.disk import disk_error
 from agent.volumes import archive
-from agent.volumes.replication.earlier_copies import earlier_copy, moments
+from agent.volumes.replication.earlier_copies import earlier_copy
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.generations import activate, superseded_name
 from agent.volumes.replication.snapshots import CONTENT, next_label, snapshot
+from agent.volumes.reports import list_volumes
 from agent.volumes.store import VolumeStore, is_empty, is_named
 
 PROCEED_TIMEOUT = 3600.0  # seconds in which the caller of a restore stops the tasks
@@ -41,12 +42,7 @@ class NodeVolumesService(NodeVolumesServicer):
     users: Callable[[Sequence[str]], Awaitable[dispatcher.VolumeUsers]]
 
     async def List(self, request: node.ListNodeVolumesRequest, context: Any) -> node.ListNodeVolumesResponse:
-        response = node.ListNodeVolumesResponse(volumes=await self.volumes.listed(sizes=request.sizes))
-        for about in await asyncio.to_thread(self.volumes.copies.held):
-            response.copies[about.volume_id].contents_at.CopyFrom(about.contents_at)
-        response.stored_copies.extend(await self.volumes.copies.listed(sizes=request.sizes))
-        for copy in response.stored_copies:
-            copy.earlier.extend(await asyncio.to_thread(moments, self.volumes, copy.name))
+        response = await list_volumes(self.volumes, sizes=request.sizes)
         if request.services:
             await self._add_services(response)
         return response

@@ -130,6 +130,7 @@ class SessionClient:
         self._reopen = False
         self._describe = False
         self._interest: dispatcher.Interest | None = None
+        self._volume_report = self._sent_volume_report = dispatcher.VolumeReport()
         self._unknown_to: set[str] = set()  # managers that do not know this node; emptied when a session starts
         self.connected_to = ""
         self.clocks: ClockComparison | None = None
@@ -156,6 +157,12 @@ class SessionClient:
         """Asks this manager and all later ones for the endpoints of large services."""
         self._interest = interest
         self._wake.set()
+
+    def report_volumes(self, report: dispatcher.VolumeReport) -> None:
+        """For this manager and all later ones."""
+        if report != self._volume_report:
+            self._volume_report = report
+            self._wake.set()
 
     def leave(self, leaving: bool = True) -> None:
         """Notifies the managers that this node leaves, so that they replace its tasks. If `leaving` is False, a new
@@ -302,6 +309,8 @@ class SessionClient:
                 sent_at = self.clock.wall()
                 first = dispatcher.AgentMessage(hello=self.handler.hello())
                 first.hello.takes_reads = True
+                self._sent_volume_report = self._volume_report
+                first.hello.volume_report.CopyFrom(self._volume_report)
                 await call.write(first)
                 await self._begin(call, address, sent_at)
         except TimeoutError as error:
@@ -417,6 +426,9 @@ class SessionClient:
         while True:
             self._wake.clear()
             self._check_current(sent_leaving=sent_leaving)
+            if self._volume_report is not self._sent_volume_report:
+                self._sent_volume_report = self._volume_report
+                await call.write(dispatcher.AgentMessage(volume_report=self._volume_report))
             if self._leaving and not sent_leaving:
                 await call.write(dispatcher.AgentMessage(leaving=dispatcher.Leaving()))
                 sent_leaving = True

@@ -132,13 +132,13 @@ class VolumeStore:
                 if writes and self._has_version(spec.name):
                     await asyncio.to_thread(self.history.before_writes, spec.name)
                 self._provided.add(container_id)
-                if self.is_standalone(container_id):
-                    self.swarm.changed()
-                else:
+                if not self.is_standalone(container_id):
                     self._touch(spec.name)
                     self._expect(spec.name)
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
+            finally:
+                self.swarm.changed()
 
     def path(self, name: str) -> Path:
         return self._directory / name
@@ -228,6 +228,7 @@ class VolumeStore:
                     self._touch(name, None if is_recent else await asyncio.to_thread(self._written_at, name))
                 if not self.users(name):
                     await self._unmount(name)
+            self.swarm.changed()
         self._provided.discard(container_id)
         for volume in self._directory.glob("anonymous.*"):  # a pattern with the id would be compiled for each container
             if volume.name.startswith(f"anonymous.{container_id}.") and f".{SHARED_PREFIX}" not in volume.name:
@@ -248,6 +249,7 @@ class VolumeStore:
         await self._unmount(volume.name)  # before anything below it is removed
         self._spec_file(volume.name).unlink(missing_ok=True)
         await remove_tree(volume)
+        self.swarm.changed()
 
     # ----------------------------------------------------------------------------------------------------- for users
 
@@ -276,6 +278,7 @@ class VolumeStore:
             try:
                 if spec.name not in await asyncio.to_thread(self._names):
                     await self._create(spec, None, standalone=True)
+                    self.swarm.changed()
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
             self._check_driver(spec)
@@ -369,6 +372,7 @@ class VolumeStore:
             durable.rename(content, self.path(name))
         self._touch(name)
         self._expect(name)
+        self.swarm.changed()
 
     def rename(self, name: str, new: str) -> None:
         """The caller holds the volume with `unused`. Raises OSError."""
@@ -378,11 +382,13 @@ class VolumeStore:
         durable.rename(self.path(name), self.path(new))
         self._spec_file(name).unlink(missing_ok=True)
         self.history.forget(name)
+        self.swarm.changed()
 
     def keep(self, name: str, content: Path) -> None:
         """Creates a volume from the directory `content`. Raises OSError, also if a volume of this name has files."""
         durable.rename(content, self.path(name))
         self._write_spec(types.VolumeSpec(name=name))
+        self.swarm.changed()
 
     def scratch(self) -> AbstractAsyncContextManager[Path]:
         """A directory for new content, on the disk of the volumes."""
@@ -419,7 +425,6 @@ class VolumeStore:
                 self._used_file(name).touch()
                 if at is not None:
                     os.utime(self._used_file(name), (at, at))
-            self.swarm.changed()
 
     def _expect(self, name: str) -> None:
         if _REPORTED.fullmatch(name) and binds(self._spec(name)):

@@ -144,8 +144,9 @@ class Caller(Generic[StubT]):
         request: Callable[[], RequestT],
         *,
         timeout: float | None = None,
+        resume: bool = True,
     ) -> Iterator[ResponseT]:
-        """Yields the responses of a stream, and resumes it at another manager if it breaks.
+        """Yields the responses of a stream. With `resume`, resumes it at another manager if it breaks.
 
         Calls `request` for each attempt, so that the request can say where to resume. Cancels the call if the caller stops
         reading.
@@ -165,7 +166,7 @@ class Caller(Generic[StubT]):
                 return
             except grpc.RpcError as error:
                 failure = from_rpc(error, self._endpoints[0].name)
-                resumable = isinstance(failure, Unavailable | OutcomeUnknown | CertificateOutdated)
+                resumable = resume and isinstance(failure, Unavailable | OutcomeUnknown | CertificateOutdated)
                 if self._policy.at_most_once or self._closed or not resumable:
                     raise failure from error
             finally:

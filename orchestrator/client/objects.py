@@ -195,16 +195,26 @@ def resumed_logs(
     request: control.ServiceLogsRequest | node_pb2.TaskLogsRequest,
     method: Callable[[Any], Any] = lambda stub: stub.ServiceLogs,
 ) -> Iterator[Line]:
-    """The lines that the request asks for. After a lost connection, it continues after the last line."""
+    """The lines that the request asks for. After a lost connection, it continues after the last line. If lines were out of
+    order then, it repeats them rather than lose any."""
     if request.grep:
         caller.check_level(request)
-    request.in_runs = True
-    last = 0
-    records: Iterator[control.LogRecord] = caller.stream(method, lambda: request)
-    for record in records:
-        lines = lines_of(record)
-        last = max(last, lines[-1].at)
-        if last:
+    request.in_runs = request.in_columns = True
+    last, is_in_order = 0, True
+
+    def continued() -> control.ServiceLogsRequest | node_pb2.TaskLogsRequest:
+        nonlocal last, is_in_order
+        if last and is_in_order:
             request.tail = -1
             request.since.FromNanoseconds(last + 1)
+        last, is_in_order = 0, True
+        return request
+
+    records: Iterator[control.LogRecord] = caller.stream(method, continued)
+    for record in records:
+        if record.HasField("out_of_order"):
+            is_in_order = not record.out_of_order
+            continue
+        lines = lines_of(record)
+        last = max(last, lines[-1].at)
         yield from lines

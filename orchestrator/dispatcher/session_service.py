@@ -26,7 +26,6 @@ import grpc
 from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated, Unavailable
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.limits import RateLimit
-from swarm.rpc.reads import MAX_RESULT_BYTES
 from swarm.rpc.servers import caller_address, current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
@@ -219,9 +218,9 @@ class SessionServicer:
             case "interest":
                 self._hub.interested(session, message.interest)
             case "read_result":
-                if message.read_result.ByteSize() > 2 * MAX_RESULT_BYTES:
-                    raise InvalidArgument(f"the result of a read has at most {MAX_RESULT_BYTES} bytes")
                 session.take_result(message.read_result)
+            case "volume_report":
+                session.take_volume_report(message.volume_report)
             case "leaving":
                 self._hub.leaving(session)
             case "description":

@@ -11,12 +11,15 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, S
 from heapq import heappop, heappush
 from itertools import groupby
 from operator import itemgetter
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from swarm.regular_expressions import any_of
 from swarm.v1 import control_pb2 as control
+
+if TYPE_CHECKING:
+    from swarm.v1.node_pb2 import TaskLogsRequest
 
 MAX_BATCH_BYTES = 512 << 10  # of the lines in one message; a single line may be longer
 
@@ -54,32 +57,39 @@ def grep_filter(grep: str) -> Filter:
     return lambda lines: [line for line in lines if line.source.notice or search(line.text)]
 
 
-def records(lines: Sequence[Line], *, in_runs: bool) -> Iterator[control.LogRecord]:
-    """The messages for these lines. Callers of earlier releases get one for each line."""
-    runs: list[control.LogRun] = []
-    size = 0
+def records(
+    lines: Sequence[Line], request: control.ServiceLogsRequest | TaskLogsRequest
+) -> Iterator[control.LogRecord]:
+    """The messages for these lines, in the fastest form that the caller reads. A notice is a message of its own."""
+    for is_notice, group in groupby(lines, lambda line: bool(line[1].notice)):
+        if is_notice or not (request.in_columns or request.in_runs):
+            yield from map(_single, group)
+        else:
+            yield from map(_in_columns if request.in_columns else _in_runs, _parts(list(group)))
+
+
+def _in_columns(lines: list[Line]) -> control.LogRecord:
+    times, sources, texts = zip(*lines, strict=True)
+    positions = {source: position for position, source in enumerate(dict.fromkeys(sources))}
+    columns = control.LogColumns(origins=[positions[source] for source in sources], at=times, lines=texts)
+    for source in positions:
+        columns.sources.add(
+            task_id=source.task_id, task_name=source.task_name, node_id=source.node_id, node_name=source.node_name,
+            stream=source.stream, partial=not source.whole,
+        )  # fmt: skip
+    return control.LogRecord(columns=columns)
+
+
+def _in_runs(lines: list[Line]) -> control.LogRecord:
+    record = control.LogRecord()
     for source, group in groupby(lines, itemgetter(1)):
-        if source.notice or not in_runs:
-            if runs:
-                yield control.LogRecord(runs=runs)
-                runs, size = [], 0
-            yield from (_single(line) for line in group)
-            continue
-        for part in _parts(list(group)) if source.whole else ([line] for line in group):
-            texts = b"\n".join([line[2] for line in part])
-            if runs and size + len(texts) > MAX_BATCH_BYTES:
-                yield control.LogRecord(runs=runs)
-                runs, size = [], 0
-            size += len(texts)
-            runs.append(
-                control.LogRun(
-                    task_id=source.task_id, task_name=source.task_name, node_id=source.node_id,
-                    node_name=source.node_name, stream=source.stream, at=[line[0] for line in part],
-                    lines=texts + b"\n" if source.whole else texts,
-                )
+        for run in [list(group)] if source.whole else ([line] for line in group):
+            texts = b"\n".join([line[2] for line in run])
+            record.runs.add(
+                task_id=source.task_id, task_name=source.task_name, node_id=source.node_id, node_name=source.node_name,
+                stream=source.stream, at=[line[0] for line in run], lines=texts + b"\n" if source.whole else texts,
             )  # fmt: skip
-    if runs:
-        yield control.LogRecord(runs=runs)
+    return record
 
 
 def _parts(lines: list[Line]) -> Iterator[list[Line]]:
@@ -104,6 +114,13 @@ def _single(line: Line) -> control.LogRecord:
 
 def lines_of(record: control.LogRecord) -> list[Line]:
     """The lines of a message."""
+    if record.HasField("columns"):
+        columns = record.columns
+        sources = [
+            Source(each.task_id, each.task_name, each.node_id, each.node_name, each.stream, whole=not each.partial)
+            for each in columns.sources
+        ]
+        return list(map(Line, columns.at, map(sources.__getitem__, columns.origins), columns.lines))
     if not record.runs:
         source = Source(
             record.task_id, record.task_name, record.node_id, record.node_name, record.stream, record.notice, record.missing

@@ -23,6 +23,7 @@ from orchestrator.store.tables import node_name
 T = TypeVar("T")
 ResponseT = TypeVar("ResponseT")
 AgentChannel = Callable[[types_pb2.Node], grpc.aio.Channel]
+Answer = tuple[types_pb2.Node, ResponseT | SwarmError]
 
 MAX_CONCURRENT = 50  # calls of one command
 SLOT_TIMEOUT = 0.5  # seconds; a slower call continues, but frees its slot
@@ -57,33 +58,46 @@ async def map_limited(
     return await asyncio.gather(*map(limited, items))
 
 
-async def call_agents(
-    nodes: Iterable[types_pb2.Node], ask: Callable[[types_pb2.Node], Awaitable[ResponseT]]
-) -> tuple[list[tuple[types_pb2.Node, ResponseT | SwarmError]], list[str]]:
-    """Calls `ask` for all `nodes`. Returns their responses or errors, and a sentence for each unreachable node, sorted
-    by name."""
+async def call_each(
+    nodes: Iterable[types_pb2.Node],
+    ask: Callable[[types_pb2.Node], Awaitable[ResponseT]],
+    found: Callable[[Answer[ResponseT]], None],
+) -> None:
+    """Calls `ask` for all `nodes`, and `found` with each response or error as soon as it is there."""
 
-    async def ask_one(node: types_pb2.Node) -> ResponseT | SwarmError:
-        if node.status.state == types_pb2.NODE_STATE_DOWN:
-            return Unavailable("it is down")
+    async def ask_one(node: types_pb2.Node) -> None:
+        response: ResponseT | SwarmError = Unavailable("it is down")
         try:
-            return await ask(node)
+            if node.status.state != types_pb2.NODE_STATE_DOWN:
+                response = await ask(node)
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()
-            return from_rpc(error, "its agent")
+            response = from_rpc(error, "its agent")
         except Unavailable as error:
-            return error
+            response = error
+        found((node, response))
 
-    asked = list(nodes)
-    responses = zip(asked, await map_limited(asked, ask_one), strict=True)
-    found: list[tuple[types_pb2.Node, ResponseT | SwarmError]] = []
-    missing = []
-    for node, response in sorted(responses, key=lambda pair: node_name(pair[0])):
+    await map_limited(nodes, ask_one)
+
+
+def by_name(answers: Iterable[Answer[ResponseT]]) -> tuple[list[Answer[ResponseT]], list[str]]:
+    """The responses and errors, and a sentence for each unreachable node. Both are sorted by the nodes' names."""
+    found, missing = [], []
+    for node, response in sorted(answers, key=lambda answer: (node_name(answer[0]), answer[0].id)):
         if isinstance(response, Unavailable):
             missing.append(f'node "{node_name(node)}" does not answer: {response}')
         else:
             found.append((node, response))
     return found, missing
+
+
+async def call_agents(
+    nodes: Iterable[types_pb2.Node], ask: Callable[[types_pb2.Node], Awaitable[ResponseT]]
+) -> tuple[list[Answer[ResponseT]], list[str]]:
+    """Calls `ask` for all `nodes`. Returns what `by_name` returns."""
+    answers: list[Answer[ResponseT]] = []
+    await call_each(nodes, ask, answers.append)
+    return by_name(answers)
 
 
 async def call_agent(

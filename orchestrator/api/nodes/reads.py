@@ -2,35 +2,40 @@
 
 A connection costs ten times as much as a message in a session. But the sessions need not bring every result: a node may be
 older or have no session, and a read may fail or be too large. Those nodes get an ordinary call, which also finds out what is
-wrong with them. Nothing is cached, so a result is as new as the command.
+wrong with them.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+import contextlib
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
+from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError
-from swarm.errors import DeadlineExceeded, SwarmError, Unavailable
+from swarm.errors import DeadlineExceeded, Unavailable
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.reads import Read, RequestT, ResponseT
 from swarm.v1.dispatcher_pb2 import ReadResult
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
-from orchestrator.api.nodes.agents import AgentChannel, call_agents
+from orchestrator.api.nodes.agents import AgentChannel, Answer, by_name, call_agents, call_each
 from orchestrator.store import Store
-from orchestrator.store.tables import node_name
+
+T = TypeVar("T")
 
 DOWN_CHECK_INTERVAL = 1.0  # seconds between two looks at a node whose call has not ended
 
-# Takes a method, each node with its serialized request, and the seconds for one read. Returns the results that the sessions
-# bring, by the position of the request.
-AskSessions = Callable[[str, Sequence[tuple[Node, bytes]], float], Awaitable[Mapping[int, ReadResult]]]
+# Takes a read, each node with its serialized request, and the seconds for one read. Calls the last argument with each result
+# that the sessions bring; its id is the position of the request.
+AskSessions = Callable[
+    [Read[Any, Any], Sequence[tuple[Node, bytes]], float, Callable[[ReadResult], None]], Awaitable[None]
+]
 
 
-async def no_sessions(method: str, requests: Sequence[tuple[Node, bytes]], timeout: float) -> dict[int, ReadResult]:
-    return {}
+async def no_sessions(*_: object) -> None:
+    """Brings no results."""
 
 
 @dataclass(frozen=True)
@@ -43,19 +48,26 @@ class AgentReader:
 
     async def read(
         self, read: Read[RequestT, ResponseT], requests: Iterable[tuple[Node, RequestT]], timeout: float
-    ) -> tuple[list[tuple[Node, ResponseT | SwarmError]], list[str]]:
-        """Calls a unary method, once for each node. Returns what `call_agents` returns."""
-        asked = list(requests)
-        carried = await self.in_sessions(read, asked, timeout)
-        found: list[tuple[Node, ResponseT | SwarmError]] = []
-        rest = {}
-        for (node, request), result in zip(asked, carried, strict=True):
-            if isinstance(result, SwarmError):
-                found.append((node, result))
-            elif result:
-                found.append((node, result[0]))
-            else:
-                rest[node.id] = node, request
+    ) -> tuple[list[Answer[ResponseT]], list[str]]:
+        """Calls a unary method, once for each node. Returns what `by_name` returns."""
+        answers: list[Answer[ResponseT]] = []
+        await self.read_each(read, list(requests), timeout, answers.append)
+        return by_name(answers)
+
+    async def read_each(
+        self,
+        read: Read[RequestT, ResponseT],
+        requests: Sequence[tuple[Node, RequestT]],
+        timeout: float,
+        found: Callable[[Answer[ResponseT]], None],
+    ) -> None:
+        """Like `read`, but calls `found` with each answer as soon as it is there."""
+        rest = {node.id: (node, request) for node, request in requests}
+
+        def take(number: int, result: list[ResponseT] | DeadlineExceeded) -> None:
+            if result:
+                node, _ = rest.pop(requests[number][0].id)
+                found((node, result[0] if isinstance(result, list) else result))
 
         def call(node: Node) -> Awaitable[ResponseT]:
             method = self.channel(node).unary_unary(
@@ -63,46 +75,54 @@ class AgentReader:
                 request_serializer=read.request.SerializeToString,
                 response_deserializer=read.response.FromString,
             )
-            return method(rest[node.id][1], timeout=timeout)
+            return self.while_up(node, method(rest[node.id][1], timeout=timeout))
 
-        called, missing = await self.call((node for node, _ in rest.values()), call)
-        return sorted(found + called, key=lambda pair: node_name(pair[0])), missing
+        await self.each_in_sessions(read, requests, timeout, take)
+        await call_each([node for node, _ in rest.values()], call, found)
 
     async def call(
-        self, nodes: Iterable[Node], ask: Callable[[Node], Awaitable[ResponseT]]
-    ) -> tuple[list[tuple[Node, ResponseT | SwarmError]], list[str]]:
-        """Like `call_agents`, but gives a node up when it goes down. The connection to a hanging agent lasts a minute."""
+        self, nodes: Iterable[Node], ask: Callable[[Node], Awaitable[T]]
+    ) -> tuple[list[Answer[T]], list[str]]:
+        """`call_agents` for calls that may take long."""
+        return await call_agents(nodes, lambda node: self.while_up(node, ask(node)))
 
-        async def while_up(node: Node) -> ResponseT:
-            asking = asyncio.ensure_future(ask(node))
-            try:
-                while True:
-                    await asyncio.wait([asking], timeout=DOWN_CHECK_INTERVAL)
-                    if asking.done():
-                        return asking.result()
-                    if (now := self.store.snapshot().nodes.get(node.id)) is None or now.status.state == NODE_STATE_DOWN:
-                        raise Unavailable("it is down")
-            finally:
-                await cancelled(asking)
-
-        return await call_agents(nodes, while_up)
+    async def while_up(self, node: Node, call: Awaitable[T]) -> T:
+        """Raises Unavailable if the node goes down first. The connection to a hanging agent would last a minute."""
+        asking = asyncio.ensure_future(call)
+        try:
+            while True:
+                await asyncio.wait([asking], timeout=DOWN_CHECK_INTERVAL)
+                if asking.done():
+                    return asking.result()
+                if (now := self.store.snapshot().nodes.get(node.id)) is None or now.status.state == NODE_STATE_DOWN:
+                    raise Unavailable("it is down")
+        finally:
+            await cancelled(asking)
 
     async def in_sessions(
         self, read: Read[RequestT, ResponseT], requests: Sequence[tuple[Node, RequestT]], timeout: float
     ) -> list[list[ResponseT] | DeadlineExceeded | None]:
         """The responses to each request. None means that the caller must call that node's port."""
+        found: dict[int, list[ResponseT] | DeadlineExceeded] = {}
+        await self.each_in_sessions(read, requests, timeout, found.__setitem__)
+        return [found.get(number) for number in range(len(requests))]
+
+    async def each_in_sessions(
+        self,
+        read: Read[RequestT, ResponseT],
+        requests: Sequence[tuple[Node, RequestT]],
+        timeout: float,
+        found: Callable[[int, list[ResponseT] | DeadlineExceeded], None],
+    ) -> None:
+        """Like `in_sessions`, but calls `found` with the position of a request and its responses as soon as they are there."""
         up = [number for number, (node, _) in enumerate(requests) if node.status.state != NODE_STATE_DOWN]
+
+        def take(result: ReadResult) -> None:
+            if result.outcome == ReadResult.OUTCOME_TIMED_OUT:
+                found(up[result.id], DeadlineExceeded("its agent did not answer in time"))
+                return
+            with contextlib.suppress(DecodeError):
+                found(up[result.id], [read.response.FromString(each) for each in result.responses])
+
         serialized = [(requests[number][0], requests[number][1].SerializeToString()) for number in up]
-        found: list[list[ResponseT] | DeadlineExceeded | None] = [None] * len(requests)
-        for position, result in (await self.sessions(read.method, serialized, timeout)).items():
-            found[up[position]] = _responses(read, result)
-        return found
-
-
-def _responses(read: Read[RequestT, ResponseT], result: ReadResult) -> list[ResponseT] | DeadlineExceeded | None:
-    if result.outcome == ReadResult.OUTCOME_TIMED_OUT:
-        return DeadlineExceeded("its agent did not answer in time")
-    try:
-        return [read.response.FromString(each) for each in result.responses]
-    except DecodeError:
-        return None
+        await self.sessions(read, serialized, timeout, take)

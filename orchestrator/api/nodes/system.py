@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from contextlib import aclosing
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from swarm.addresses import join_address
 from swarm.clock import Clock
@@ -16,6 +18,7 @@ from swarm.ids import IdSource
 from swarm.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_in, port_of, sending_generation
 from swarm.names import AGENT_PORT
 from swarm.rpc import reads
+from swarm.rpc.reads import RequestT, ResponseT
 from swarm.task_causes import has_left
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
@@ -23,7 +26,7 @@ from swarm.v1.containers_pb2 import ListContainersRequest
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.system_pb2_grpc import NodeSystemStub, SystemServicer
 
-from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents, map_limited
+from orchestrator.api.nodes.agents import AgentChannel, Answer, call_agent, call_each, map_limited
 from orchestrator.api.nodes.diagnosis import (
     among,
     clock_findings,
@@ -32,6 +35,7 @@ from orchestrator.api.nodes.diagnosis import (
     spare_port_findings,
     tunnel_findings,
 )
+from orchestrator.api.nodes.parts import Part, Question
 from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.findings.encryption import inability
@@ -47,8 +51,6 @@ DISK_TIMEOUT = 300.0  # seconds; the node has to read the size of every file
 CONTAINERS_TIMEOUT = 120.0
 DIAGNOSIS_TIMEOUT = 60.0
 PROBES_TIMEOUT = 20.0
-
-ResponseT = TypeVar("ResponseT")
 
 
 class SystemService(SystemServicer):
@@ -66,79 +68,111 @@ class SystemService(SystemServicer):
         self._store = store
         self._clock = clock
         self._ids = ids
-        self._agent_channel = agent_channel
         self._agents = AgentReader(store, agent_channel, sessions)
 
     async def ListContainers(
         self, request: ListContainersRequest, context: Any
     ) -> AsyncIterator[system.ContainersOfNode]:
-        asked = ((node, request) for node in self._chosen(()))
-        responses, missing = _without_errors(*await self._agents.read(reads.CONTAINERS, asked, CONTAINERS_TIMEOUT))
-        for error in missing:
-            yield system.ContainersOfNode(error=error)
-        for node, response in responses:
-            if response.containers:
-                yield system.ContainersOfNode(node_name=node_name(node), containers=response.containers)
+        async with aclosing(self._read(reads.CONTAINERS, request, (), CONTAINERS_TIMEOUT).parts()) as parts:
+            async for part in parts:
+                for error in part.missing:
+                    yield system.ContainersOfNode(error=error)
+                for node, response in part.responses:
+                    if response.containers:
+                        yield system.ContainersOfNode(node_name=node_name(node), containers=response.containers)
+                if part.waiting_for:
+                    yield system.ContainersOfNode(waiting_for=part.waiting_for)
 
     async def GetDiskUsage(self, request: system.DiskUsageRequest, context: Any) -> system.DiskUsageResponse:
-        asked = ((node, request) for node in self._chosen(request.nodes))
-        responses, missing = _without_errors(*await self._agents.read(reads.DISK_USAGE, asked, DISK_TIMEOUT))
-        joined = system.DiskUsageResponse(missing=missing)
-        for node, response in responses:
-            for usage in response.usage:
-                usage.node_name = node_name(node)
-            joined.usage.extend(response.usage)
-        return joined
+        return _disk_usage(await self._read(reads.DISK_USAGE, request, request.nodes, DISK_TIMEOUT).whole())
+
+    async def StreamDiskUsage(
+        self, request: system.DiskUsageRequest, context: Any
+    ) -> AsyncIterator[system.DiskUsageResponse]:
+        async with aclosing(self._read(reads.DISK_USAGE, request, request.nodes, DISK_TIMEOUT).parts()) as parts:
+            async for part in parts:
+                yield _disk_usage(part)
 
     async def Prune(self, request: system.PruneRequest, context: Any) -> system.PruneResponse:
-        responses, missing = await self._call(request.nodes, lambda agent: agent.Prune(request, timeout=DISK_TIMEOUT))
-        joined = system.PruneResponse(missing=missing)
-        for node, response in responses:
-            for pruned in response.pruned:
-                pruned.node_name = node_name(node)
-            joined.pruned.extend(response.pruned)
-        return joined
+        return _pruned(await self._prune(request).whole())
+
+    async def StreamPrune(self, request: system.PruneRequest, context: Any) -> AsyncIterator[system.PruneResponse]:
+        async with aclosing(self._prune(request).parts()) as parts:
+            async for part in parts:
+                yield _pruned(part)
 
     async def Diagnose(self, request: system.DiagnoseRequest, context: Any) -> system.DiagnoseResponse:
-        """Makes the nodes run their checks, and exchange packets with other nodes meanwhile."""
-        snapshot = self._store.snapshot()
-        chosen = {find_node(snapshot, reference).id for reference in request.nodes} or set(snapshot.nodes.ids())
-        response = system.DiagnoseResponse(nodes=sorted(node_name(snapshot.nodes[id_]) for id_ in chosen))
-        diagnoses = map_limited(sorted(chosen), lambda id_: self._diagnose(snapshot.nodes[id_], fix=request.fix))
-        ready = sorted(node.id for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY)
-        peers = partners(ready, chosen)  # ids are random, so each group has nodes of all racks
-        of_tunnels, of_mesh, of_spare, of_ports, of_nodes = await asyncio.gather(
-            self._probe_tunnels(snapshot, peers),
-            self._probe_mesh(snapshot, chosen, peers),
-            self._probe_spare_port(snapshot, peers),
-            self._connect(snapshot, chosen, peers),
-            diagnoses,
-        )
-        for findings in (of_tunnels, of_mesh, of_spare, of_ports, *of_nodes):
-            response.findings.extend(findings)
-        response.findings.sort(key=lambda finding: (finding.name, finding.type, finding.problem))
-        return response
+        question, of_network = self._examine(request)
+        return _diagnosis(await question.whole(), of_network)
+
+    async def StreamDiagnosis(
+        self, request: system.DiagnoseRequest, context: Any
+    ) -> AsyncIterator[system.DiagnoseResponse]:
+        question, of_network = self._examine(request)
+        async with aclosing(question.parts()) as parts:
+            async for part in parts:
+                yield _diagnosis(part, () if part.waiting_for else of_network)
 
     async def GetReport(self, request: system.ReportRequest, context: Any) -> system.NodeReport:
         return await call_agent(
             find_node(self._store.snapshot(), request.node),
-            lambda node: NodeSystemStub(self._agent_channel(node)).GetReport(request, timeout=DIAGNOSIS_TIMEOUT),
+            lambda node: self._agent(node).GetReport(request, timeout=DIAGNOSIS_TIMEOUT),
         )
+
+    def _read(
+        self, read: reads.Read[RequestT, ResponseT], request: RequestT, references: Iterable[str], timeout: float
+    ) -> Question[ResponseT]:
+        nodes = _chosen(self._store.snapshot(), references)
+        return Question(nodes, partial(self._agents.read_each, read, [(node, request) for node in nodes], timeout))
+
+    def _prune(self, request: system.PruneRequest) -> Question[system.PruneResponse]:
+        def prune(node: types_pb2.Node) -> Awaitable[system.PruneResponse]:
+            return self._agents.while_up(node, self._agent(node).Prune(request, timeout=DISK_TIMEOUT))
+
+        nodes = _chosen(self._store.snapshot(), request.nodes)
+        return Question(nodes, partial(call_each, nodes, prune))
+
+    def _examine(self, request: system.DiagnoseRequest) -> tuple[Question[list[Finding]], list[Finding]]:
+        """Makes the nodes run their checks, and exchange packets with other nodes meanwhile. The findings about these
+        packets are in the list when the question has ended."""
+        snapshot = self._store.snapshot()
+        nodes = _chosen(snapshot, request.nodes)
+        chosen = {node.id for node in nodes}
+        ready = sorted(node.id for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY)
+        peers = partners(ready, chosen)  # ids are random, so each group has nodes of all racks
+        of_network: list[Finding] = []
+
+        async def ask(found: Callable[[Answer[list[Finding]]], None]) -> None:
+            async def diagnose(node: types_pb2.Node) -> None:
+                found((node, await self._diagnose(node, fix=request.fix)))
+
+            of_tunnels, of_mesh, of_spare, of_ports, _ = await asyncio.gather(
+                self._probe_tunnels(snapshot, peers),
+                self._probe_mesh(snapshot, chosen, peers),
+                self._probe_spare_port(snapshot, peers),
+                self._connect(snapshot, chosen, peers),
+                map_limited(sorted(nodes, key=lambda node: node.id), diagnose),
+            )
+            of_network.extend((*of_tunnels, *of_mesh, *of_spare, *of_ports))
+
+        return Question(nodes, ask, then="the tests of the network"), of_network
 
     async def _diagnose(self, node: types_pb2.Node, *, fix: bool) -> list[Finding]:
         asked = self._clock.wall()
         request = system.DiagnoseRequest(fix=fix, without_managers=True)
-        responses, missing = await self._call(
-            [node.id], lambda agent: agent.Diagnose(request, timeout=DIAGNOSIS_TIMEOUT)
-        )
+
+        def diagnose(node: types_pb2.Node) -> Awaitable[system.NodeDiagnosis]:
+            return self._agents.while_up(node, self._agent(node).Diagnose(request, timeout=DIAGNOSIS_TIMEOUT))
+
+        answered = await Question([node], partial(call_each, [node], diagnose)).whole()
         address = join_address(node.description.address, node.description.agent_port or AGENT_PORT)
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
         if has_left(node):
             advice = f"swarmctl node rm {node.id}"
         elif node.behind_nat:
             advice = f"start swarmd there, or let it reach {MESH_PORTS} of the other hosts"
-        findings = [Finding(type="swarmd", problem=each, advice=advice) for each in missing]
-        for _, diagnosis in responses:
+        findings = [Finding(type="swarmd", problem=each, advice=advice) for each in answered.missing]
+        for _, diagnosis in answered.responses:
             findings += [*diagnosis.findings, *clock_findings(diagnosis, asked, self._clock.wall())]
         for finding in findings:
             finding.name = node_name(node)
@@ -148,7 +182,7 @@ class SystemService(SystemServicer):
         self, snapshot: Snapshot, chosen: Collection[str], peers: Mapping[str, Sequence[str]]
     ) -> list[Finding]:
         def connect(node: types_pb2.Node, request: system.ConnectionsRequest) -> Awaitable[system.ConnectionsResponse]:
-            return NodeSystemStub(self._agent_channel(node)).TryConnections(request, timeout=PROBES_TIMEOUT)
+            return self._agents.while_up(node, self._agent(node).TryConnections(request, timeout=PROBES_TIMEOUT))
 
         findings = list(path_findings(snapshot, await closed_paths(snapshot, chosen, peers, connect)))
         for finding in findings:
@@ -217,35 +251,43 @@ class SystemService(SystemServicer):
             request = system.ProbesRequest(exchange_id=exchange_id, node_id=node.id, peers=others, port=port)
             if mesh_mtu:
                 request.mesh_address, request.mesh_mtu = addresses[node.id], mesh_mtu
-            return NodeSystemStub(self._agent_channel(node)).ExchangeProbes(request, timeout=PROBES_TIMEOUT)
+            return self._agent(node).ExchangeProbes(request, timeout=PROBES_TIMEOUT)
 
-        responses, _ = await call_agents((snapshot.nodes[id_] for id_ in able), exchange)
+        responses, _ = await self._agents.call((snapshot.nodes[id_] for id_ in able), exchange)
         return {node.id: response.received for node, response in responses if not isinstance(response, SwarmError)}
 
-    async def _call(
-        self, references: Iterable[str], ask: Callable[[NodeSystemAsyncStub], Awaitable[ResponseT]]
-    ) -> tuple[list[tuple[types_pb2.Node, ResponseT]], list[str]]:
-        """Calls the agents of these nodes, or of all nodes. Returns the responses, and a sentence for each failure.
-
-        Raises NotFound, InvalidArgument."""
-        nodes = self._chosen(references)
-        return _without_errors(*await call_agents(nodes, lambda node: ask(NodeSystemStub(self._agent_channel(node)))))
-
-    def _chosen(self, references: Iterable[str]) -> Iterable[types_pb2.Node]:
-        """These nodes, or all nodes. Raises NotFound, InvalidArgument."""
-        snapshot = self._store.snapshot()
-        nodes = {node.id: node for node in (find_node(snapshot, reference) for reference in references)}
-        return nodes.values() or snapshot.nodes
+    def _agent(self, node: types_pb2.Node) -> NodeSystemAsyncStub:
+        return NodeSystemStub(self._agents.channel(node))
 
 
-def _without_errors(
-    responses: Iterable[tuple[types_pb2.Node, ResponseT | SwarmError]], missing: list[str]
-) -> tuple[list[tuple[types_pb2.Node, ResponseT]], list[str]]:
-    """Moves the errors to `missing`, as sentences."""
-    found = []
-    for node, response in responses:
-        if isinstance(response, SwarmError):
-            missing.append(f'node "{node_name(node)}": {response}')
-        else:
-            found.append((node, response))
-    return found, missing
+def _chosen(snapshot: Snapshot, references: Iterable[str]) -> list[types_pb2.Node]:
+    """These nodes, or all nodes. Raises NotFound, InvalidArgument."""
+    nodes = {node.id: node for node in (find_node(snapshot, reference) for reference in references)}
+    return sorted(nodes.values() or snapshot.nodes, key=node_name)
+
+
+def _disk_usage(part: Part[system.DiskUsageResponse]) -> system.DiskUsageResponse:
+    joined = system.DiskUsageResponse(missing=part.missing, waiting_for=part.waiting_for)
+    for node, response in part.responses:
+        for usage in response.usage:
+            usage.node_name = node_name(node)
+        joined.usage.extend(response.usage)
+    return joined
+
+
+def _pruned(part: Part[system.PruneResponse]) -> system.PruneResponse:
+    joined = system.PruneResponse(missing=part.missing, waiting_for=part.waiting_for)
+    for node, response in part.responses:
+        for pruned in response.pruned:
+            pruned.node_name = node_name(node)
+        joined.pruned.extend(response.pruned)
+    return joined
+
+
+def _diagnosis(part: Part[list[Finding]], of_network: Iterable[Finding]) -> system.DiagnoseResponse:
+    findings = [*of_network, *(finding for _, found in part.responses for finding in found)]
+    return system.DiagnoseResponse(
+        findings=sorted(findings, key=lambda finding: (finding.name, finding.type, finding.problem)),
+        nodes=[node_name(node) for node, _ in part.responses],
+        waiting_for=part.waiting_for,
+    )

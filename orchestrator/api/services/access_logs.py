@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.identity.authorization import is_member
 from swarm.log_lines import Line
@@ -26,10 +24,9 @@ class AccessLogStream(LogStream):
         self._wanted = _filter(snapshot, self.request.reference)
         self._names: dict[str, str] = {}  # of the services, by id; the readers share it
 
-    async def _lines(self) -> AsyncIterator[list[Line]]:
+    def _visible(self, lines: list[Line]) -> list[Line]:
         sees_all = not is_member(self.caller)
-        async for batch in super()._lines():
-            yield [line for line in batch if sees_all or line.source.notice or line.source.task_id in self._names]
+        return [line for line in lines if sees_all or line.source.notice or line.source.task_id in self._names]
 
     def _new_readers(self, snapshot: Snapshot) -> list[NodeLogs]:
         routed = seen_routed(snapshot, self.caller)

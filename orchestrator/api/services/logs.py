@@ -7,6 +7,8 @@ them in the order in which they arrive, also from tasks that start later.
 If there are many nodes, their sessions bring the existing lines (`orchestrator.api.nodes.reads`). Only nodes with many lines
 then get a call.
 
+With `unsorted`, slow nodes do not hold up the others. The logs then come in parts, and each part is sorted by itself.
+
 Nodes also keep the logs of tasks that have left the store. With `archived`, the manager first asks all nodes which they have.
 
 If a node is unreachable, the stream contains a notice and continues.
@@ -18,7 +20,8 @@ import asyncio
 import heapq
 import math
 import random
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from itertools import chain, islice
@@ -26,7 +29,7 @@ from operator import itemgetter
 
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.errors import NotFound, SwarmError, from_rpc
+from swarm.errors import DeadlineExceeded, NotFound, SwarmError, from_rpc
 from swarm.feature_levels import level_of_node
 from swarm.identity.peers import LOCAL_PEER, Peer
 from swarm.log_lines import Line, Source, grep_filter, in_order, lines_of, records
@@ -34,14 +37,15 @@ from swarm.names import MAX_LOG_TASKS, some_of
 from swarm.rpc import reads
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
-from swarm.rpc.streams import Pumped
+from swarm.rpc.streams import Pumped, in_parts
 from swarm.task_causes import cause_of
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeAgentStub
 
 from orchestrator.api.listing import matching
 from orchestrator.api.lists import SERVICE_FILTERS
-from orchestrator.api.nodes.agents import AgentChannel, ConcurrencyLimit
+from orchestrator.api.nodes.agents import MAX_CONCURRENT, AgentChannel, ConcurrencyLimit
+from orchestrator.api.nodes.parts import PART_INTERVAL
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.store import Snapshot, Store, features
 from orchestrator.store.lookup import find_service_or_task, name_of_task
@@ -55,14 +59,19 @@ BATCH_LINES = 1_000  # of those that the sessions brought
 RECORD_TIMEOUT = 10.0  # seconds to wait for the next record, unless the caller follows the logs
 SEARCH_TIMEOUT = 600.0  # the same with `grep`: a node may read all its logs before it finds a line
 SCAN_DELAY_PER_TASK = 0.0001  # seconds between two scans for new tasks, for each task of the services
+OUT_OF_ORDER = "the lines above are not all sorted by time, because some nodes answered late; --sort waits for all"
 
 Batches = asyncio.Queue[list[Line] | None]  # None marks the end
+Log = Iterator[Line] | AsyncIterator[list[Line]]  # all lines are here, or they still arrive
 
 
 @dataclass(frozen=True)
 class Limits:
     tasks_per_call: int = MAX_LOG_TASKS
     agent_timeout: float = 5.0  # seconds that an agent may be silent before its logs count as missing
+    patience: float = (
+        3.0  # seconds that `unsorted` waits if the nodes are few; they usually all answer, and stay sorted
+    )
 
 
 _BACKOFF = Backoff(first=0.1, maximum=10.0)
@@ -105,8 +114,15 @@ class LogStream:
         self._find_subject(seen_by(self.store.snapshot(), self.caller))
         async with Pumped(self._lines()) as batches:
             async for batch in batches:
-                for record in records(keep(batch), in_runs=self.request.in_runs):
+                if isinstance(batch, control_pb2.LogRecord):
+                    yield batch
+                    continue
+                for record in records(keep(self._visible(batch)), self.request):
                     yield record
+
+    def _visible(self, lines: list[Line]) -> list[Line]:
+        """The lines that the caller may see."""
+        return lines
 
     def _find_subject(self, snapshot: Snapshot) -> None:
         if self.request.filters:
@@ -132,7 +148,7 @@ class LogStream:
             return [service.id for service in matching(snapshot.services, self.request.filters, SERVICE_FILTERS)]
         return [self._service_id] if self._service_id in snapshot.services else []
 
-    async def _lines(self) -> AsyncIterator[list[Line]]:
+    async def _lines(self) -> AsyncIterator[list[Line] | control_pb2.LogRecord]:
         """Yields the existing lines of all nodes, oldest first. With `follow`, then yields new lines as they arrive."""
         snapshot = self.store.snapshot()
         readers = await in_thread(snapshot, self._new_readers)
@@ -145,8 +161,8 @@ class LogStream:
         async for batch in self._existing([*readers, *archived]):
             yield batch
         if self.request.follow:
-            async for batch in self._following(readers):
-                yield batch
+            async for new in self._following(readers):
+                yield new
 
     def _search_notices(self, snapshot: Snapshot, readers: Sequence[NodeLogs]) -> list[str]:
         """An older agent applies `tail` before this manager filters its lines."""
@@ -203,37 +219,56 @@ class LogStream:
             rng=self.rng,
         )
 
-    async def _existing(self, readers: Sequence[NodeLogs]) -> AsyncIterator[list[Line]]:
-        carried = await self._in_sessions(readers)
-        readers = [reader for reader in readers if reader not in carried]
-        queues: list[Batches] = [asyncio.Queue(QUEUE_BATCHES) for _ in readers]
+    async def _existing(self, readers: Sequence[NodeLogs]) -> AsyncIterator[list[Line] | control_pb2.LogRecord]:
+        patience = PART_INTERVAL if len(readers) > MAX_CONCURRENT else self.limits.patience
+        is_split, with_lines = False, 0
+        async with (
+            asyncio.TaskGroup() as group,
+            aclosing(
+                in_parts(partial(self._open, readers, group), patience if self.request.unsorted else None)
+            ) as parts,
+        ):
+            async for logs, is_last in parts:
+                if logs and not is_last and not is_split:
+                    is_split = True
+                    yield control_pb2.LogRecord(out_of_order=True)
+                whole = [log for log in logs if isinstance(log, Iterator)]
+                has_lines = False
+                async for batch in in_order([_merged(whole), *(log for log in logs if isinstance(log, AsyncIterator))]):
+                    has_lines |= bool(batch[-1].at)
+                    yield batch
+                with_lines += has_lines
+        if is_split:
+            yield control_pb2.LogRecord(out_of_order=False)
+        if with_lines > 1:
+            yield [Line(0, Source("", "", "", notice=OUT_OF_ORDER), b"")]
+
+    async def _open(self, readers: Sequence[NodeLogs], group: asyncio.TaskGroup, found: Callable[[Log], None]) -> None:
+        """Calls `found` with the existing lines of each reader, as soon as the first ones are there. Calls to agents
+        continue in `group`."""
+        nodes = self.store.snapshot().nodes
+        asked = [(nodes[reader.node_id], reader) for reader in readers if reader.node_id in nodes]
+        rest = dict.fromkeys(readers)
+
+        def take(number: int, result: list[control_pb2.LogRecord] | DeadlineExceeded) -> None:
+            if isinstance(result, list):
+                node, reader = asked[number]
+                del rest[reader]
+                found(chain.from_iterable(map(partial(reader.take, node), result)))
 
         async def read(reader: NodeLogs, queue: Batches) -> None:
             await reader.read(queue, follow=False)
             await queue.put(None)
 
-        async def lines(queue: Batches) -> AsyncIterator[list[Line]]:
-            while (batch := await queue.get()) is not None:
-                yield batch
+        async def call(reader: NodeLogs) -> None:
+            queue: Batches = asyncio.Queue(QUEUE_BATCHES)
+            group.create_task(read(reader, queue))
+            found(_queued(await queue.get(), queue))
 
-        async with asyncio.TaskGroup() as group:
-            for reader, queue in zip(readers, queues, strict=True):
-                group.create_task(read(reader, queue))
-            async for batch in in_order([_merged(carried.values()), *map(lines, queues)]):
-                yield batch
-
-    async def _in_sessions(self, readers: Sequence[NodeLogs]) -> dict[NodeLogs, Iterator[Line]]:
-        """The existing lines of those readers for which the sessions bring them."""
-        nodes = self.store.snapshot().nodes
-        asked = {reader: nodes[reader.node_id] for reader in readers if reader.node_id in nodes}
-        requests = [(node, reader.request) for reader, node in asked.items()]
         timeout = SEARCH_TIMEOUT if self.request.grep else RECORD_TIMEOUT
-        results = await self._agents.in_sessions(reads.TASK_LOGS, requests, timeout)
-        return {
-            reader: chain.from_iterable(map(partial(reader.take, node), result))
-            for (reader, node), result in zip(asked.items(), results, strict=True)
-            if isinstance(result, list)
-        }
+        requests = [(node, reader.request) for node, reader in asked]
+        await self._agents.each_in_sessions(reads.TASK_LOGS, requests, timeout, take)
+        await asyncio.gather(*map(call, rest))
 
     async def _following(self, readers: Sequence[NodeLogs]) -> AsyncIterator[list[Line]]:
         queue: Batches = asyncio.Queue(QUEUE_BATCHES)
@@ -308,7 +343,7 @@ class NodeLogs:
         self._names = names
         task_ids = list(names) if access is None else []
         self.request = node_pb2.TaskLogsRequest(task_ids=task_ids, access=access, tail=wanted.tail, in_runs=True)
-        self.request.grep = wanted.grep
+        self.request.grep, self.request.in_columns = wanted.grep, True
         if wanted.HasField("since"):
             self.request.since.CopyFrom(wanted.since)
         if wanted.HasField("until"):
@@ -354,7 +389,7 @@ class NodeLogs:
     def take(self, node: types_pb2.Node, record: control_pb2.LogRecord) -> list[Line]:
         """The lines of a record. Moves the start of the request behind them, so that the next call continues there."""
         label = node_name(node)
-        for part in record.runs or (record,):
+        for part in record.columns.sources or record.runs or (record,):
             part.task_name = self._names.get(part.task_id, part.task_name)
             part.node_id, part.node_name = node.id, label
         batch = lines_of(record)
@@ -393,6 +428,13 @@ class NodeLogs:
         finally:
             if call is not None:
                 call.cancel()
+
+
+async def _queued(batch: list[Line] | None, queue: Batches) -> AsyncIterator[list[Line]]:
+    """The first batch, and those that follow it in the queue."""
+    while batch is not None:
+        yield batch
+        batch = await queue.get()
 
 
 async def _merged(logs: Iterable[Iterator[Line]]) -> AsyncIterator[list[Line]]:

@@ -1,7 +1,8 @@
 """Lists, removes and copies volumes by calling the agents of the nodes that hold them.
 
-The managers do not track volumes. They ask the nodes for each call. The response names the nodes that did not reply, because
-these may hold the volume too.
+The store does not have the nodes' volumes. In a large swarm, lists come from the reports in the nodes' sessions; otherwise, and
+for all decisions about data, the nodes are asked. The response names the nodes that did not reply, because these may hold
+the volume too.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ class NodeVolumes:
     async def listed(
         self, snapshot: Snapshot, request: control_pb2.ListVolumesRequest, caller: Peer
     ) -> control_pb2.ListVolumesResponse:
-        summaries, missing = await self._summaries(snapshot, sizes=request.sizes)
+        summaries, missing = await self._summaries(snapshot, sizes=request.sizes, reported=not request.sizes)
         sight = Sight(snapshot, caller)
         found = matching(
             (each for each in summaries if sight.sees("volume", each.spec.name)), request.filters, _FILTERS
@@ -153,7 +154,7 @@ class NodeVolumes:
     ) -> control_pb2.RemoveVolumeResponse:
         """Removes a superseded copy from a node. Raises FailedPrecondition if the node has none."""
         name, node = request.name, find_node(snapshot, request.node)
-        summaries, _ = await self._summaries(snapshot, sizes=False)
+        summaries, _ = await self._summaries(snapshot)
         copies = (copy for summary in summaries if summary.spec.name == name for copy in summary.unused_copies)
         if not any(copy.node_id == node.id and copy.superseded for copy in copies):
             raise FailedPrecondition(
@@ -209,7 +210,7 @@ class NodeVolumes:
             volume = snapshot.table(kinds.VOLUME).by_name(start.backup_of)  # a new volume goes beside the original
         if volume is not None and volume.home.node_id in snapshot.nodes:
             return snapshot.nodes[volume.home.node_id]
-        summaries, missing = await self._summaries(snapshot, sizes=False)
+        summaries, missing = await self._summaries(snapshot)
         holders = {node.node_id for one in summaries if one.spec.name == start.name for node in one.nodes}
         if missing:  # the current contents may be on a node that did not answer
             holders.update(node.id for node in snapshot.nodes.with_volume(start.name))
@@ -223,15 +224,19 @@ class NodeVolumes:
         advice = "; choose the node for it with --node" if start.restore else ""
         raise NotFound(f'volume "{start.name}" was not found on any node{_and_missing(missing)}{advice}')
 
-    async def _summaries(self, snapshot: Snapshot, *, sizes: bool) -> tuple[list[control_pb2.VolumeSummary], list[str]]:
-        """All volumes that are declared or exist on nodes, and a sentence for each node that did not answer."""
+    async def _summaries(
+        self, snapshot: Snapshot, *, sizes: bool = False, reported: bool = False
+    ) -> tuple[list[control_pb2.VolumeSummary], list[str]]:
+        """All volumes that are declared or exist on nodes, and a sentence for each node that did not answer.
+
+        `reported`: a node's last report will do."""
         found: dict[str, control_pb2.VolumeSummary] = {}
         for volume in snapshot.table(kinds.VOLUME):
             found[volume.spec.name] = _summary(snapshot, volume)
         timeout = SIZES_TIMEOUT if sizes else LIST_TIMEOUT
         request = node_pb2.ListNodeVolumesRequest(sizes=sizes)
         responses, missing = await self._agents.read(
-            reads.VOLUMES, ((node, request) for node in snapshot.nodes), timeout
+            reads.REPORTED_VOLUMES if reported else reads.VOLUMES, ((node, request) for node in snapshot.nodes), timeout
         )
         using = tasks_using(snapshot)
         for node, response in responses:

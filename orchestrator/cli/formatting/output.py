@@ -53,6 +53,11 @@ class ListOptions:
         """Whether to print the usual table."""
         return self.format == "table" and not self.quiet
 
+    @property
+    def is_live(self) -> bool:
+        """Whether a person reads the list. First rows then matter more than their order, on which scripts may rely."""
+        return self.is_table and is_terminal()
+
 
 @dataclass
 class SwarmListOptions(ListOptions):
@@ -160,6 +165,24 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[str | Cell]], *, whole
     finished_line("\n".join(lines))
 
 
+def table_in_parts(
+    columns: Sequence[str], parts: Iterable[Sequence[Sequence[str | Cell]]], *, whole: bool = False
+) -> bool:
+    """Prints the rows of each part as it comes, for a terminal. Repeats the headings if the columns have to move.
+
+    Returns whether there were any rows."""
+    widest: list[list[Cell]] = []  # a row of the longest cells so far, which keeps the columns in place
+    last_headings = ""
+    for rows in filter(None, parts):
+        cells = [[_visible(cell if isinstance(cell, Cell) else Cell(cell)) for cell in row] for row in rows]
+        widest = [[max(column, key=lambda cell: len(cell.text)) for column in zip(*widest, *cells, strict=True)]]
+        width = None if whole else shutil.get_terminal_size().columns
+        headings, _, *lines = terminal_table(columns, [*widest, *cells], width)
+        finished_line("\n".join(lines if headings == last_headings else [headings, *lines]))
+        last_headings = headings
+    return bool(widest)
+
+
 def _visible_texts(row: Sequence[str | Cell]) -> list[str]:
     texts = [cell if isinstance(cell, str) else cell.text for cell in row]
     return texts if "".join(texts).isprintable() else [_visible(Cell(text)).text for text in texts]
@@ -198,6 +221,21 @@ def print_list(
         names = [field_name(column) for column in columns]
         records = [_record(names, row(item), fields(item), document(item)) for item in items]
         print_records(options.format, records, dict(zip(names, columns, strict=True)))
+
+
+def print_list_in_parts(
+    options: ListOptions,
+    columns: Sequence[str],
+    parts: Iterable[Iterable[Any]],
+    *,
+    row: Callable[[Any], Sequence[str | Cell]],
+    **how: Any,
+) -> None:
+    """`print_list` for items that come in parts. A table for a terminal does not wait for the later ones."""
+    if not options.is_live:
+        print_list(options, columns, [item for part in parts for item in part], row=row, **how)
+    elif not table_in_parts(columns, ([*map(row, part)] for part in parts), whole=options.no_trunc):
+        table(columns, [])
 
 
 def field_name(column: str) -> str:

@@ -84,6 +84,9 @@ class LocalReads:
             session = self._session_of(item.node_id)
             if session is None or not session.hello.takes_reads:
                 continue
+            if reads.volume_reports and session.volumes is not None:
+                round_.found(ReadResult(id=item.id, outcome=ReadResult.OUTCOME_DONE, responses=[session.volumes]))
+                continue
             if self._rate.take(item.node_id, self._clock.monotonic()):
                 continue
             id_ = next(self._ids)

@@ -12,10 +12,13 @@ import logging
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, TypeVar
 
 import grpc
 from swarm.rpc.cancellation import cancelled
+from swarm.rpc.reads import Read
+from swarm.rpc.streams import in_parts
 from swarm.v1.dispatcher_pb2 import NodeReads, ReadResult, ReadResults
 from swarm.v1.dispatcher_pb2_grpc import SessionReadsServicer, SessionReadsStub
 from swarm.v1.types_pb2 import Node
@@ -28,7 +31,7 @@ log = logging.getLogger(__name__)
 VARIABLE = "SWARM_FEW_NODES"
 FEW_NODES = 50  # their connections open at once, and depend on no other manager
 MAX_BATCH_BYTES = 1 << 20
-BATCH_INTERVAL = 0.5  # seconds between two messages to the calling manager, at most
+BATCH_INTERVAL = 0.2  # seconds between two messages to the calling manager, at most
 MANAGER_TIMEOUT = 5.0  # seconds that another manager may be silent; waiting is faster than new connections
 
 PartT = TypeVar("PartT", NodeReads.Item, ReadResult)
@@ -53,47 +56,45 @@ class SessionReads(SessionReadsServicer):
     def __post_init__(self) -> None:
         self._local = LocalReads(self.hub.session_of, self.hub.clock)
 
-    async def ask(self, method: str, requests: Sequence[tuple[Node, bytes]], timeout: float) -> dict[int, ReadResult]:
+    async def ask(
+        self,
+        read: Read[Any, Any],
+        requests: Sequence[tuple[Node, bytes]],
+        timeout: float,
+        found: Callable[[ReadResult], None],
+    ) -> None:
         """See `orchestrator.api.nodes.reads.AskSessions`."""
         if len(requests) <= self.few:
-            return {}
-        here, elsewhere = NodeReads(method=method, timeout=timeout), []
+            return
+        here: list[NodeReads.Item] = []
+        elsewhere: list[NodeReads.Item] = []
         for number, (node, request) in enumerate(requests):
-            if self.is_barred(node):
-                continue
-            if self.hub.session_of(node.id) is not None:
-                here.items.add(id=number, node_id=node.id, request=request)
-            else:
-                elsewhere.append(NodeReads.Item(id=number, node_id=node.id, request=request))
-        results: dict[int, ReadResult] = {}
+            if not self.is_barred(node):
+                items = elsewhere if self.hub.session_of(node.id) is None else here
+                items.append(NodeReads.Item(id=number, node_id=node.id, request=request))
+        unanswered = {item.id for item in (*here, *elsewhere)}
 
-        def found(result: ReadResult) -> None:
-            results[result.id] = result
+        def take(result: ReadResult) -> None:
+            if result.id in unanswered:  # while a node changes its manager, both may have a session
+                unanswered.remove(result.id)
+                found(result)
 
-        batches = [NodeReads(method=method, timeout=timeout, items=items) for items in _batches(elsewhere)]
-        tasks = [asyncio.create_task(_ask_manager(other, each, found)) for other in self.others() for each in batches]
+        reads = partial(NodeReads, method=read.method, timeout=timeout, volume_reports=read.is_reported)
+        batches = [reads(items=items) for items in _batches(elsewhere)]
+        tasks = [asyncio.create_task(_ask_manager(other, each, take)) for other in self.others() for each in batches]
         try:
-            await self._local.ask(here, found)
+            await self._local.ask(reads(items=here), take)
             waiting = set(tasks)
-            while waiting and len(results) < len(here.items) + len(elsewhere):
+            while waiting and unanswered:
                 _, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         finally:
             await cancelled(*tasks)
-        return results
 
     async def Read(self, request: NodeReads, context: Any) -> AsyncIterator[ReadResults]:
-        results: list[ReadResult] = []
-        asking = asyncio.create_task(self._local.ask(request, results.append))
-        try:
-            while results or not asking.done():
-                await asyncio.wait([asking], timeout=BATCH_INTERVAL)
-                batches = list(_batches(results)) or [[]]
-                results.clear()
-                for batch in batches:
+        async with contextlib.aclosing(in_parts(partial(self._local.ask, request), BATCH_INTERVAL)) as parts:
+            async for results, _ in parts:
+                for batch in list(_batches(results)) or [[]]:
                     yield ReadResults(results=batch)
-            asking.result()
-        finally:
-            await cancelled(asking)
 
 
 async def _ask_manager(channel: grpc.aio.Channel, reads: NodeReads, found: Callable[[ReadResult], None]) -> None:

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from swarm.assignment_digests import MAX_SECTIONS, MAX_WANTED
+from swarm.errors import InvalidArgument
+from swarm.rpc.reads import MAX_RESULT_BYTES, MAX_VOLUME_REPORT_BYTES
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.assignments.samples import Reader
@@ -36,8 +38,11 @@ class Session:
     settings: dispatcher.SessionSettings = field(default_factory=dispatcher.SessionSettings)
     leaving: bool = False  # the node leaves the swarm, but still reports how its tasks end
     reads: dict[int, Callable[[dispatcher.ReadResult], None]] = field(default_factory=dict)  # who waits for each
+    volumes: bytes | None = None  # see `VolumeReport`
 
     def __post_init__(self) -> None:
+        self.take_volume_report(self.hello.volume_report)
+        self.hello.ClearField("volume_report")
         holdings = self.hello.holdings
         self.reader = Reader(self.node_id, wanted_of(holdings.interest) if holdings.HasField("interest") else None)
         if self.hello.HasField("holdings"):
@@ -51,8 +56,14 @@ class Session:
         """The name under which the status queue acknowledges this session's statuses."""
         return f"session/{self.session_id}"
 
+    def take_volume_report(self, report: dispatcher.VolumeReport) -> None:
+        is_usable = report.HasField("listed") and len(report.listed) <= MAX_VOLUME_REPORT_BYTES
+        self.volumes = report.listed if is_usable else None
+
     def take_result(self, result: dispatcher.ReadResult) -> None:
-        """Passes on a result, unless nobody waits for it."""
+        """Passes on a result, unless nobody waits for it. Raises InvalidArgument."""
+        if result.ByteSize() > 2 * MAX_RESULT_BYTES:
+            raise InvalidArgument(f"the result of a read has at most {MAX_RESULT_BYTES} bytes")
         if take := self.reads.get(result.id):
             take(result)
 

@@ -35,7 +35,7 @@ _ACTIONS = {  # of the methods whose names users would not recognise
     "Solve": "image build", "PushIndex": "image push", "ForgetStack": "stack remove", "CreateOneOff": "service run",
     "ServiceLogs": "service logs", "TaskLogs": "logs", "SetServiceStopped": "service update", "UpdateCluster": "swarm update",
     "BackUp": "volume backup", "RequestBackup": "volume backup", "Diagnose": "doctor", "ListAccess": "user list",
-    "GetAgeKey": "team key", "DecryptDataKey": "stack decrypt",
+    "GetAgeKey": "team key", "DecryptDataKey": "stack decrypt", "StreamDiagnosis": "doctor", "StreamPrune": "system prune",
 }  # fmt: skip
 _VARIANTS = {  # a flag of the request, and the actions with and without it
     "Invite": ("reusable", "user token", "user invite"),

@@ -178,8 +178,8 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.Inside/Connect": _WRITE,
     "/swarm.v1.Inside/Look": _READ,
     **{"/swarm.v1.NodeInside/" + method: _MANAGER_OR_LOCAL for method in ("Connect", "Look")},
-    **{"/swarm.v1.System/" + method: _READ for method in ("GetDiskUsage", "ListContainers")},
-    **{"/swarm.v1.System/" + method: _WRITE for method in ("Prune", "Diagnose", "GetReport")},
+    **{"/swarm.v1.System/" + method: _READ for method in ("GetDiskUsage", "StreamDiskUsage", "ListContainers")},
+    **{"/swarm.v1.System/" + method: _WRITE for method in ("Prune", "StreamPrune", "Diagnose", "StreamDiagnosis", "GetReport")},
     **{
         "/swarm.v1.NodeSystem/" + method: _MANAGER_OR_LOCAL
         for method in (

@@ -5,7 +5,7 @@ They change nothing. So whatever goes wrong in a session, the manager can repeat
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
@@ -16,19 +16,22 @@ RequestT = TypeVar("RequestT", bound=Message)
 ResponseT = TypeVar("ResponseT", bound=Message)
 
 MAX_RESULT_BYTES = 128 << 10  # heartbeats wait behind a result
+MAX_VOLUME_REPORT_BYTES = 32 << 10  # a manager keeps one for each session
 RUNNING_AFTER = 0.5  # seconds after which an agent says that a read still runs
 
 
 @dataclass(frozen=True)
 class Read(Generic[RequestT, ResponseT]):
-    """A gRPC method, and the types of its messages."""
+    """A gRPC method, and the types of its messages. `is_reported`: the node's `VolumeReport` will do."""
 
     method: str
     request: type[RequestT]
     response: type[ResponseT]
+    is_reported: bool = False
 
 
 VOLUMES = Read("/swarm.v1.NodeVolumes/List", node_pb2.ListNodeVolumesRequest, node_pb2.ListNodeVolumesResponse)
+REPORTED_VOLUMES = replace(VOLUMES, is_reported=True)
 FIND_VOLUME = Read("/swarm.v1.NodeVolumes/Find", node_pb2.FindNodeVolumeRequest, node_pb2.FindNodeVolumeResponse)
 TASK_LOGS = Read("/swarm.v1.NodeAgent/TaskLogs", node_pb2.TaskLogsRequest, control_pb2.LogRecord)
 FIND_LOGS = Read("/swarm.v1.NodeAgent/FindLogs", node_pb2.FindLogsRequest, node_pb2.FindLogsResponse)

@@ -1,4 +1,4 @@
-"""Helpers for streaming calls: reading the first message, relaying a stream, and running a generator in its own task.
+"""Helpers for streaming calls: the first message, relaying a stream, results in parts, and a generator in its own task.
 
 Task groups and timeouts inside an asynchronous generator belong to the task that entered them. They break if several
 tasks step the generator, or if each step runs under a new timeout. `Pumped` runs the generator in one task from start
@@ -9,7 +9,7 @@ is requested.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, cast
 
@@ -85,6 +85,26 @@ class Pumped(Generic[T]):
 
     async def __aexit__(self, *exc: object) -> None:
         await self.close()
+
+
+async def in_parts(
+    collect: Callable[[Callable[[T], None]], Awaitable[object]], interval: float | None
+) -> AsyncGenerator[tuple[list[T], bool], None]:
+    """Runs `collect`, which passes each result to its argument. Yields the new results, and whether they are the last: when
+    `collect` ends, and before that every `interval` seconds, even if there are none."""
+    results: list[T] = []
+    collecting = asyncio.ensure_future(collect(results.append))
+    is_last = False
+    try:
+        while not is_last:
+            await asyncio.wait([collecting], timeout=interval)
+            if is_last := collecting.done():
+                collecting.result()
+            part = results.copy()
+            results.clear()
+            yield part, is_last
+    finally:
+        await cancelled(collecting)
 
 
 def start_call(method: Callable[..., T], requests: Any, **options: Any) -> T:

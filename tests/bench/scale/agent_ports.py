@@ -11,11 +11,11 @@ import time
 import grpc
 from swarm.clock import timestamp
 from swarm.errors import NotFound, to_status
+from swarm.log_lines import Line, Source, records
 from swarm.rpc import reads
 from swarm.v1 import (
     containers_pb2,
     containers_pb2_grpc,
-    control_pb2,
     inside_pb2,
     inside_pb2_grpc,
     node_pb2,
@@ -25,7 +25,13 @@ from swarm.v1 import (
 )
 
 LINES = 10
-LINE = b'10.0.0.7 - - "GET /index.html HTTP/1.1" 200 615 "-" "curl/7.88.1"\n'
+LINE = b'10.0.0.7 - - "GET /index.html HTTP/1.1" 200 615 "-" "curl/7.88.1"'
+
+
+def volumes():
+    response, now = node_pb2.ListNodeVolumesResponse(), timestamp(time.time())
+    response.volumes.add(spec={"name": "data"}, mountpoint="/var/lib/swarm/volumes/data", created_at=now, used_at=now)
+    return response
 
 
 class Containers(containers_pb2_grpc.NodeContainersServicer):
@@ -40,11 +46,7 @@ class Agents(node_pb2_grpc.NodeAgentServicer):
         self.totals = totals
 
     async def List(self, request, context):
-        response, now = node_pb2.ListNodeVolumesResponse(), timestamp(time.time())
-        response.volumes.add(
-            spec={"name": "data"}, mountpoint="/var/lib/swarm/volumes/data", created_at=now, used_at=now
-        )
-        return response
+        return volumes()
 
     async def Find(self, request, context):
         return node_pb2.FindNodeVolumeResponse(found=request.name == "data")
@@ -57,6 +59,9 @@ class Agents(node_pb2_grpc.NodeAgentServicer):
 
     async def GetDiskUsage(self, request, context):
         return system_pb2.DiskUsageResponse(usage=[system_pb2.DiskUsage(type="Images")])
+
+    async def Prune(self, request, context):
+        return system_pb2.PruneResponse(pruned=[system_pb2.Pruned(type="Images", names=["web:old"])])
 
     async def Look(self, request, context):
         numbers = {"at": time.time(), "cpu_seconds": 1.5, "memory_bytes": 1 << 28, "memory_limit": 1 << 36}
@@ -79,11 +84,12 @@ class Agents(node_pb2_grpc.NodeAgentServicer):
         """A task has written a line each minute, so the lines of all tasks alternate."""
         count = LINES if request.tail < 0 else min(LINES, request.tail)
         if count and not request.HasField("since"):
-            now, record = time.time_ns(), control_pb2.LogRecord()
-            for minutes in range(count, 0, -1):
-                for id_ in request.task_ids:
-                    record.runs.add(task_id=id_, at=[now - minutes * 60 * 10**9], lines=LINE)
-            yield record
+            now, sources = time.time_ns(), [Source(id_, "", "") for id_ in request.task_ids]
+            lines = [
+                Line(now - minutes * 60 * 10**9, each, LINE) for minutes in range(count, 0, -1) for each in sources
+            ]
+            for record in records(lines, request):
+                yield record
         if request.follow:
             await asyncio.Event().wait()
 

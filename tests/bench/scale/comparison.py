@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.bench.reporting import say
 from tests.bench.scale.swarm import large_swarm
-from tests.bench.scale.table import asking_all_nodes, connect, deploy, restart, shown
+from tests.bench.scale.table import asking_all_nodes, connect, deploy, first_lines, restart, shown
 from tests.support.releases import RELEASES, Program
 
 LISTS_PERIOD = 30  # seconds
@@ -30,7 +30,7 @@ def lists(swarm, tasks):
 def measure(name, program, hosts, tasks, managers):
     figures = {}
     with large_swarm(hosts, managers, program) as swarm:
-        for step in (connect, deploy, lists, restart):
+        for step in (connect, deploy, lists, restart, first_lines):
             for figure, value in step(swarm, tasks):
                 figures[figure] = value
                 say(f"{name}: {figure.strip()}: {shown(value)}")

@@ -89,6 +89,7 @@ class Host:
             connect=self.connect,
             read_handlers=agent_ports.Agents(totals).read_handlers,
         )
+        self.client.report_volumes(dispatcher.VolumeReport(listed=agent_ports.volumes().SerializeToString()))
 
     def connect(self, *where, **options):
         """A channel that counts what managers send."""

@@ -223,18 +223,23 @@ class Swarm:
         command = [Path(sys.executable).with_name("swarmctl"), "--host", manager.socket, *words]
         return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False, **manager.where)
 
-    def timed(self, manager, *words):
+    def timed(self, manager, *words, terminal=False):
         """Runs swarmctl. Returns the seconds until its first line and until its end, and its CPU time."""
         command = [Path(sys.executable).with_name("swarmctl"), "--host", manager.socket, *words]
+        where = manager.where | {"env": {**(manager.where["env"] or os.environ), "TERM": "xterm"}}
+        reading, writing = os.openpty() if terminal else os.pipe()
         began, before = time.monotonic(), sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-        with tempfile.TemporaryFile() as errors:
-            with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, **manager.where) as process:
+        with tempfile.TemporaryFile() as errors, os.fdopen(reading, "rb") as output:
+            with subprocess.Popen(command, stdout=writing, stderr=errors, **where) as process:
+                os.close(writing)
                 watchdog = threading.Timer(LIMIT, process.kill)
                 watchdog.daemon = True
                 watchdog.start()
-                process.stdout.readline()
+                with contextlib.suppress(OSError):  # a terminal ends with an error
+                    output.readline()
                 first = time.monotonic() - began
-                process.stdout.read()
+                with contextlib.suppress(OSError):
+                    output.read()
                 watchdog.cancel()
             errors.seek(0)
             assert process.returncode == 0, errors.read()[-2000:]

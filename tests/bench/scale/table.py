@@ -138,13 +138,19 @@ def asking_all_nodes(swarm, words):
     """The figures' names begin with the command, because they are keys."""
     meter, name = Meter(swarm), words.removeprefix("service ").removesuffix(" web")
     before = sum(cpu_of(each.process) for each in swarm.managers)
-    first, seconds, own_cpu = swarm.timed(meter.leader, *words.split())
+    _, seconds, own_cpu = swarm.timed(meter.leader, *words.split())
     managers_cpu = sum(cpu_of(each.process) for each in swarm.managers) - before
     yield f"{words.removesuffix(' web')}, s", seconds
-    yield f"  {name}: first line, s", first
     yield f"  {name}: managers' CPU, s", managers_cpu
     yield f"  {name}: hosts' CPU, s", meter.hosts_cpu()
     yield f"  {name}: swarmctl's CPU, s", own_cpu
+
+
+def first_lines(swarm, tasks):
+    """What a user at a terminal waits for."""
+    for words in ("service logs --tail 10 web", "system df", "system prune --force"):
+        first, *_ = swarm.timed(swarm.leader(), *words.split(), terminal=True)
+        yield f"first line of {' '.join(words.split()[:2])}, s", first
 
 
 def commands(swarm, tasks):
@@ -216,7 +222,7 @@ def encryption(swarm, tasks):
 
 def measure(hosts, tasks, managers):
     with large_swarm(hosts, managers) as swarm:
-        for step in (connect, overlay, deploy, idle, commands, crash, losses, encryption):
+        for step in (connect, overlay, deploy, idle, commands, first_lines, crash, losses, encryption):
             yield from step(swarm, tasks)
     placed, failure = decide_alone(tasks)
     yield "placing alone, tasks per CPU second", placed

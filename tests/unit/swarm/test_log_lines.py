@@ -28,21 +28,26 @@ LINES = st.lists(
 )
 
 
-@given(LINES, st.booleans())
-def test_lines_survive_the_way(lines: list[Line], in_runs: bool) -> None:
-    sent = [control.LogRecord.FromString(record.SerializeToString()) for record in records(lines, in_runs=in_runs)]
-    if not in_runs:  # callers of earlier releases do not know lines without an end
+FORMS = [control.ServiceLogsRequest(in_runs=True), control.ServiceLogsRequest(in_runs=True, in_columns=True)]
+
+
+@given(LINES, st.sampled_from([*FORMS, control.ServiceLogsRequest()]))
+def test_lines_survive_the_way(lines: list[Line], form: control.ServiceLogsRequest) -> None:
+    sent = [control.LogRecord.FromString(record.SerializeToString()) for record in records(lines, form)]
+    if not form.in_runs:  # callers of earlier releases do not know lines without an end
         lines = [line._replace(source=line.source._replace(whole=True)) for line in lines]
     assert [line for record in sent for line in lines_of(record)] == lines
-    assert in_runs or len(sent) == len(lines)
+    assert form.in_runs or len(sent) == len(lines)
+    assert form.in_columns or not any(record.HasField("columns") for record in sent)
 
 
-def test_messages_stay_small() -> None:
+@pytest.mark.parametrize("form", FORMS)
+def test_messages_stay_small(form: control.ServiceLogsRequest) -> None:
     limit = log_lines.MAX_BATCH_BYTES
     lines = [Line(number + 1, SOURCES[number // 7 % 4], b"x" * (limit * 3 // 10)) for number in range(50)]
-    made = list(records(lines, in_runs=True))
+    made = list(records(lines, form))
     assert [line for record in made for line in lines_of(record)] == lines
-    assert max(sum(len(run.lines) for run in record.runs) for record in made) < limit * 1.1 and len(made) < 30
+    assert max(record.ByteSize() for record in made) < limit * 1.1 and len(made) < 30
 
 
 @given(st.lists(st.lists(st.lists(st.integers(1, 50), min_size=1)), max_size=5))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Annotated, Any
@@ -27,6 +27,7 @@ from orchestrator.cli.invocation import (
     inspect_each,
     session,
 )
+from orchestrator.cli.progress.all_nodes import with_waiting_line
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import listed as listed_objects
 from orchestrator.client.session import Session
@@ -38,6 +39,8 @@ MAX_CONCURRENT_NODES = 16
 ALL_NODES_TIMEOUT = 3 * CALL_TIMEOUT
 MAX_COMMAND = 20  # characters
 _KINDS = ("C", "A", "D")  # changed, added, deleted
+
+ByNode = list[tuple[str, Sequence[containers.LocalContainer]]]  # the names of nodes, each with its containers
 
 
 @dataclass
@@ -65,42 +68,57 @@ def ps(context: typer.Context, *, options: PsFlags) -> None:
             raise InvalidArgument(f"there is no filter {each.key!r}; there are {', '.join(FILTERS)}")
         wanted.setdefault(each.key, []).append(each.value)
     client = session(context)
+    limit = 1 if options.latest else options.last
     if options.all_nodes:
-        by_node = _of_all_nodes(client, options)
+        compares = bool(limit or wanted.keys() & {"before", "since"})
+        parts = _of_all_nodes(client, options, in_parts=options.is_live and not compares)
     else:
-        by_node = [(options.node, _containers(client, options.node, options))]
-    node_of = {each.id: node for node, found in by_node for each in found}
-    by_id = {each.id: each for _, found in by_node for each in found}  # a resumed stream repeats them
-    now, limit = time.time(), 1 if options.latest else options.last
-    found = chosen(by_id.values(), wanted, all_=options.every, limit=limit, now=now)
-    columns = (*COLUMNS, *(["SIZE"] if options.size else []), *(["NODE"] if options.all_nodes else []))
-    output.print_list(
+        parts = iter([[(options.node, _containers(client, options.node, options))]])
+
+    def items(by_node: ByNode) -> list[dict[str, Any]]:
+        node_of = {each.id: node for node, found in by_node for each in found}
+        by_id = {each.id: each for _, found in by_node for each in found}  # a resumed stream repeats them
+        now = time.time()
+        found = chosen(by_id.values(), wanted, all_=options.every, limit=limit, now=now)
+        return [{**listed(each, now, sizes=options.size), "Node": node_of[each.id]} for each in found]
+
+    output.print_list_in_parts(
         options,
-        columns,
-        [{**listed(each, now, sizes=options.size), "Node": node_of[each.id]} for each in found],
-        row=lambda each: _row(each, now, options),
+        (*COLUMNS, *(["SIZE"] if options.size else []), *(["NODE"] if options.all_nodes else [])),
+        map(items, parts),
+        row=lambda each: _row(each, time.time(), options),
         identity=lambda each: words.short_id(each["Id"], options.no_trunc),
         document=dict,
         fields=lambda each: _fields(each, options),
     )
 
 
-def _of_all_nodes(client: Session, options: PsFlags) -> list[tuple[str, Sequence[containers.LocalContainer]]]:
-    """The nodes' names, each with its containers. Names the nodes that did not answer."""
+def _of_all_nodes(client: Session, options: PsFlags, *, in_parts: bool) -> Iterator[ByNode]:
+    """Yields one part, unless `in_parts` is set. Names the nodes that did not answer."""
     request = containers.ListContainersRequest(sizes=options.size)
+    found = client.system().stream(
+        lambda stub: stub.ListContainers, lambda: request, timeout=ALL_NODES_TIMEOUT, resume=not in_parts
+    )
+    part: ByNode = []
+    errors: dict[str, None] = {}
     try:
-        found = list(
-            client.system().stream(lambda stub: stub.ListContainers, lambda: request, timeout=ALL_NODES_TIMEOUT)
-        )
+        for each in with_waiting_line(found) if in_parts else found:
+            if each.error:
+                errors[each.error] = None
+            elif each.containers:
+                part.append((each.node_name, each.containers))
+            elif in_parts:
+                yield part
+                part = []
     except SwarmError as error:
         if not is_unknown_method(error) and not isinstance(error, PermissionDenied):
             raise
         nodes = _all_nodes(client)  # older managers only relay a call to one node
         with ThreadPoolExecutor(MAX_CONCURRENT_NODES) as threads:
-            return list(threads.map(lambda node: (node, _containers(client, node, options)), nodes))
-    for sentence in dict.fromkeys(each.error for each in found if each.error):
+            part = list(threads.map(lambda node: (node, _containers(client, node, options)), nodes))
+    yield part
+    for sentence in errors:
         output.note(sentence)
-    return [(each.node_name, each.containers) for each in found]
 
 
 def _all_nodes(client: Session) -> list[str]:

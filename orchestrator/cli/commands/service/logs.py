@@ -42,6 +42,10 @@ class RangeFlags:
         str,
         typer.Option("--grep", metavar="REGEX", help="Only lines that match; --tail counts those. (?i) ignores case"),
     ] = ""
+    sort: Annotated[
+        bool | None,
+        typer.Option("--sort/--no-sort", help="Wait for slow nodes, to sort all lines; default: unless on a terminal"),
+    ] = None
 
     def __post_init__(self) -> None:
         """Refuses malformed times and expressions before anything connects to a manager."""
@@ -149,6 +153,7 @@ def _request(options: LogFlags) -> control.ServiceLogsRequest:
         grep=options.grep,
         ended=of_all_tasks,
         archived=of_all_tasks,
+        unsorted=output.is_terminal() if options.sort is None else not options.sort,
         since=moment(options.since, "--since", now),
         until=moment(options.until, "--until", now),
     )
@@ -177,7 +182,7 @@ class Printer:
             text = visible_output(text, colours=output.is_terminal(stream))
         stamp = f"{rfc3339_fixed(*divmod(line.at, 10**9))} " if self._options.timestamps else ""
         stream.write(f"{stamp}{self._prefix(line.source)}{text}\n")
-        if self._options.follow or stream is stderr:
+        if self._options.follow or self._options.sort is False or stream is stderr:
             stream.flush()
 
     def _prefix(self, source: Source) -> str:

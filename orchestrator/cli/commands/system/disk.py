@@ -20,12 +20,15 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.images.publishing import lost_by_pruning
 from orchestrator.cli.invocation import NoConfirmation, NodesOrAll, filters, session
 from orchestrator.cli.objects.volumes import remove_copy, remove_everywhere, unused, unused_copies
+from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import takes
+from orchestrator.client.session import Session
 from orchestrator.wording import words
 
 TIMEOUT = 330.0  # seconds; the nodes look at every file
 COLUMNS = ("NODE", "TYPE", "TOTAL", "ACTIVE", "SIZE", "RECLAIMABLE")
 ITEM_COLUMNS = ("NODE", "TYPE", "NAME", "SIZE", "CREATED", "USED BY")
+PRUNE_COLUMNS = ("NODE", "TYPE", "REMOVED")
 
 
 def df(
@@ -40,19 +43,26 @@ def df(
     """Show what takes disk space on the nodes, and how much `system prune --all` can free."""
     how = ListOptions(format=form)
     request = system.DiskUsageRequest(nodes=nodes, items=verbose)
-    response = session(context).system().call(lambda stub: stub.GetDiskUsage, request, timeout=TIMEOUT)
+    in_parts = (lambda stub: stub.StreamDiskUsage) if how.is_live else None
+    missing: list[str] = []
+
+    def parts() -> Iterator[Iterable[system.DiskUsage]]:
+        for part in answers(session(context).system(), lambda stub: stub.GetDiskUsage, in_parts, request, TIMEOUT):
+            missing.extend(part.missing)
+            yield part.usage
+
     if verbose:
-        output.print_list(
-            how, ITEM_COLUMNS, list(_items(response.usage)),
+        output.print_list_in_parts(
+            how, ITEM_COLUMNS, map(_items, parts()),
             row=lambda one: _item_row(*one), identity=lambda one: one[1].name, document=lambda one: as_json(one[1]),
         )  # fmt: skip
     else:
-        output.print_list(
-            how, COLUMNS, response.usage,
+        output.print_list_in_parts(
+            how, COLUMNS, parts(),
             row=_row, identity=lambda usage: usage.type, document=as_json,
             fields=lambda usage: {"TotalCount": str(usage.total)},
         )  # fmt: skip
-    for each in response.missing:
+    for each in missing:
         output.note(f"{each}. It is missing here.")
 
 
@@ -107,23 +117,36 @@ def prune(context: typer.Context, *, options: PruneFlags) -> None:
         if options.all and (lost := lost_by_pruning(client, request.nodes)):
             output.note(f"Warning: {lost}")
         typer.confirm("Continue?", abort=True, err=True)
-    response = client.system().call(lambda stub: stub.Prune, request, timeout=TIMEOUT)
-    reclaimed = sum(pruned.reclaimed_bytes for pruned in response.pruned)
-    rows = [(pruned.node_name, pruned.type, name) for pruned in response.pruned for name in pruned.names]
-    if options.volumes:
-        managers = client.control()
+    total = system.PruneResponse()
+
+    def parts() -> Iterator[list[tuple[str, str, str]]]:
+        for part in _prune(client, request, volumes=options.volumes):
+            total.MergeFrom(part)
+            yield [(pruned.node_name, pruned.type, name) for pruned in part.pruned for name in pruned.names]
+
+    if output.is_terminal():
+        output.table_in_parts(PRUNE_COLUMNS, parts())
+    elif rows := [row for part in parts() for row in part]:
+        output.table(PRUNE_COLUMNS, rows)
+    output.line(f"Total reclaimed space: {words.size(sum(pruned.reclaimed_bytes for pruned in total.pruned))}")
+    for each in total.missing:
+        output.note(f"{each}. Nothing was removed there.")
+
+
+def _prune(client: Session, request: system.PruneRequest, *, volumes: bool) -> Iterator[system.PruneResponse]:
+    in_parts = (lambda stub: stub.StreamPrune) if output.is_terminal() else None
+    yield from answers(client.system(), lambda stub: stub.Prune, in_parts, request, TIMEOUT)
+    if volumes:
+        managers, removed = client.control(), system.PruneResponse()
         labels = [control.Filter(key="label", value=label) for label in request.labels]
         for name in unused(managers, labels, every=False):
-            reclaimed += remove_everywhere(managers, name)
-            rows.append(("", "Local Volumes", name))
+            removed.pruned.add(type="Local Volumes", names=[name], reclaimed_bytes=remove_everywhere(managers, name))
         for copy in unused_copies(managers, labels):
-            reclaimed += remove_copy(managers, copy)
-            rows.append((copy.node_name, "Volume Copies", copy.volume))
-    if rows:
-        output.table(("NODE", "TYPE", "REMOVED"), rows)
-    output.line(f"Total reclaimed space: {words.size(reclaimed)}")
-    for each in response.missing:
-        output.note(f"{each}. Nothing was removed there.")
+            size = remove_copy(managers, copy)
+            removed.pruned.add(
+                node_name=copy.node_name, type="Volume Copies", names=[copy.volume], reclaimed_bytes=size
+            )
+        yield removed
 
 
 def _request(options: PruneFlags) -> system.PruneRequest:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated
 
 import typer
+from swarm.names import some_of
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 
@@ -15,10 +17,12 @@ from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, t
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
 from orchestrator.cli.invocation import NodesOrAll, session
+from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import OPTIONAL_FILE
 from orchestrator.wording import words
 
 TIMEOUT = 90.0  # seconds
+MAX_NAMED = 10  # nodes in the summary on a terminal
 COLUMNS = ("NODE", "CHECK", "PROBLEM", "ADVICE")
 
 
@@ -45,25 +49,41 @@ def doctor(
             raise typer.BadParameter("the archive has its own format; leave --format out", param_hint="'--report'")
         _write_report(context, request, Path(report or time.strftime("swarm-report-%Y%m%d-%H%M%S.tar.gz")))
         return
-    response = session(context).system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)
-    problems = sum(not finding.note for finding in response.findings)
+    in_parts = (lambda stub: stub.StreamDiagnosis) if how.is_live else None
+    parts = answers(session(context).system(), lambda stub: stub.Diagnose, in_parts, request, TIMEOUT)
     if how.is_table:
-        output.line(
-            f"{words.plural(problems, 'problem') if problems else 'No problems'} on {', '.join(response.nodes)}"
-        )
-        if response.findings:
-            output.line()
-        for finding in response.findings:
-            for line in finding_lines(_shown(finding), text_width()):
-                output.line(line)
+        response = _print_findings(parts)
     else:
+        (response,) = parts
         output.print_list(
             how, COLUMNS, response.findings,
             row=lambda finding: (finding.name, finding.type, finding.problem, finding.advice),
             identity=lambda finding: finding.type, document=as_json,
         )  # fmt: skip
-    if problems:
+    if _problems(response):
         raise typer.Exit(EXIT_PROBLEMS)
+
+
+def _print_findings(parts: Iterable[system.DiagnoseResponse]) -> system.DiagnoseResponse:
+    """The summary comes first, unless findings were printed before it was known. Returns all parts as one."""
+    total, has_printed = system.DiagnoseResponse(), False
+    for part in parts:
+        total.MergeFrom(part)
+        lines = [line for finding in part.findings for line in finding_lines(_shown(finding), text_width())]
+        if not part.waiting_for:
+            count = words.plural(_problems(total), "problem") if _problems(total) else "No problems"
+            summary = (
+                f"{count} on {some_of(sorted(total.nodes), MAX_NAMED if output.is_terminal() else len(total.nodes))}"
+            )
+            lines = [*lines, "", summary] if has_printed else [summary, *([""] if lines else []), *lines]
+        for line in lines:
+            output.line(line)
+            has_printed = True
+    return total
+
+
+def _problems(response: system.DiagnoseResponse) -> int:
+    return sum(not finding.note for finding in response.findings)
 
 
 def _write_report(context: typer.Context, request: system.DiagnoseRequest, path: Path) -> None:

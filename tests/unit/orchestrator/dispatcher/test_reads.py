@@ -117,6 +117,41 @@ async def test_the_sessions_of_all_managers_carry_reads(asking: Asking) -> None:
     assert await asking.ask() == IN_SESSIONS
 
 
+async def test_a_reported_list_of_volumes_saves_asking_the_node(asking: Asking) -> None:
+    def listing(name: str) -> node_pb2.ListNodeVolumesResponse:
+        return node_pb2.ListNodeVolumesResponse(volumes=[{"spec": {"name": name}}])
+
+    async def names(read: Any = reads.REPORTED_VOLUMES) -> list[str]:
+        nodes = asking.swarm.store.snapshot().nodes
+        found, _ = await asking.reader.read(read, [(nodes[id_], read.request()) for id_ in NODES], 60)
+        return [response.volumes[0].spec.name for _, response in found]
+
+    def sessions() -> list[Any]:
+        return [each for manager in asking.swarm.managers.values() for each in manager.service.hub.sessions()]
+
+    async def report(listed: bytes | None, *, kept: bytes | None) -> None:
+        for host in asking.hosts.values():
+            host.client.report_volumes(dispatcher.VolumeReport(listed=listed))
+        await until(lambda: [each.volumes for each in sessions()] == [kept, kept])
+
+    for host in asking.hosts.values():
+        host.handlers[reads.VOLUMES] = AsyncMock(return_value=listing("asked"))
+    reported = listing("reported").SerializeToString()
+    await report(reported, kept=reported)
+    assert await names() == ["reported", "reported"]
+    assert await names(reads.VOLUMES) == ["asked", "asked"]
+
+    for host in asking.hosts.values():
+        host.client.reopen()
+    await until(lambda: all(host.client.started == 2 for host in asking.hosts.values()))
+    assert await names() == ["reported", "reported"]
+
+    for unusable in (None, b"x" * (reads.MAX_VOLUME_REPORT_BYTES + 1)):
+        await report(reported, kept=reported)
+        await report(unusable, kept=None)
+        assert await names() == ["asked", "asked"]
+
+
 async def test_a_few_nodes_are_called_at_their_ports(asking: Asking) -> None:
     asking.swarm.managers["m1"].reads.few = len(NODES)
     assert await asking.ask() == AT_PORTS

@@ -11,6 +11,7 @@ from typing import Any
 
 import grpc
 import pytest
+from swarm.errors import PermissionDenied, Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import system_pb2 as system
@@ -23,8 +24,11 @@ from agent.host.layout import Directories, Owner
 from agent.node import checks
 from agent.node.options import Options
 from agent.services import system as services
+from orchestrator.api.nodes import parts
 from orchestrator.api.nodes.diagnosis import GROUP, partners, tunnel_findings
 from orchestrator.cli import main
+from orchestrator.cli.formatting import output
+from orchestrator.client.caller import Caller
 from orchestrator.store import Create
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.orchestrator.api.support import ServedApi
@@ -220,6 +224,52 @@ def test_the_doctor_reports_problems_and_repairs_networks(
     assert "- w1: the devices of network back are missing\n  → repaired\n" in run("doctor", "w1", "--fix")[1]
     assert "network back" not in run("doctor", "w1")[1]
     assert '! host1: node "host1" does not answer' in run("doctor")[1]
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize(
+    ("words", "shown"),
+    [
+        (("system", "df"), "Local Volumes"),
+        (("system", "prune", "--force"), "Total reclaimed space: 5.01kB"),
+        (("doctor",), "on host1, w1"),
+    ],
+)
+def test_a_terminal_gets_all_answers_also_from_older_managers(
+    run: Run, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...], shown: str, is_older: bool
+) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        raise PermissionDenied("root may not call /swarm.v1.System/Stream")
+
+    monkeypatch.setattr(output, "is_terminal", lambda stream=None: True)
+    monkeypatch.setattr(parts, "PART_INTERVAL", 0.001)
+    monkeypatch.setattr(checks, "check_host", lambda *_: asyncio.sleep(0, []))
+    if is_older:
+        monkeypatch.setattr(Caller, "stream", refuse)
+    _, out, err = run(*words)
+    assert shown in out and (out + err).count('node "host1" does not answer') == 1
+
+
+async def test_parts_name_the_nodes_that_are_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(parts, "PART_INTERVAL", 0.001)
+    nodes = [types.Node(id=f"n{number}", description={"hostname": f"w{number}"}) for number in range(1, 7)]
+    proceed = asyncio.Event()
+
+    async def ask(found: Callable[[Any], None]) -> None:
+        found((nodes[1], Unavailable("it is down")))
+        found((nodes[0], "early"))
+        await proceed.wait()
+        for node in nodes[:1:-1]:
+            found((node, "late"))
+
+    coming = parts.Question(nodes, ask).parts()
+    first = await anext(coming)
+    assert first == parts.Part(
+        [(nodes[0], "early")], ['node "w2" does not answer: it is down'], "w3, w4, w5 and 1 more"
+    )
+    proceed.set()
+    rest = [part async for part in coming]
+    assert [node for part in rest for node, _ in part.responses] == nodes[2:] and not rest[-1].waiting_for
 
 
 def test_packets_that_do_not_arrive_between_nodes_are_reported() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -36,9 +36,12 @@ class Agent(NodeAgentServicer):
         self.lines: dict[str, list[bytes]] = {}
         self.requests: list[node_pb2.TaskLogsRequest] = []
         self.break_after: int | None = None
+        self.is_awake = asyncio.Event()
+        self.is_awake.set()
 
     async def TaskLogs(self, request, context):  # type: ignore[no-untyped-def]
         self.requests.append(request)
+        await self.is_awake.wait()
         sent = 0
         for task_id in request.task_ids:
             for number, line in enumerate(self.lines.get(task_id, [])):
@@ -62,18 +65,14 @@ class Hosts:
         self.service_id = ""
         self.carried: set[str] = set()  # the nodes whose sessions bring their lines
 
-    async def ask_sessions(
-        self, method: str, requests: Sequence[tuple[types_pb2.Node, bytes]], timeout: float
-    ) -> dict[int, ReadResult]:
-        found = {}
+    async def ask_sessions(self, read, requests, timeout, found) -> None:  # type: ignore[no-untyped-def]
         for number, (node, request) in enumerate(requests):
             if node.id in self.carried:
                 agent = Agent()
                 agent.lines = self.agents[node.id].lines
                 records = agent.TaskLogs(node_pb2.TaskLogsRequest.FromString(request), None)
                 responses = [record.SerializeToString() async for record in records]
-                found[number] = ReadResult(outcome=ReadResult.OUTCOME_DONE, responses=responses)
-        return found
+                found(ReadResult(id=number, outcome=ReadResult.OUTCOME_DONE, responses=responses))
 
     async def add_task(self, id_: str, slot: int, node: str, state: types_pb2.TaskState.ValueType = RUNNING) -> None:
         task = types_pb2.Task(
@@ -162,6 +161,34 @@ async def test_lines_come_in_the_order_of_time_over_all_nodes(tmp_path: Path) ->
         await made.add_task("a", 1, "w1")
         await made.add_task("b", 2, "w2")
         assert [record.line for record in await collect(made.stream(), never)] == [b"1", b"1", b"2", b"2", b"3", b"3"]
+
+
+@pytest.mark.parametrize("carried", [set(), {"w1"}])
+async def test_a_slow_node_does_not_hold_up_unsorted_logs(tmp_path: Path, carried: set[str]) -> None:
+    async with hosts(tmp_path, "w1", "w2") as made, asyncio.timeout(TIMEOUT):
+        made.carried = carried
+        made.agents["w1"].lines = {"a": [b"1", b"2"]}
+        made.agents["w2"].lines = {"b": [b"late"]}
+        made.agents["w2"].is_awake.clear()
+        await made.add_task("a", 1, "w1")
+        await made.add_task("b", 2, "w2")
+        stream = made.stream(Limits(patience=0.01), unsorted=True)
+        assert (await anext(stream)).out_of_order
+        assert [(await anext(stream)).line for _ in range(2)] == [b"1", b"2"]
+        made.agents["w2"].is_awake.set()
+        late, end, note = await collect(stream, never)
+        assert late.line == b"late" and end == control_pb2.LogRecord(out_of_order=False)
+        assert "--sort" in note.notice and not note.missing
+
+
+async def test_unsorted_logs_are_sorted_if_all_nodes_answer_in_time(tmp_path: Path) -> None:
+    async with hosts(tmp_path, "w1", "w2") as made:
+        made.agents["w1"].lines = {"a": [b"1", b"2"]}
+        made.agents["w2"].lines = {"b": [b"1", b"2"]}
+        await made.add_task("a", 1, "w1")
+        await made.add_task("b", 2, "w2")
+        found = await collect(made.stream(Limits(patience=TIMEOUT), unsorted=True), never)
+        assert [record.line for record in found] == [b"1", b"1", b"2", b"2"]
 
 
 async def test_following_begins_in_the_order_of_time(tmp_path: Path) -> None:

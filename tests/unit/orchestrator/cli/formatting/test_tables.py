@@ -102,3 +102,17 @@ def test_styles_do_not_move_columns() -> None:
     lines = terminal_table(("A", "B", "C"), rows, 80)
     assert lines[1] == "\033[1;32mx\033[0m        \033[31mready\033[0m"
     assert [bare(line) for line in lines] == aligned([("A", "B", "C"), *([cell.text for cell in row] for row in rows)])
+
+
+def test_a_table_in_parts_repeats_its_headings_only_if_a_column_moves(
+    width: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert output.table_in_parts(("NODE", "SIZE"), [[], [("manager", "1")], [("w1", "2")], [("worker-10", "3")]])
+    assert bare(capsys.readouterr().out).splitlines() == [
+        "NODE      SIZE",
+        "manager   1",
+        "w1        2",
+        "NODE        SIZE",
+        "worker-10   3",
+    ]
+    assert not output.table_in_parts(("NODE", "SIZE"), [[]]) and not capsys.readouterr().out

@@ -518,6 +518,29 @@ def test_following_logs_resumes_after_the_last_line(script: Script, swarmctl: Ru
     assert second.since.ToNanoseconds() == (1_767_225_602 * 10**9) + 1
 
 
+@pytest.mark.parametrize("is_complete", [False, True])
+def test_logs_that_are_out_of_order_lose_no_lines_with_the_connection(
+    script: Script, swarmctl: Run, is_complete: bool
+) -> None:
+    first = [control.LogRecord(out_of_order=True), record("new", second=5), record("old", second=1)]
+    streams = [[*first, *[control.LogRecord(out_of_order=False)] * is_complete, Unavailable("gone")], []]
+    script.answers["ServiceLogs"] = lambda _: streams.pop(0)
+    assert swarmctl("service", "logs", "--no-sort", "--raw", "--tail", "2", "web").out == "new\nold\n"
+    _, again = script.asked("ServiceLogs")
+    assert (again.tail, again.since.seconds) == ((-1, 1_767_225_605) if is_complete else (2, 0))
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+@pytest.mark.parametrize("flags", [(), ("--sort",), ("--no-sort",)])
+def test_scripts_get_sorted_logs_unless_they_say_otherwise(
+    script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch, flags: tuple[str, ...], is_terminal: bool
+) -> None:
+    monkeypatch.setattr("orchestrator.cli.formatting.output.is_terminal", lambda stream=None: is_terminal)
+    script.answers["ServiceLogs"] = []
+    swarmctl("service", "logs", *flags, "web")
+    assert script.only("ServiceLogs").unsorted == (flags == ("--no-sort",) if flags else is_terminal)
+
+
 def test_old_tasks_that_serve_during_an_update_are_not_said_to_be_missing(script: Script, swarmctl: Run) -> None:
     """Three old tasks ran, and the command ended with "0 of 3 tasks running"."""
     updating = types.UpdateStatus(state=types.UPDATE_STATE_UPDATING)

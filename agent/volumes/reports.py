@@ -1,0 +1,61 @@
+"""Reports the list of this node's volumes in the session, so that `volume ls` need not ask thousands of nodes.
+
+A change withdraws the report at once, and the manager asks the node until there is a new one. So a command sees what the
+command before it did. Only changes by other programs take until the next scan.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from swarm.pulse import Pulse
+from swarm.rpc import reads
+from swarm.v1.dispatcher_pb2 import VolumeReport
+from swarm.v1.node_pb2 import ListNodeVolumesResponse
+
+from agent.volumes.replication.earlier_copies import moments
+from agent.volumes.store import VolumeStore
+
+SCAN_INTERVAL = 30.0  # seconds
+PAUSE = 1.0  # seconds between two lists at least, because changes come in bursts
+
+
+async def list_volumes(volumes: VolumeStore, *, sizes: bool) -> ListNodeVolumesResponse:
+    """The node's volumes and copies."""
+    response = ListNodeVolumesResponse(volumes=await volumes.listed(sizes=sizes))
+    for about in await asyncio.to_thread(volumes.copies.held):
+        response.copies[about.volume_id].contents_at.CopyFrom(about.contents_at)
+    response.stored_copies.extend(await volumes.copies.listed(sizes=sizes))
+    for copy in response.stored_copies:
+        copy.earlier.extend(await asyncio.to_thread(moments, volumes, copy.name))
+    return response
+
+
+@dataclass(eq=False)
+class VolumeReporter:
+    """`report` sends the report to the manager, if it differs from the last one."""
+
+    volumes: VolumeStore
+    report: Callable[[VolumeReport], None]
+    _changed: Pulse = field(default_factory=Pulse, init=False)
+
+    def changed(self) -> None:
+        self.report(VolumeReport())
+        self._changed.beat()
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        try:
+            while True:
+                changed = self._changed.upcoming
+                listed = (await list_volumes(self.volumes, sizes=False)).SerializeToString(deterministic=True)
+                is_usable = not changed.is_set() and len(listed) <= reads.MAX_VOLUME_REPORT_BYTES
+                self.report(VolumeReport(listed=listed if is_usable else None))
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(changed.wait(), SCAN_INTERVAL)
+                await asyncio.sleep(PAUSE)
+        finally:
+            self.report(VolumeReport())

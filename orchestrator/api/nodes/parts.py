@@ -1,0 +1,64 @@
+"""Passes the answers of many nodes on in parts, so that a command can show the first ones while others are missing."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from swarm.errors import SwarmError
+from swarm.names import some_of
+from swarm.rpc.streams import in_parts
+from swarm.v1.types_pb2 import Node
+
+from orchestrator.api.nodes.agents import Answer, by_name
+from orchestrator.store.tables import node_name
+
+ResponseT = TypeVar("ResponseT")
+
+PART_INTERVAL = 0.3  # seconds
+MAX_NAMED = 3  # nodes in `waiting_for`
+
+
+@dataclass
+class Part(Generic[ResponseT]):
+    """Some answers, sorted by the nodes' names."""
+
+    responses: list[tuple[Node, ResponseT]]
+    missing: list[str]  # a sentence for each node that failed or is unreachable
+    waiting_for: str = ""  # empty in the last part
+
+    @classmethod
+    def of(cls, answers: Iterable[Answer[ResponseT]], waiting_for: str = "") -> Part[ResponseT]:
+        found, missing = by_name(answers)
+        part = cls([], missing, waiting_for)
+        for node, response in found:
+            if isinstance(response, SwarmError):
+                part.missing.append(f'node "{node_name(node)}": {response}')
+            else:
+                part.responses.append((node, response))
+        return part
+
+
+@dataclass(frozen=True)
+class Question(Generic[ResponseT]):
+    """`ask` calls its argument with the answer of each of the `nodes`. `then` names what else it waits for."""
+
+    nodes: Sequence[Node]
+    ask: Callable[[Callable[[Answer[ResponseT]], None]], Awaitable[object]]
+    then: str = "the nodes"
+
+    async def whole(self) -> Part[ResponseT]:
+        answers: list[Answer[ResponseT]] = []
+        await self.ask(answers.append)
+        return Part.of(answers)
+
+    async def parts(self) -> AsyncGenerator[Part[ResponseT], None]:
+        """There is only one part if all nodes answer quickly."""
+        waiting = {node.id: node_name(node) for node in sorted(self.nodes, key=node_name)}
+        async with aclosing(in_parts(self.ask, PART_INTERVAL)) as parts:
+            async for answers, is_last in parts:
+                for node, _ in answers:
+                    del waiting[node.id]
+                yield Part.of(answers, "" if is_last else some_of(list(waiting.values()), MAX_NAMED) or self.then)

@@ -1,0 +1,52 @@
+"""Takes the answers of all nodes in parts, and says meanwhile which nodes are missing."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Protocol, TypeVar
+
+from google.protobuf.message import Message
+from swarm.errors import SwarmError, is_unknown_method
+from swarm.escaping import visible
+
+from orchestrator.cli.formatting import output
+from orchestrator.client.caller import Caller
+from orchestrator.wording import words
+
+
+class Part(Protocol):
+    @property
+    def waiting_for(self) -> str: ...
+
+
+PartT = TypeVar("PartT", bound=Part)
+
+
+def answers(
+    managers: Caller[Any],
+    whole: Callable[[Any], Any],
+    in_parts: Callable[[Any], Any] | None,
+    request: Message,
+    timeout: float,
+) -> Iterator[Any]:
+    """The responses of the method `in_parts`. Without it, or if the managers are older, the one response of `whole`."""
+    if in_parts is not None:
+        try:
+            yield from with_waiting_line(managers.stream(in_parts, lambda: request, timeout=timeout, resume=False))
+        except SwarmError as error:
+            if not is_unknown_method(error):
+                raise
+        else:
+            return
+    yield managers.call(whole, request, timeout=timeout)
+
+
+def with_waiting_line(parts: Iterable[PartT]) -> Iterator[PartT]:
+    """Between two parts, a terminal shows what the managers wait for."""
+    with output.live_line() as show:
+        for part in parts:
+            show("")
+            yield part
+            if part.waiting_for:
+                show(words.shorten(visible(f"Waiting for {part.waiting_for}"), shutil.get_terminal_size().columns - 1))
