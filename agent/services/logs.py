@@ -17,7 +17,7 @@ from typing import Any
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import InvalidArgument, first_error
-from swarm.log_lines import Filter, Line, Source, grep_filter, in_order, records
+from swarm.log_lines import Filter, Line, LineWriter, Source, grep_filter, in_order
 from swarm.names import MAX_LOG_TASKS
 from swarm.rpc.cancellation import cancelled
 from swarm.specs.containers.log_drivers import file_limit
@@ -160,9 +160,10 @@ class NodeAgentService(NodeAgentServicer):
                 new = following(logs, max(now + 1, since or 0), until)
                 parts.append(await stack.enter_async_context(aclosing(new)))
                 await anext(new)
+            writer = LineWriter(request)
             for part in parts:
                 async for batch in part:
-                    for record in records(batch, request):
+                    for record in writer.records(batch):
                         yield record
 
 

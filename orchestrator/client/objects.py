@@ -8,7 +8,7 @@ from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from swarm.errors import FailedPrecondition, NotFound
-from swarm.log_lines import Line, lines_of
+from swarm.log_lines import Line, LineReader
 from swarm.packing import packed, unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -200,14 +200,14 @@ def resumed_logs(
     if request.grep:
         caller.check_level(request)
     request.in_runs = request.in_columns = True
-    last, is_in_order = 0, True
+    last, is_in_order, reader = 0, True, LineReader()
 
     def continued() -> control.ServiceLogsRequest | node_pb2.TaskLogsRequest:
-        nonlocal last, is_in_order
+        nonlocal last, is_in_order, reader
         if last and is_in_order:
             request.tail = -1
             request.since.FromNanoseconds(last + 1)
-        last, is_in_order = 0, True
+        last, is_in_order, reader = 0, True, LineReader()
         return request
 
     records: Iterator[control.LogRecord] = caller.stream(method, continued)
@@ -215,6 +215,6 @@ def resumed_logs(
         if record.HasField("out_of_order"):
             is_in_order = not record.out_of_order
             continue
-        lines = lines_of(record)
+        lines = reader.lines(record)
         last = max(last, lines[-1].at)
         yield from lines

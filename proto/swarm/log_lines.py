@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import groupby
 from operator import itemgetter
@@ -57,27 +58,50 @@ def grep_filter(grep: str) -> Filter:
     return lambda lines: [line for line in lines if line.source.notice or search(line.text)]
 
 
-def records(
-    lines: Sequence[Line], request: control.ServiceLogsRequest | TaskLogsRequest
-) -> Iterator[control.LogRecord]:
-    """The messages for these lines, in the fastest form that the caller reads. A notice is a message of its own."""
-    for is_notice, group in groupby(lines, lambda line: bool(line[1].notice)):
-        if is_notice or not (request.in_columns or request.in_runs):
-            yield from map(_single, group)
-        else:
-            yield from map(_in_columns if request.in_columns else _in_runs, _parts(list(group)))
+@dataclass
+class LineWriter:
+    """Makes the messages of one call, in the fastest form that its caller reads."""
+
+    request: control.ServiceLogsRequest | TaskLogsRequest
+    _positions: dict[Source, int] = field(default_factory=dict, init=False)  # of the sources that the caller has
+
+    def records(self, lines: Sequence[Line]) -> Iterator[control.LogRecord]:
+        """A notice is a message of its own."""
+        for is_notice, group in groupby(lines, lambda line: bool(line[1].notice)):
+            if is_notice or not (self.request.in_columns or self.request.in_runs):
+                yield from map(_single, group)
+            else:
+                yield from map(self._in_columns if self.request.in_columns else _in_runs, _parts(list(group)))
+
+    def _in_columns(self, lines: list[Line]) -> control.LogRecord:
+        times, sources, texts = zip(*lines, strict=True)
+        columns, positions = control.LogColumns(at=times, lines=texts), self._positions
+        for source in sources:
+            if source not in positions:
+                positions[source] = len(positions)
+                columns.sources.add(
+                    task_id=source.task_id, task_name=source.task_name, node_id=source.node_id,
+                    node_name=source.node_name, stream=source.stream, partial=not source.whole,
+                )  # fmt: skip
+        columns.origins.extend([positions[source] for source in sources])
+        return control.LogRecord(columns=columns)
 
 
-def _in_columns(lines: list[Line]) -> control.LogRecord:
-    times, sources, texts = zip(*lines, strict=True)
-    positions = {source: position for position, source in enumerate(dict.fromkeys(sources))}
-    columns = control.LogColumns(origins=[positions[source] for source in sources], at=times, lines=texts)
-    for source in positions:
-        columns.sources.add(
-            task_id=source.task_id, task_name=source.task_name, node_id=source.node_id, node_name=source.node_name,
-            stream=source.stream, partial=not source.whole,
-        )  # fmt: skip
-    return control.LogRecord(columns=columns)
+@dataclass
+class LineReader:
+    """Reads the messages of one call, in any form."""
+
+    _sources: list[Source] = field(default_factory=list, init=False)
+
+    def lines(self, record: control.LogRecord) -> list[Line]:
+        if not record.HasField("columns"):
+            return lines_of(record)
+        columns = record.columns
+        self._sources += [
+            Source(each.task_id, each.task_name, each.node_id, each.node_name, each.stream, whole=not each.partial)
+            for each in columns.sources
+        ]
+        return list(map(Line, columns.at, [self._sources[origin] for origin in columns.origins], columns.lines))
 
 
 def _in_runs(lines: list[Line]) -> control.LogRecord:
@@ -113,14 +137,7 @@ def _single(line: Line) -> control.LogRecord:
 
 
 def lines_of(record: control.LogRecord) -> list[Line]:
-    """The lines of a message."""
-    if record.HasField("columns"):
-        columns = record.columns
-        sources = [
-            Source(each.task_id, each.task_name, each.node_id, each.node_name, each.stream, whole=not each.partial)
-            for each in columns.sources
-        ]
-        return list(map(Line, columns.at, map(sources.__getitem__, columns.origins), columns.lines))
+    """The lines of a message, for a caller that has not asked for columns."""
     if not record.runs:
         source = Source(
             record.task_id, record.task_name, record.node_id, record.node_name, record.stream, record.notice, record.missing

@@ -17,7 +17,7 @@ from orchestrator.store.tables import node_name
 
 ResponseT = TypeVar("ResponseT")
 
-PART_INTERVAL = 0.3  # seconds
+PART_INTERVAL = 0.2  # seconds
 MAX_NAMED = 3  # nodes in `waiting_for`
 
 

@@ -32,7 +32,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import DeadlineExceeded, NotFound, SwarmError, from_rpc
 from swarm.feature_levels import level_of_node
 from swarm.identity.peers import LOCAL_PEER, Peer
-from swarm.log_lines import Line, Source, grep_filter, in_order, lines_of, records
+from swarm.log_lines import Line, LineReader, LineWriter, Source, grep_filter, in_order
 from swarm.names import MAX_LOG_TASKS, some_of
 from swarm.rpc import reads
 from swarm.rpc.cancellation import raise_if_cancelled
@@ -84,8 +84,8 @@ class _Replaced(Exception):
 
 def has_log(task: types_pb2.Task) -> bool:
     """Whether a node started the task's container or one of its steps, or tried to."""
-    runs_step = cause_of(task.status) == types_pb2.TASK_CAUSE_RUNS_STEP
-    return bool(task.node_id) and (task.status.state >= types_pb2.TASK_STATE_STARTING or runs_step)
+    has_started = task.status.state >= types_pb2.TASK_STATE_STARTING
+    return bool(task.node_id) and (has_started or cause_of(task.status) == types_pb2.TASK_CAUSE_RUNS_STEP)
 
 
 @dataclass(eq=False)
@@ -112,12 +112,13 @@ class LogStream:
         """Yields all records. With `follow`, ends when the services or the task are gone. Raises NotFound, InvalidArgument."""
         keep = grep_filter(self.request.grep)  # older agents send all lines
         self._find_subject(seen_by(self.store.snapshot(), self.caller))
+        writer = LineWriter(self.request)
         async with Pumped(self._lines()) as batches:
             async for batch in batches:
                 if isinstance(batch, control_pb2.LogRecord):
                     yield batch
                     continue
-                for record in records(keep(self._visible(batch)), self.request):
+                for record in writer.records(keep(self._visible(batch))):
                     yield record
 
     def _visible(self, lines: list[Line]) -> list[Line]:
@@ -254,7 +255,7 @@ class LogStream:
             if isinstance(result, list):
                 node, reader = asked[number]
                 del rest[reader]
-                found(chain.from_iterable(map(partial(reader.take, node), result)))
+                found(chain.from_iterable(map(partial(reader.take, node, LineReader()), result)))
 
         async def read(reader: NodeLogs, queue: Batches) -> None:
             await reader.read(queue, follow=False)
@@ -309,7 +310,8 @@ class LogStream:
         for service_id in self._services(snapshot):
             tasks = list(snapshot.tasks.of_service(service_id))
             found += [task for task in tasks if has_log(task)] if self.request.ended else _current(tasks)
-        return [task for task in found if not _exited_before(task, self.request.since)]
+        since = self.request.since
+        return [task for task in found if not _exited_before(task, since)] if since.seconds else found
 
     def _may_have_more(self, snapshot: Snapshot) -> bool:
         """Whether more records can come: a service still exists, or the requested task has not ended."""
@@ -386,13 +388,13 @@ class NodeLogs:
                 return
             await asyncio.sleep(next(delays))
 
-    def take(self, node: types_pb2.Node, record: control_pb2.LogRecord) -> list[Line]:
+    def take(self, node: types_pb2.Node, of_call: LineReader, record: control_pb2.LogRecord) -> list[Line]:
         """The lines of a record. Moves the start of the request behind them, so that the next call continues there."""
         label = node_name(node)
-        for part in record.columns.sources or record.runs or (record,):
+        for part in record.columns.sources if record.HasField("columns") else record.runs or (record,):
             part.task_name = self._names.get(part.task_id, part.task_name)
             part.node_id, part.node_name = node.id, label
-        batch = lines_of(record)
+        batch = of_call.lines(record)
         if batch[-1].at:
             self.request.since.FromNanoseconds(batch[-1].at + 1)
             self.request.tail = -1
@@ -403,7 +405,7 @@ class NodeLogs:
 
     async def _read_call(self, node: types_pb2.Node, queue: Batches) -> SwarmError | None:
         """Makes one call to the agent and returns its error, if any. Raises _Replaced."""
-        request, call = self.request, None
+        request, call, of_call = self.request, None, LineReader()
         timeout = RECORD_TIMEOUT
         try:
             async with self._concurrency.slot(), asyncio.timeout(RECORD_TIMEOUT):
@@ -416,7 +418,7 @@ class NodeLogs:
                     record = await call.read()
                 if not isinstance(record, control_pb2.LogRecord):  # the end
                     return None
-                await queue.put(self.take(node, record))
+                await queue.put(self.take(node, of_call, record))
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()
             return from_rpc(error, "its agent")

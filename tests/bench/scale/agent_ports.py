@@ -11,7 +11,7 @@ import time
 import grpc
 from swarm.clock import timestamp
 from swarm.errors import NotFound, to_status
-from swarm.log_lines import Line, Source, records
+from swarm.log_lines import Line, LineWriter, Source
 from swarm.rpc import reads
 from swarm.v1 import (
     containers_pb2,
@@ -88,7 +88,7 @@ class Agents(node_pb2_grpc.NodeAgentServicer):
             lines = [
                 Line(now - minutes * 60 * 10**9, each, LINE) for minutes in range(count, 0, -1) for each in sources
             ]
-            for record in records(lines, request):
+            for record in LineWriter(request).records(lines):
                 yield record
         if request.follow:
             await asyncio.Event().wait()

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from swarm import log_lines
-from swarm.log_lines import Line, Source, in_order, lines_of, records
+from swarm.log_lines import Line, LineReader, LineWriter, Source, in_order
 from swarm.v1 import control_pb2 as control
 
 SOURCES = [
@@ -33,10 +33,12 @@ FORMS = [control.ServiceLogsRequest(in_runs=True), control.ServiceLogsRequest(in
 
 @given(LINES, st.sampled_from([*FORMS, control.ServiceLogsRequest()]))
 def test_lines_survive_the_way(lines: list[Line], form: control.ServiceLogsRequest) -> None:
-    sent = [control.LogRecord.FromString(record.SerializeToString()) for record in records(lines, form)]
+    writer, reader = LineWriter(form), LineReader()
+    made = [record for batch in (lines[:3], lines[3:]) for record in writer.records(batch)]
+    sent = [control.LogRecord.FromString(record.SerializeToString()) for record in made]
     if not form.in_runs:  # callers of earlier releases do not know lines without an end
         lines = [line._replace(source=line.source._replace(whole=True)) for line in lines]
-    assert [line for record in sent for line in lines_of(record)] == lines
+    assert [line for record in sent for line in reader.lines(record)] == lines
     assert form.in_runs or len(sent) == len(lines)
     assert form.in_columns or not any(record.HasField("columns") for record in sent)
 
@@ -45,8 +47,8 @@ def test_lines_survive_the_way(lines: list[Line], form: control.ServiceLogsReque
 def test_messages_stay_small(form: control.ServiceLogsRequest) -> None:
     limit = log_lines.MAX_BATCH_BYTES
     lines = [Line(number + 1, SOURCES[number // 7 % 4], b"x" * (limit * 3 // 10)) for number in range(50)]
-    made = list(records(lines, form))
-    assert [line for record in made for line in lines_of(record)] == lines
+    made, reader = list(LineWriter(form).records(lines)), LineReader()
+    assert [line for record in made for line in reader.lines(record)] == lines
     assert max(record.ByteSize() for record in made) < limit * 1.1 and len(made) < 30
 
 
