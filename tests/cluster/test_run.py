@@ -100,6 +100,17 @@ def test_containers_find_each_other_in_a_bridge_network(node: TestLab) -> None:
 
 
 @pytest.mark.essential
+def test_prune_removes_the_anonymous_volumes_of_removed_containers(node: TestLab) -> None:
+    def volume_of(name: str) -> str:
+        node.swarmctl("run", "--name", name, "--volume", "/data", "web", "true")
+        return node.swarmctl("inspect", "--format", "{{(index .Mounts 0).Name}}", name).strip()
+
+    kept, unused = volume_of("stopped"), volume_of("removed")
+    node.swarmctl("rm", "removed")
+    pruned = node.swarmctl("volume", "prune", "--force").split()
+    assert unused in pruned and kept not in pruned
+
+
 def test_the_life_of_a_container(node: TestLab, tmp_path: Path) -> None:
     run = node.swarmctl
     script = "echo begun; echo $A > /file; exec sleep 1000"

@@ -73,6 +73,7 @@ def test_a_node_that_hangs_holds_up_no_list(large: TestLab) -> None:
         ("ps", "--all-nodes", "--all"): (b"early", b"alone"),
         ("doctor",): (b"Waiting for w1", b"on m1, m2, w1"),
         ("service", "logs", "web"): (b"@m2", b"@w1"),
+        ("service", "logs", "--since", "1h", "web"): (b"@m2", b"@w1"),
         ("system", "prune", "--force"): (b"Waiting for w1", b"Total reclaimed space"),
     }
     for words, (before, after) in commands.items():
@@ -81,3 +82,10 @@ def test_a_node_that_hangs_holds_up_no_list(large: TestLab) -> None:
             terminal.until(before)
         terminal.until(after)
         assert terminal.exit_code() == 0 or words == ("doctor",), terminal.shown  # the lab's hosts have problems
+
+    with large.paused("w1", manager=False):
+        terminal = start("system", "df")
+        terminal.until(b"Waiting for w1")
+        terminal.type(b"\x03")
+        terminal.until(b"Interrupted while waiting for w1")
+    assert terminal.exit_code() == 130

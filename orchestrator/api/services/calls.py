@@ -397,8 +397,9 @@ class ServiceCalls(TrustCalls):
 
         stream = AccessLogStream if request.access else LogStream
         async for record in stream(
-            self.store, self.agent_channel, request, rng=self.rng, caller=current_peer(), sessions=self.agent_sessions
-        ).records():
+            self.store, self.agent_channel, request,
+            rng=self.rng, now=self.clock.wall(), caller=current_peer(), sessions=self.agent_sessions,
+        ).records():  # fmt: skip
             yield record
 
     async def ListServiceHealth(

@@ -9,7 +9,7 @@ then get a call.
 
 With `unsorted`, slow nodes do not hold up the others. The logs then come in parts, and each part is sorted by itself.
 
-Nodes also keep the logs of tasks that have left the store. With `archived`, the manager first asks all nodes which they have.
+Nodes also keep the logs of tasks that have left the store. With `archived`, the manager also asks all nodes which they have.
 
 If a node is unreachable, the stream contains a notice and continues.
 """
@@ -59,7 +59,7 @@ BATCH_LINES = 1_000  # of those that the sessions brought
 RECORD_TIMEOUT = 10.0  # seconds to wait for the next record, unless the caller follows the logs
 SEARCH_TIMEOUT = 600.0  # the same with `grep`: a node may read all its logs before it finds a line
 SCAN_DELAY_PER_TASK = 0.0001  # seconds between two scans for new tasks, for each task of the services
-OUT_OF_ORDER = "the lines above are not all sorted by time, because some nodes answered late; --sort waits for all"
+OUT_OF_ORDER = "the lines above may not be sorted by time, because some nodes answered late; --sort waits for all"
 
 Batches = asyncio.Queue[list[Line] | None]  # None marks the end
 Log = Iterator[Line] | AsyncIterator[list[Line]]  # all lines are here, or they still arrive
@@ -97,6 +97,7 @@ class LogStream:
     request: control_pb2.ServiceLogsRequest
     _: KW_ONLY
     rng: random.Random
+    now: float  # seconds since the epoch
     limits: Limits = _LIMITS
     caller: Peer = LOCAL_PEER
     sessions: AskSessions = no_sessions
@@ -105,6 +106,7 @@ class LogStream:
         self._agents = AgentReader(self.store, self.agent_channel, self.sessions)
         self._service_id = self._task_id = ""  # at most one is set; neither with filters
         self._unknown: NotFound | None = None  # the store lacks the reference, but nodes may have its logs
+        self._has_archived = False
         self._concurrency = ConcurrencyLimit()
         self._begun: set[str] = set()  # ids of the tasks for which reading has begun
 
@@ -153,14 +155,10 @@ class LogStream:
         """Yields the existing lines of all nodes, oldest first. With `follow`, then yields new lines as they arrive."""
         snapshot = self.store.snapshot()
         readers = await in_thread(snapshot, self._new_readers)
-        archived, notices = await self._archive_readers(snapshot)
-        notices += self._search_notices(snapshot, [*readers, *archived])
-        if notices:
-            yield [Line(0, Source("", "", "", notice=notice), b"") for notice in notices]
-        if self._unknown is not None and not archived:
-            raise self._unknown
-        async for batch in self._existing([*readers, *archived]):
+        async for batch in self._existing(snapshot, readers):
             yield batch
+        if self._unknown is not None and not self._has_archived:
+            raise self._unknown
         if self.request.follow:
             async for new in self._following(readers):
                 yield new
@@ -218,15 +216,18 @@ class LogStream:
             concurrency=self._concurrency,
             agent_timeout=self.limits.agent_timeout,
             rng=self.rng,
+            began=self.now,
         )
 
-    async def _existing(self, readers: Sequence[NodeLogs]) -> AsyncIterator[list[Line] | control_pb2.LogRecord]:
+    async def _existing(
+        self, snapshot: Snapshot, readers: Sequence[NodeLogs]
+    ) -> AsyncIterator[list[Line] | control_pb2.LogRecord]:
         patience = PART_INTERVAL if len(readers) > MAX_CONCURRENT else self.limits.patience
         is_split, with_lines = False, 0
         async with (
             asyncio.TaskGroup() as group,
             aclosing(
-                in_parts(partial(self._open, readers, group), patience if self.request.unsorted else None)
+                in_parts(partial(self._open_all, snapshot, readers, group), patience if self.request.unsorted else None)
             ) as parts,
         ):
             async for logs, is_last in parts:
@@ -243,6 +244,21 @@ class LogStream:
             yield control_pb2.LogRecord(out_of_order=False)
         if with_lines > 1:
             yield [Line(0, Source("", "", "", notice=OUT_OF_ORDER), b"")]
+
+    async def _open_all(
+        self, snapshot: Snapshot, readers: Sequence[NodeLogs], group: asyncio.TaskGroup, found: Callable[[Log], None]
+    ) -> None:
+        """Opens the logs of `readers`, and meanwhile looks for archived ones."""
+
+        async def open_archived() -> None:
+            archived, notices = await self._archive_readers(snapshot)
+            self._has_archived = bool(archived)
+            notices += self._search_notices(snapshot, [*readers, *archived])
+            if notices:
+                found(Line(0, Source("", "", "", notice=notice), b"") for notice in notices)
+            await self._open(archived, group, found)
+
+        await asyncio.gather(self._open(readers, group, found), open_archived())
 
     async def _open(self, readers: Sequence[NodeLogs], group: asyncio.TaskGroup, found: Callable[[Log], None]) -> None:
         """Calls `found` with the existing lines of each reader, as soon as the first ones are there. Calls to agents
@@ -324,7 +340,8 @@ class LogStream:
 class NodeLogs:
     """The logs of some tasks on one node. A second `read` continues where the first one ended.
 
-    `names` has the tasks' names by id. With `access` it reads the access log, and `names` has those of services."""
+    `names` has the tasks' names by id. With `access` it reads the access log, and `names` has those of services.
+    `began` is the time of the user's command."""
 
     def __init__(
         self,
@@ -338,7 +355,9 @@ class NodeLogs:
         concurrency: ConcurrencyLimit,
         agent_timeout: float,
         rng: random.Random,
+        began: float,
     ) -> None:
+        self._began, self._has_notified = began, False
         self._concurrency, self._agent_timeout = concurrency, agent_timeout
         self._silent_since = math.inf  # the first wait for the concurrency limit does not count
         self._store, self._agent_channel, self.node_id, self._rng = store, agent_channel, node_id, rng
@@ -357,7 +376,7 @@ class NodeLogs:
         An agent may be silent for a moment, for example while its role changes. A longer silence causes a notice."""
         self.request.follow = follow
         loop = asyncio.get_running_loop()
-        delays, self._silent_since, notified = _BACKOFF.delays(self._rng), math.inf, False
+        delays, self._silent_since = _BACKOFF.delays(self._rng), math.inf
         while True:
             snapshot = self._store.snapshot()
             node = snapshot.nodes.get(self.node_id)
@@ -374,19 +393,26 @@ class NodeLogs:
             if error is None or isinstance(error, NotFound):  # the end, or there is no log
                 return
             if self.request.since.ToNanoseconds() != before:
-                delays, self._silent_since, notified = _BACKOFF.delays(self._rng), loop.time(), False
+                delays, self._silent_since, self._has_notified = _BACKOFF.delays(self._rng), loop.time(), False
             is_down = node.status.state == types_pb2.NODE_STATE_DOWN
             if is_down or loop.time() - self._silent_since >= self._agent_timeout:
                 label = node_name(node)
-                if not notified:
+                if not self._has_notified:
                     sentence = f'node "{label}" is not reachable, its logs are missing here: {error}'
                     await self._notice(queue, label, sentence, missing=True)
-                    notified = True
+                    self._has_notified = True
+                    self._skip_to_beginning()
                 if not follow:
                     return
             if follow and self.request.task_ids and all(task_id not in snapshot.tasks for task_id in self._names):
                 return
             await asyncio.sleep(next(delays))
+
+    def _skip_to_beginning(self) -> None:
+        """When the node is back, `tail` would cut off lines that it has written since the command began."""
+        if self.request.tail >= 0:
+            self.request.tail = -1
+            self.request.since.FromNanoseconds(max(self.request.since.ToNanoseconds(), int(self._began * 1e9)))
 
     def take(self, node: types_pb2.Node, of_call: LineReader, record: control_pb2.LogRecord) -> list[Line]:
         """The lines of a record. Moves the start of the request behind them, so that the next call continues there."""

@@ -12,6 +12,7 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
 from orchestrator.client.calls import ALL_NODES_TIMEOUT, pages
+from orchestrator.docker.volumes import ANONYMOUS
 
 SIZES_TIMEOUT = 300.0
 
@@ -19,7 +20,7 @@ SIZES_TIMEOUT = 300.0
 REMOVE_TIMEOUT = 600.0
 
 
-ANONYMOUS = "anonymous."
+OF_TASKS = "anonymous."  # begins the names of tasks' anonymous volumes; those of standalone containers have a label
 
 
 def remove_everywhere(managers: Managers, name: str, node: str = "", *, force: bool = False) -> int:
@@ -36,8 +37,8 @@ def unused(managers: Managers, wanted: Iterable[control.Filter], *, every: bool)
 
     Superseded contents may exist nowhere else. They are left out, with a note."""
     dangling = [*wanted, control.Filter(key="dangling", value="true")]
-    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False) if not plugin_of(volume.spec)]
-    names = [name for name in names if every or name.startswith(ANONYMOUS)]
+    specs = [volume.spec for volume in all_volumes(managers, dangling, sizes=False) if not plugin_of(volume.spec)]
+    names = [spec.name for spec in specs if every or spec.name.startswith(OF_TASKS) or ANONYMOUS in spec.labels]
     for name in filter(is_superseded_volume, names):
         output.note(f"{name} has superseded contents, and is kept; `swarmctl volume rm {name}` removes it.")
     return [name for name in names if not is_superseded_volume(name)]

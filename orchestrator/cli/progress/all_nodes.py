@@ -43,10 +43,17 @@ def answers(
 
 
 def with_waiting_line(parts: Iterable[PartT]) -> Iterator[PartT]:
-    """Between two parts, a terminal shows what the managers wait for."""
-    with output.live_line() as show:
-        for part in parts:
-            show("")
-            yield part
-            if part.waiting_for:
-                show(words.shorten(visible(f"Waiting for {part.waiting_for}"), shutil.get_terminal_size().columns - 1))
+    """Between two parts, a terminal shows what the managers wait for. After Ctrl-C, a note says so."""
+    waiting_for = ""
+    try:
+        with output.live_line() as show:
+            for part in parts:
+                show("")
+                waiting_for = part.waiting_for
+                yield part
+                if waiting_for:
+                    show(words.shorten(visible(f"Waiting for {waiting_for}"), shutil.get_terminal_size().columns - 1))
+    except KeyboardInterrupt:
+        if waiting_for:
+            output.note(f"Interrupted while waiting for {waiting_for}.")
+        raise

@@ -36,12 +36,15 @@ class Agent(NodeAgentServicer):
         self.lines: dict[str, list[bytes]] = {}
         self.requests: list[node_pb2.TaskLogsRequest] = []
         self.break_after: int | None = None
+        self.refusals = 0
         self.is_awake = asyncio.Event()
         self.is_awake.set()
 
     async def TaskLogs(self, request, context):  # type: ignore[no-untyped-def]
         self.requests.append(request)
         await self.is_awake.wait()
+        if len(self.requests) <= self.refusals:
+            await context.abort(grpc.StatusCode.UNAVAILABLE, "not yet")
         sent = 0
         for task_id in request.task_ids:
             for number, line in enumerate(self.lines.get(task_id, [])):
@@ -88,6 +91,7 @@ class Hosts:
             lambda node: self.channels[node.id],
             request,
             rng=random.Random(1),
+            now=1001.0,
             limits=limits or Limits(),
             sessions=self.ask_sessions,
         )
@@ -189,6 +193,18 @@ async def test_unsorted_logs_are_sorted_if_all_nodes_answer_in_time(tmp_path: Pa
         await made.add_task("b", 2, "w2")
         found = await collect(made.stream(Limits(patience=TIMEOUT), unsorted=True), never)
         assert [record.line for record in found] == [b"1", b"1", b"2", b"2"]
+
+
+async def test_a_node_that_returns_is_followed_from_the_beginning_of_the_command(tmp_path: Path) -> None:
+    """It was named twice, and `tail` then cut off what its task had written meanwhile."""
+    async with hosts(tmp_path, "w1") as made, asyncio.timeout(TIMEOUT):
+        made.agents["w1"].lines = {"a": [b"before", b"meanwhile", b"afterwards"]}
+        made.agents["w1"].refusals = 2
+        await made.add_task("a", 1, "w1")
+        stream = made.stream(Limits(agent_timeout=0), follow=True, tail=1)
+        notice, *lines = await collect(stream, lambda records: len(records) == 3)
+        assert notice.missing and [record.line for record in lines] == [b"meanwhile", b"afterwards"]
+        assert made.agents["w1"].requests[-1].tail == -1
 
 
 async def test_following_begins_in_the_order_of_time(tmp_path: Path) -> None:
