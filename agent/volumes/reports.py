@@ -51,11 +51,17 @@ class VolumeReporter:
         try:
             while True:
                 changed = self._changed.upcoming
-                listed = (await list_volumes(self.volumes, sizes=False)).SerializeToString(deterministic=True)
-                is_usable = not changed.is_set() and len(listed) <= reads.MAX_VOLUME_REPORT_BYTES
-                self.report(VolumeReport(listed=listed if is_usable else None))
+                report = await self._list()
+                self.report(VolumeReport() if changed.is_set() else report)
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(changed.wait(), SCAN_INTERVAL)
                 await asyncio.sleep(PAUSE)
         finally:
             self.report(VolumeReport())
+
+    async def _list(self) -> VolumeReport:
+        try:
+            listed = (await list_volumes(self.volumes, sizes=False)).SerializeToString(deterministic=True)
+        except OSError:  # a directory was removed meanwhile; if the error lasts, the manager gets it when it asks
+            return VolumeReport()
+        return VolumeReport(listed=listed if len(listed) <= reads.MAX_VOLUME_REPORT_BYTES else None)

@@ -6,6 +6,7 @@ import asyncio
 import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from swarm.rpc import reads
@@ -85,3 +86,12 @@ async def test_a_long_list_is_not_reported(node: Node) -> None:
     count = len(node.reports)
     await until(lambda: len(node.reports) > count)
     assert node.reported() is None
+
+
+async def test_reports_continue_after_a_list_has_failed(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(node.store.copies, "held", failing := Mock(side_effect=FileNotFoundError))
+        node.reporter.changed()
+        await until(lambda: failing.called)
+    await node.store.create(VolumeSpec(name="data"))
+    await node.check("data")
