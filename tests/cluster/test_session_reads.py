@@ -71,6 +71,7 @@ def test_a_node_that_hangs_holds_up_no_list(large: TestLab) -> None:
     commands = {  # each with what comes before w1 answers, and what comes afterwards
         ("system", "df"): (b"m2", b"w1"),
         ("ps", "--all-nodes", "--all"): (b"early", b"alone"),
+        ("stats", "--no-stream"): (b"m2", b"w1"),
         ("doctor",): (b"Waiting for ", b"on m1, m2, w1"),
         ("service", "logs", "web"): (b"@m2", b"@w1"),
         ("service", "logs", "--since", "1h", "web"): (b"@m2", b"@w1"),

@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import shlex
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 from hashlib import sha256
 from typing import Any
 
@@ -27,7 +29,8 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
 
-from orchestrator.api.nodes.agents import AgentChannel, map_limited
+from orchestrator.api.nodes.agents import AgentChannel, Answer, map_limited
+from orchestrator.api.nodes.parts import Part, Question
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.consensus import Consensus
 from orchestrator.store import Snapshot, Store
@@ -103,7 +106,15 @@ class InsideService(InsideServicer):
             yield response
 
     async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
-        """Asks the nodes of the tasks. Adds a notice for each node that does not answer."""
+        return _joined(await (await self._question(request)).whole())
+
+    async def StreamLook(self, request: inside.LookRequest, context: Any) -> AsyncIterator[inside.LookResponse]:
+        async with aclosing((await self._question(request)).parts()) as parts:
+            async for part in parts:
+                yield _joined(part)
+
+    async def _question(self, request: inside.LookRequest) -> Question[inside.LookResponse]:
+        """For the nodes of the tasks. A node that does not answer gets a response with a notice."""
         request.hosts &= not is_member(current_peer())
         tasks = await self._running_tasks(request.references)
         if len(tasks) > MAX_INSPECTED and request.hosts:
@@ -124,14 +135,7 @@ class InsideService(InsideServicer):
             (node, inside.LookRequest(references=by_node[node.id], processes=request.processes, hosts=request.hosts))
             for node in filter(None, map(self.store.snapshot().nodes.get, by_node))
         ]
-        joined = inside.LookResponse()
-        for (node, _), response in zip(asked, await self._look_at_all(asked), strict=True):
-            for usage in response.tasks:
-                usage.task_name, usage.node_name = names[usage.task_id], node_name(node)
-            for host in response.hosts:
-                host.node_id = node.id
-            joined.MergeFrom(response)
-        return joined
+        return Question([node for node, _ in asked], partial(self._look_at_all, asked, names))
 
     async def _running_tasks(self, references: Iterable[str]) -> Collection[types_pb2.Task]:
         """The running tasks that the references mean, or all running tasks if there are no references."""
@@ -149,14 +153,29 @@ class InsideService(InsideServicer):
         return found.values()
 
     async def _look_at_all(
-        self, asked: Sequence[tuple[types_pb2.Node, inside.LookRequest]]
-    ) -> list[inside.LookResponse]:
-        """Also calls nodes that count as down, because this replica may be outdated."""
-        carried = await self._agents.in_sessions(reads.LOOK, asked, LOOK_TIMEOUT)
-        found = {number: result[0] for number, result in enumerate(carried) if result and isinstance(result, list)}
-        rest = [number for number in range(len(asked)) if number not in found]
-        found.update(zip(rest, await map_limited(rest, lambda number: self._look(*asked[number])), strict=True))
-        return [found[number] for number in range(len(asked))]
+        self,
+        asked: Sequence[tuple[types_pb2.Node, inside.LookRequest]],
+        names: Mapping[str, str],
+        found: Callable[[Answer[inside.LookResponse]], None],
+    ) -> None:
+        """Also calls nodes that count as down, because this replica may be outdated. `names` has those of the tasks."""
+        rest = dict(enumerate(asked))
+
+        def take(number: int, result: list[inside.LookResponse] | SwarmError) -> None:
+            if not result or not isinstance(result, list):
+                return
+            (node, _), response = rest.pop(number), result[0]
+            for usage in response.tasks:
+                usage.task_name, usage.node_name = names[usage.task_id], node_name(node)
+            for host in response.hosts:
+                host.node_id = node.id
+            found((node, response))
+
+        async def call(number: int) -> None:
+            take(number, [await self._look(*asked[number])])
+
+        await self._agents.each_in_sessions(reads.LOOK, asked, LOOK_TIMEOUT, take)
+        await map_limited(list(rest), call)
 
     async def _look(self, node: types_pb2.Node, request: inside.LookRequest) -> inside.LookResponse:
         try:
@@ -182,6 +201,13 @@ class InsideService(InsideServicer):
                     f'this manager has no leader and knows no running task "{reference}"; try again later'
                 ) from None
             return running_task(self._seen(), reference, any_state=any_state)
+
+
+def _joined(part: Part[inside.LookResponse]) -> inside.LookResponse:
+    joined = inside.LookResponse(waiting_for=part.waiting_for)
+    for _, response in part.responses:
+        joined.MergeFrom(response)
+    return joined
 
 
 def running_task(snapshot: Snapshot, reference: str, *, any_state: bool = False) -> types_pb2.Task:

@@ -176,7 +176,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     **{_NODE_CONTAINERS + method: _MANAGER_OR_LOCAL for method in _CONTAINER_CALLS},
     "/swarm.v1.NodeContainers/Attach": _LOCAL,
     "/swarm.v1.Inside/Connect": _WRITE,
-    "/swarm.v1.Inside/Look": _READ,
+    **{"/swarm.v1.Inside/" + method: _READ for method in ("Look", "StreamLook")},
     **{"/swarm.v1.NodeInside/" + method: _MANAGER_OR_LOCAL for method in ("Connect", "Look")},
     **{"/swarm.v1.System/" + method: _READ for method in ("GetDiskUsage", "StreamDiskUsage", "ListContainers")},
     **{"/swarm.v1.System/" + method: _WRITE for method in ("Prune", "StreamPrune", "Diagnose", "StreamDiagnosis", "GetReport")},
@@ -225,6 +225,7 @@ _MEMBERS_VIEW = frozenset((
     *("/swarm.v1.Overview/" + method for method in ("GetStatus", "GetTraffic", "ExplainService", "ListEvents")),
     "/swarm.v1.Overview/ListTeamUsage", _CONTROL + "GetAgeKey",
     "/swarm.v1.Overview/GetUsageHistory", "/swarm.v1.Overview/GetDashboard", "/swarm.v1.Inside/Look",
+    "/swarm.v1.Inside/StreamLook",
 ))  # fmt: skip
 # Of `Control`. Each needs a check in `orchestrator.api.members`.
 DEPLOYING_CALLS = (

@@ -148,9 +148,9 @@ def asking_all_nodes(swarm, words):
 
 def first_lines(swarm, tasks):
     """What a user at a terminal waits for."""
-    for words in ("service logs --tail 10 web", "system df", "system prune --force"):
+    for words in ("service logs --tail 10 web", "system df", "system prune --force", "stats --no-stream"):
         first, *_ = swarm.timed(swarm.leader(), *words.split(), terminal=True)
-        yield f"first line of {' '.join(words.split()[:2])}, s", first
+        yield f"first line of {words.partition(' -')[0]}, s", first
 
 
 def commands(swarm, tasks):

@@ -45,7 +45,7 @@ NOT_FOUND = {
     "Control": """GetService WatchService ServiceLogs GetTask ListRevisions GetNetwork GetObject GetStack WatchRelease
         UpdateService RemoveService SetServiceStopped CreateOneOff RemoveNetwork UpdateObject RemoveObject GetAgeKey""",
     "Overview": "ExplainService GetUsageHistory GetDashboard ListTeamUsage",
-    "Inside": "Connect Look",
+    "Inside": "Connect Look StreamLook",
 }
 NOT_THEIRS = {  # a refusal of the name
     "Control": """CreateService CreateNetwork CreateObject CheckStack DeployStack StageReleaseFile RollBackStack ForgetStack

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
@@ -18,6 +19,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.templates import Record
 from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
+from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import ALL_NODES_TIMEOUT
 from orchestrator.client.target import THIS_HOST
@@ -79,7 +81,12 @@ def stats(
 ) -> None:
     """Show the resource usage of running tasks and containers: CPU, memory, network, disk and processes."""
     usage = Usage(session(context), options.node, targets or [])
-    before = usage.sample()
+    if options.format == "table" and output.is_terminal():
+        before = _first_table(usage, clear=not options.no_stream)
+        if options.no_stream:
+            return
+    else:
+        before = usage.sample()
     while True:
         time.sleep(PERIOD)
         now = usage.sample()
@@ -97,6 +104,31 @@ def stats(
         if options.no_stream:
             return
         before = now
+
+
+def _first_table(usage: Usage, *, clear: bool) -> inside.LookResponse:
+    """Prints the rows of each node as soon as it has sent both samples. Returns the second sample."""
+    now = inside.LookResponse()
+    with closing(usage.parts()) as earlier:
+        before = {task.task_id: task for task in next(earlier).tasks}
+        time.sleep(PERIOD)
+
+        def parts() -> Iterator[list[tuple[str, ...]]]:
+            for part in usage.parts():
+                now.MergeFrom(part)
+                while (
+                    any(task.task_id not in before for task in part.tasks) and (more := next(earlier, None)) is not None
+                ):
+                    before.update((task.task_id, task) for task in more.tasks)
+                yield rows(before.values(), part.tasks)
+
+        if clear:
+            output.finished_line(_CLEAR)
+        if not output.table_in_parts(COLUMNS, parts()):
+            output.table(COLUMNS, [])
+    for notice in now.notices:
+        output.note(notice)
+    return now
 
 
 class Usage:
@@ -118,6 +150,18 @@ class Usage:
             request = inside.LookRequest(references=self._tasks, processes=processes)
             response.MergeFrom(self._session.inside().call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT))
         return response
+
+    def parts(self) -> Generator[inside.LookResponse, None, None]:
+        """A sample in one or more parts, as the nodes answer."""
+        of_host = self._containers(processes=False)
+        if not self._has_tasks:
+            yield of_host
+            return
+        managers, request = self._session.inside(), inside.LookRequest(references=self._tasks)
+        for part in answers(managers, lambda stub: stub.Look, lambda stub: stub.StreamLook, request, ALL_NODES_TIMEOUT):
+            part.MergeFrom(of_host)
+            of_host.Clear()
+            yield part
 
     def _containers(self, processes: bool) -> inside.LookResponse:
         if self._every:
