@@ -7,7 +7,6 @@ command before it did. Only changes by other programs take until the next scan.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -53,8 +52,7 @@ class VolumeReporter:
                 changed = self._changed.upcoming
                 report = await self._list()
                 self.report(VolumeReport() if changed.is_set() else report)
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(changed.wait(), SCAN_INTERVAL)
+                await self._changed.wait_until(changed.is_set, SCAN_INTERVAL)
                 await asyncio.sleep(PAUSE)
         finally:
             self.report(VolumeReport())

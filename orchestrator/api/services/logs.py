@@ -69,9 +69,7 @@ Log = Iterator[Line] | AsyncIterator[list[Line]]  # all lines are here, or they 
 class Limits:
     tasks_per_call: int = MAX_LOG_TASKS
     agent_timeout: float = 5.0  # seconds that an agent may be silent before its logs count as missing
-    patience: float = (
-        3.0  # seconds that `unsorted` waits if the nodes are few; they usually all answer, and stay sorted
-    )
+    patience: float = 3.0  # seconds that `unsorted` waits for a few nodes, so that their lines usually stay sorted
 
 
 _BACKOFF = Backoff(first=0.1, maximum=10.0)

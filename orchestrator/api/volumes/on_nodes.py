@@ -1,7 +1,7 @@
 """Lists, removes and copies volumes by calling the agents of the nodes that hold them.
 
 The store does not have the nodes' volumes. In a large swarm, lists come from the reports in the nodes' sessions; otherwise, and
-for all decisions about data, the nodes are asked. The response names the nodes that did not reply, because these may hold
+for removals and transfers, the nodes are asked. The response names the nodes that did not reply, because these may hold
 the volume too.
 """
 

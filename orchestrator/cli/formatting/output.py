@@ -158,7 +158,7 @@ def print_json(value: Any) -> None:
 def table(columns: Sequence[str], rows: Iterable[Sequence[str | Cell]], *, whole: bool = False) -> None:
     """Prints a table with its headings, even if it has no rows. With `whole`, a narrow terminal does not shorten it."""
     if is_terminal():
-        cells = [[_visible(cell if isinstance(cell, Cell) else Cell(cell)) for cell in row] for row in rows]
+        cells = list(map(_visible_cells, rows))
         lines = terminal_table(columns, cells, None if whole else shutil.get_terminal_size().columns)
     else:
         lines = aligned([columns, *map(_visible_texts, rows)])
@@ -174,13 +174,17 @@ def table_in_parts(
     widest: list[list[Cell]] = []  # a row of the longest cells so far, which keeps the columns in place
     last_headings = ""
     for rows in filter(None, parts):
-        cells = [[_visible(cell if isinstance(cell, Cell) else Cell(cell)) for cell in row] for row in rows]
+        cells = list(map(_visible_cells, rows))
         widest = [[max(column, key=lambda cell: len(cell.text)) for column in zip(*widest, *cells, strict=True)]]
         width = None if whole else shutil.get_terminal_size().columns
         headings, _, *lines = terminal_table(columns, [*widest, *cells], width)
         finished_line("\n".join(lines if headings == last_headings else [headings, *lines]))
         last_headings = headings
     return bool(widest)
+
+
+def _visible_cells(row: Sequence[str | Cell]) -> list[Cell]:
+    return [_visible(cell if isinstance(cell, Cell) else Cell(cell)) for cell in row]
 
 
 def _visible_texts(row: Sequence[str | Cell]) -> list[str]:

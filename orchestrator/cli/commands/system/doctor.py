@@ -22,7 +22,6 @@ from orchestrator.cli.startup.lazy import OPTIONAL_FILE
 from orchestrator.wording import words
 
 TIMEOUT = 90.0  # seconds
-MAX_NAMED = 10  # nodes in the summary on a terminal
 COLUMNS = ("NODE", "CHECK", "PROBLEM", "ADVICE")
 
 
@@ -71,15 +70,18 @@ def _print_findings(parts: Iterable[system.DiagnoseResponse]) -> system.Diagnose
         total.MergeFrom(part)
         lines = [line for finding in part.findings for line in finding_lines(_shown(finding), text_width())]
         if not part.waiting_for:
-            count = words.plural(_problems(total), "problem") if _problems(total) else "No problems"
-            summary = (
-                f"{count} on {some_of(sorted(total.nodes), MAX_NAMED if output.is_terminal() else len(total.nodes))}"
-            )
+            summary = _summary(total)
             lines = [*lines, "", summary] if has_printed else [summary, *([""] if lines else []), *lines]
         for line in lines:
             output.line(line)
             has_printed = True
     return total
+
+
+def _summary(response: system.DiagnoseResponse) -> str:
+    problems, nodes = _problems(response), sorted(response.nodes)
+    where = some_of(nodes) if output.is_terminal() else ", ".join(nodes)
+    return f"{words.plural(problems, 'problem') if problems else 'No problems'} on {where}"
 
 
 def _problems(response: system.DiagnoseResponse) -> int:
