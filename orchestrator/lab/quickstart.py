@@ -39,7 +39,7 @@ from orchestrator.client.reminders import Reminders
 from orchestrator.lab import forwarder, lab
 from orchestrator.lab.layout import LabLayout, load
 
-EXAMPLE = Path(__file__).resolve().parents[2] / "compose-examples" / "web"
+EXAMPLE = Path(__file__).with_name("web")
 _UNPACKED_BUSYBOX = Path(sys.prefix, "busybox")  # by ./dev, if the host's own is not static
 BUSYBOX = _UNPACKED_BUSYBOX if _UNPACKED_BUSYBOX.exists() else Path("/bin/busybox")
 SWARMCTL = Path(sys.executable).parent / "swarmctl"

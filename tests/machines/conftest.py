@@ -36,6 +36,6 @@ def swarm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
                 [*client, "swarm", "init", "--dispatcher-heartbeat=20s", *hosts], "swarm init --ssh", timeout=1200
             ).stderr
         )
-        machines[0].copy_project("compose-examples/web")
-        machines[0].run("cd project/compose-examples/web && cp /bin/busybox . && swarmctl image build -t web .")
+        machines[0].copy_project("orchestrator/lab/web")
+        machines[0].run("cd project/orchestrator/lab/web && cp /bin/busybox . && swarmctl image build -t web .")
         yield machines
