@@ -3,8 +3,8 @@
 * `lab`: the operations behind `swarmctl lab`. `quickstart` and `monitoring` build on them.
 * `layout`: names, addresses and paths. `formation`: creates the swarm and joins the hosts.
 * `wiring`: namespaces, links, mounts and cgroups. `hosts`: the daemons. `registry`: the image registry.
-* `disks`: disks that forget unsynced writes. `forwarder`: a port of 127.0.0.1 that leads to the proxies.
-* `faults`: hosts that half work. `memory`: the memory of a host.
+* `disks`: disks that forget unsynced writes. `forwarder`: ports of 127.0.0.1 that lead to the hosts.
+* `faults`: hosts that half work. `memory`: the memory of a host. `requirements`: what the machine must have.
 
 The lab uses `swarmd` as an operator of real hosts would. It imports only `swarm` and `orchestrator.client`.
 """

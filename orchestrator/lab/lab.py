@@ -11,7 +11,7 @@ import fcntl
 import ipaddress
 import os
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
@@ -19,7 +19,7 @@ from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, In
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.client import labs
-from orchestrator.lab import faults, forwarder, hosts, memory, registry, wiring
+from orchestrator.lab import faults, forwarder, hosts, memory, registry, requirements, wiring
 from orchestrator.lab.disks import Disk
 from orchestrator.lab.formation import (
     CALL_TIMEOUT,
@@ -76,13 +76,17 @@ async def up(
     """Builds a lab, or restarts the stopped parts of an existing one.
 
     Raises AlreadyExists if the lab has another size or other options, FailedPrecondition if its hosts are no longer in
-    one swarm.
+    one swarm, or if this machine lacks something.
     """
     require_root()
     if log_level not in LOG_LEVELS:
         raise InvalidArgument(f"--log-level {log_level!r} is not known; write one of {', '.join(LOG_LEVELS)}")
     async with _exclusively():
         layout = load(name)
+        needs_registry = with_registry and layout is None and not (options and options.ipv6)
+        requirements.check_programs({"docker-registry": "docker-registry"} if needs_registry else {})
+        for warning in await requirements.check_kernel(RUN_ROOT / ".kernel"):
+            say(warning)
         if layout is None:
             await _remove(name, say)  # without its description, a lab cannot be used
             layout = plan(name, managers, workers, [*await wiring.taken_subnets(), *_subnets_of_labs()], options)
@@ -211,6 +215,7 @@ async def add(name: str, host_name: str, say: Say, *, join: bool = True, memory_
             await _destroy(host)
             before.save()
             raise
+        await forwarder.follow_hosts(layout)
     say(f"{host.name} is up at {host.address}")
     if join:
         await join_hosts(layout, Formation(None, (host,), managers), say)
@@ -224,6 +229,19 @@ async def remove(layout: LabLayout, host: LabHost) -> None:
         smaller = _existing(layout.name).without_host(host.name)  # `layout` may have hosts that are gone
         await _destroy(host)
         smaller.save()
+        await forwarder.follow_hosts(smaller)
+
+
+async def forward(name: str, ports: Sequence[str], *, undo: bool = False) -> dict[int, int]:
+    """Forwards each `[LOCAL:]PORT` from 127.0.0.1 to the hosts. Returns all forwarded ports, by their local port."""
+    wanted = [forwarder.parse(port) for port in ports]
+    require_root()
+    requirements.check_programs({"haproxy": "haproxy"})
+    async with _exclusively():
+        layout = _existing(name)
+        _require_started(layout)
+        await (forwarder.remove if undo else forwarder.add)(layout, wanted)
+        return forwarder.current(layout)
 
 
 def _existing(name: str) -> LabLayout:
@@ -294,11 +312,15 @@ async def kill(layout: LabLayout, host: LabHost) -> None:
 
 async def start(layout: LabLayout, host: LabHost) -> None:
     """Boots a host that was killed, or restarts its daemon."""
+    _require_started(layout)
+    await _power_on(layout, host)
+
+
+def _require_started(layout: LabLayout) -> None:
     if not wiring.namespace_exists(layout.switch_namespace):
         raise FailedPrecondition(
             f"lab {layout.name!r} was not started since this machine was; start all of it with `{labs.up_command(layout.name)}`"
         )
-    await _power_on(layout, host)
 
 
 def _require_powered(host: LabHost) -> None:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
-import subprocess
 import sys
 import tarfile
 import tempfile
@@ -16,7 +14,7 @@ from swarm.errors import FailedPrecondition, SwarmError
 from orchestrator.client.labs import DEFAULT_LAB
 from orchestrator.lab import lab
 from orchestrator.lab.layout import load
-from orchestrator.lab.quickstart import command_name, say, show, steps, swarmctl
+from orchestrator.lab.quickstart import command_name, libraries_of, say, select_lab, show, steps, swarmctl
 
 PROGRAM = "/usr/bin/prometheus"
 NOBODY = 65534
@@ -28,14 +26,11 @@ def image_archive(directory: Path) -> Path:
     """The files of an image with Debian's Prometheus, without its web pages. Raises FailedPrecondition."""
     if not Path(PROGRAM).exists():
         raise FailedPrecondition(f"{PROGRAM} is missing; install the package prometheus")
-    libraries = re.findall(
-        r"/\S+", subprocess.run(["ldd", PROGRAM], text=True, capture_output=True, check=False).stdout
-    )
     data = tarfile.TarInfo("prometheus")
     data.type, data.mode, data.uid = tarfile.DIRTYPE, 0o755, NOBODY
     with tarfile.open(directory / "prometheus.tar", "w", dereference=True) as archive:
         archive.addfile(data)
-        for path in (PROGRAM, *libraries):
+        for path in (PROGRAM, *libraries_of(PROGRAM)):
             archive.add(path)
     return directory / "prometheus.tar"
 
@@ -44,6 +39,7 @@ async def main() -> None:
     lab.require_root()
     if load(DEFAULT_LAB) is None:
         raise FailedPrecondition("there is no lab yet; run `./dev quickstart` first")
+    select_lab(DEFAULT_LAB)
     say("Making the image `prometheus` from Debian's package")
     with tempfile.TemporaryDirectory(prefix="swarm-monitoring-") as directory:
         await swarmctl("image", "import", *IMPORT_FLAGS, str(image_archive(Path(directory))), "prometheus")

@@ -1,6 +1,6 @@
-"""`./dev quickstart`: builds a lab with a load-balanced service, and explains each step.
+"""`swarmctl lab quickstart`: builds a lab with a load-balanced service, and explains each step.
 
-It builds the default lab, or completes an existing one. It then builds the example image on one host, deploys it to the
+It builds a lab, or completes an existing one. It then builds the example image on one host, deploys it to the
 whole swarm and calls it through the published port of several hosts, and by HTTPS. At the end it suggests further
 commands. All steps use `swarmctl`, as a user would.
 
@@ -18,11 +18,12 @@ import os
 import re
 import shutil
 import socket
+import subprocess
 import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -34,21 +35,23 @@ from swarm.host import process
 from swarm.host.durable import write_atomically
 from swarm.host.tls import client_context
 
-from orchestrator.client.labs import DEFAULT_LAB
+from orchestrator.client import contexts
+from orchestrator.client.labs import DEFAULT_LAB, NODE_SOCKET
 from orchestrator.client.reminders import Reminders
-from orchestrator.lab import forwarder, lab
+from orchestrator.client.target import RUN_DIRECTORY
+from orchestrator.lab import forwarder, lab, requirements
 from orchestrator.lab.layout import LabLayout, load
 
 EXAMPLE = Path(__file__).with_name("web")
-_UNPACKED_BUSYBOX = Path(sys.prefix, "busybox")  # by ./dev, if the host's own is not static
-BUSYBOX = _UNPACKED_BUSYBOX if _UNPACKED_BUSYBOX.exists() else Path("/bin/busybox")
+BUSYBOX = Path(shutil.which("busybox") or "/bin/busybox")
+# Beyond those of every lab: for the image, and for what users try next.
+PACKAGES = {"busybox": "busybox-static", "haproxy": "haproxy", "rsync": "rsync"}
 SWARMCTL = Path(sys.executable).parent / "swarmctl"
 PUBLISHED_PORT = 8080
 DOMAIN = "web.localhost"
 REPLICAS = 3
 RESPONSE_TIMEOUT = 300.0  # seconds; long for the same reason as in `formation`
-# Always use the default lab, whatever this shell's variables say.
-TARGET = {"SWARM_LAB": DEFAULT_LAB, "SWARM_HOST": "", "SWARM_TLS": "", "SWARM_NODE": ""}
+OTHER_TARGETS = ("SWARM_HOST", "SWARM_TLS", "SWARM_NODE", "SWARM_CONTEXT")
 _started = time.monotonic()
 
 
@@ -69,44 +72,72 @@ def show(text: str) -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
+def select_lab(name: str) -> list[str]:
+    """Sends all further calls of `swarmctl` to this lab. Returns the commands that do the same in the user's shell."""
+    commands = []
+    if overriding := [key for key in OTHER_TARGETS if os.environ.pop(key, "")]:
+        commands.append(f"unset {' '.join(overriding)}")
+    has_other_swarm = contexts.current() != contexts.DEFAULT or (RUN_DIRECTORY / NODE_SOCKET).exists()
+    selected = os.environ.get("SWARM_LAB") or ("" if has_other_swarm else DEFAULT_LAB)
+    if selected != name:
+        commands.append(f"export SWARM_LAB={name}")
+    os.environ["SWARM_LAB"] = name
+    return commands
+
+
 async def swarmctl(*arguments: str, check: bool = True, timeout: float = 1800) -> process.Completed:
     """Runs this installation's `swarmctl`. Raises SwarmError with its error message if it fails."""
-    done = await process.run([SWARMCTL, *arguments], check=False, timeout=timeout, env=TARGET)
+    done = await process.run([SWARMCTL, *arguments], check=False, timeout=timeout)
     if check and done.exit_code != 0:
         raise SwarmError(f"`swarmctl {' '.join(arguments)}` failed: {done.complaint.removeprefix('Error: ')}")
     return done
 
 
-async def build_lab() -> LabLayout:
-    """Starts the default lab. If it does not start, it is replaced, but only if it has no swarm left.
+async def build_lab(name: str = DEFAULT_LAB) -> LabLayout:
+    """Starts the lab. If it does not start, it is replaced, but only if it has no swarm left.
 
     Raises FailedPrecondition with the commands to type if the user must remove the lab.
     """
     lab.require_root()  # only root can read a lab's files
+    requirements.check_programs(PACKAGES)
+    layout = load(name)
+    managers, hosts = (len(layout.managers), len(layout.hosts)) if layout else (3, 5)
+    if hosts < REPLICAS:
+        raise FailedPrecondition(
+            f"lab {name!r} has fewer than {REPLICAS} hosts; add some with `swarmctl lab add`, or choose another --name"
+        )
     try:
-        return await lab.up(DEFAULT_LAB, 3, 2, say, with_registry=False)
+        return await lab.up(name, managers, hosts - managers, say, with_registry=False)
     except (DeadlineExceeded, FailedPrecondition, Unavailable) as error:
-        layout = load(DEFAULT_LAB)
+        layout = load(name)
         if layout is None:
             raise
         stateful = lab.hosts_with_state(layout)
         if stateful:
             raise FailedPrecondition(
                 f"the existing lab does not come up: {error}. The state of its swarm is on {', '.join(stateful)} and stays"
-                " there; repair it, or remove the lab with all its data (`swarmctl lab down`) and repeat `./dev quickstart`"
+                f" there; repair it, or remove the lab with all its data (`swarmctl lab down --name {name}`) and repeat"
             ) from error
         say(f"The existing lab does not come up and has no swarm left ({error}); rebuilding it")
-        await lab.down(DEFAULT_LAB, say)
-        return await lab.up(DEFAULT_LAB, 3, 2, say, with_registry=False)
+        await lab.down(name, say)
+        return await lab.up(name, 3, 2, say, with_registry=False)
+
+
+def libraries_of(program: str | Path) -> list[str]:
+    """The paths of its shared libraries. Empty for a static program."""
+    return re.findall(r"/\S+", subprocess.run(["ldd", program], text=True, capture_output=True, check=False).stdout)
 
 
 async def build_image() -> None:
-    if not BUSYBOX.exists():
-        raise FailedPrecondition(f"{BUSYBOX} is missing; install the package busybox-static")
     with tempfile.TemporaryDirectory(prefix="swarm-quickstart-") as directory:
         context = Path(directory) / "web"
         shutil.copytree(EXAMPLE, context)
         shutil.copy(BUSYBOX, context / "busybox")
+        (context / "root/www/cgi-bin/whoami").chmod(0o755)  # our Debian package keeps no modes
+        for library in libraries_of(BUSYBOX):
+            copy = context / f"root{library}"
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(library, copy)
         await swarmctl("image", "build", "-t", "web", str(context))
 
 
@@ -153,7 +184,7 @@ def replicas_of(service: Mapping[str, Any]) -> int:
     if image != "web" or (PUBLISHED_PORT, 80) not in ports or "replicated" not in spec["mode"]:
         raise FailedPrecondition(
             f"the lab has a service `web` (image {image}) that is not the quickstart's, or was changed; if you do not need it,"
-            " remove it with `swarmctl service rm web` and repeat `./dev quickstart`"
+            " remove it with `swarmctl service rm web` and repeat"
         )
     return int(spec["mode"]["replicated"]["replicas"])
 
@@ -193,9 +224,8 @@ async def places() -> dict[str, Placement]:
 
 
 def _ask(address: str) -> str:
-    with urllib.request.urlopen(
-        f"http://{join_address(address, PUBLISHED_PORT)}/cgi-bin/whoami", timeout=10
-    ) as response:
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # no proxy reaches a lab
+    with direct.open(f"http://{join_address(address, PUBLISHED_PORT)}/cgi-bin/whoami", timeout=10) as response:
         return str(response.read().decode().strip())
 
 
@@ -272,13 +302,14 @@ def command_name() -> str:
     return "swarmctl" if shutil.which("swarmctl") else str(SWARMCTL)
 
 
-async def main() -> None:
-    layout = await build_lab()
+async def main(lab_name: str, further: Sequence[str]) -> None:
+    layout = await build_lab(lab_name)
+    selecting = select_lab(lab_name)
     say("Building the image `web` on one host; the others fetch it when they need it")
     await build_image()
     await deploy()
     say("Calling it through the hosts' published port")
-    responses = await call({host.name: host.address for host in layout.hosts})
+    responses = await call({host.name: host.address for host in layout.reachable})
     say("Calling it by HTTPS, through the proxies on the managers")
     port, authority = await forwarder.start(layout), layout.run_directory / "https-ca.pem"
     write_atomically(authority, (await swarmctl("route", "ca")).text.encode(), mode=0o644)
@@ -292,14 +323,14 @@ async def main() -> None:
         show(f"asked {response.asked}: {response.text} ({response.place.task} on {response.place.node})")
     name = command_name()
     show("\nThe lab keeps running. Try:")
-    if overriding := [key for key, value in TARGET.items() if os.environ.get(key, "") not in ("", value)]:
-        show(f"  unset {' '.join(overriding)}  # the quickstart's lab is `{DEFAULT_LAB}`")
+    for command in selecting:
+        show(f"  {command}")
     show(f"  {name} service scale web=6")
     show(f"  {name} service logs -f web")
-    show(f"  {name} lab kill w1          # power a host off and watch `{name} service ps web`")
+    show(f"  {name} lab kill w1          # power a host off; `service ps web` shows it")
     show(f"  curl http://{join_address(layout.hosts[0].address, PUBLISHED_PORT)}/cgi-bin/whoami")
-    show("  ./dev monitoring            # start Prometheus, for dashboards and alerts")
-    show("  ./dev examples              # prepare more applications to deploy")
+    for command in further:
+        show(f"  {command}")
     show(f"  {name} lab down             # remove it all")
     show("\nThe lab's own CA signed the certificate of `web`. A browser warns about that once; curl can check it:")
     show(f"  curl --cacert {authority} https://{DOMAIN}:{port}/cgi-bin/whoami")
@@ -327,12 +358,21 @@ def offer_link(program: Path, target: Path = Path("/usr/local/bin/swarmctl")) ->
         show(f"Linked {target}")
 
 
-if __name__ == "__main__":
+def run(lab_name: str, *further: str) -> None:
+    """`further` are more commands to suggest."""
+    with steps:
+        asyncio.run(main(lab_name, further))
+    if not shutil.which("swarmctl"):
+        offer_link(SWARMCTL)  # outside the event loop, which would catch the first Ctrl-C
+
+
+if __name__ == "__main__":  # `./dev quickstart`
     try:
-        with steps:
-            asyncio.run(main())
-        if not shutil.which("swarmctl"):
-            offer_link(SWARMCTL)  # outside the event loop, which would catch the first Ctrl-C
+        run(
+            DEFAULT_LAB,
+            "./dev monitoring              # start Prometheus, for dashboards and alerts",
+            "./dev examples                # prepare more applications to deploy",
+        )
     except SwarmError as error:
         typer.echo(f"Error: {error}", err=True)
         sys.exit(error.exit_code)

@@ -16,7 +16,7 @@ from swarm.specs.syntax.quantities import byte_count
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import for_each
-from orchestrator.client import contexts, labs
+from orchestrator.client import contexts, labs, target
 from orchestrator.client.labs import DEFAULT_LAB
 from orchestrator.lab.layout import Fault, LabHost, LabLayout, LabOptions, load
 
@@ -60,7 +60,7 @@ Found = Annotated[
     str | None,
     typer.Option(
         "--name", envvar="SWARM_LAB", metavar="NAME", callback=_chosen_name,
-        help="Name of the lab; needed if several run and none is called `default`",
+        help="Name of the lab, if several run",
     ),
 ]  # fmt: skip
 Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json", help="Output format")]
@@ -89,6 +89,14 @@ def _to_each(
 ) -> None:
     layout = _layout(name)
     for_each(references, lambda reference: asyncio.run(action(layout, layout.host(reference))))
+
+
+@app.command(short_help="Build a lab with the image and service `web`")
+def quickstart(name: Named = DEFAULT_LAB) -> None:
+    """Build a lab with the image and service `web`."""
+    from orchestrator.lab.quickstart import run
+
+    run(name)
 
 
 @app.command(short_help="Build a lab, or start its stopped hosts")
@@ -148,6 +156,8 @@ def up(
     output.line(f"Lab {name!r} is up: {', '.join(f'{host.name} {_address(host)}' for host in layout.hosts)}")
     if (current := contexts.current()) != contexts.DEFAULT:
         output.note(f'Commands still go to the context "{current}". For this lab: export SWARM_LAB={name}')
+    elif (target.RUN_DIRECTORY / labs.NODE_SOCKET).exists():
+        output.note(f"Commands still go to this machine's swarmd. For this lab: export SWARM_LAB={name}")
 
 
 @app.command(short_help="List the labs on this machine")
@@ -249,6 +259,21 @@ def rm(hosts: Hosts, name: Found = None) -> None:
     from orchestrator.lab import lab
 
     _to_each(name, hosts, lab.remove)
+
+
+@app.command(short_help="Forward ports of 127.0.0.1 to the hosts")
+def forward(
+    ports: Annotated[
+        list[str] | None, typer.Argument(metavar="[[LOCAL:]PORT…]", help="Default: HTTPS, at a free port from 8443")
+    ] = None,
+    name: Found = None,
+    undo: Annotated[bool, typer.Option("--rm", help="Stop forwarding them")] = False,
+) -> None:
+    """Forward TCP ports of 127.0.0.1 to the hosts."""
+    from orchestrator.lab import lab
+
+    for local, port in asyncio.run(lab.forward(_layout(name).name, ports or ["443"], undo=undo)).items():
+        output.line(f"127.0.0.1:{local} -> {port}")
 
 
 @app.command(

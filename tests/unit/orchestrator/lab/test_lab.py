@@ -7,13 +7,14 @@ import errno
 import ipaddress
 import shutil
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 
 from agent.node import options
 from orchestrator.client import labs
-from orchestrator.lab import lab, layout, wiring
+from orchestrator.lab import lab, layout, requirements, wiring
 
 
 @pytest.fixture(autouse=True)
@@ -52,6 +53,16 @@ def _unwired(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for function in ("wire_switch", "unwire"):
         monkeypatch.setattr(wiring, function, nothing)
     monkeypatch.setattr(wiring, "taken_subnets", no_subnets)
+    monkeypatch.setattr(requirements, "check_programs", lambda _: None)
+    monkeypatch.setattr(requirements, "check_kernel", AsyncMock(return_value=[]))
+
+
+@pytest.mark.usefixtures("_unwired")
+async def test_nothing_is_built_on_a_kernel_that_lacks_something(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requirements, "check_kernel", AsyncMock(side_effect=FailedPrecondition("no VXLAN")))
+    with pytest.raises(FailedPrecondition, match="no VXLAN"):
+        await lab.up("t-kernel", 1, 0, print)
+    assert not layout.known_labs()
 
 
 @pytest.mark.usefixtures("_unwired")

@@ -17,7 +17,7 @@ import pytest
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, Unavailable
 from swarm.host.process import Completed
 
-from orchestrator.lab import lab, quickstart
+from orchestrator.lab import lab, quickstart, requirements
 from orchestrator.lab.layout import LabLayout, plan
 from orchestrator.lab.quickstart import Placement, call, placed
 from tests import ROOT
@@ -175,6 +175,7 @@ class Labs:
         self.failure: SwarmError | None = failure
         layout = plan("default", 3, 2, [])
         monkeypatch.setattr(os, "geteuid", lambda: 0)
+        monkeypatch.setattr(requirements, "check_programs", lambda _: None)
         monkeypatch.setattr(lab, "up", self.up)
         monkeypatch.setattr(lab, "down", self.down)
         monkeypatch.setattr(lab, "hosts_with_state", lambda layout: hosts_with_state)
@@ -198,7 +199,9 @@ async def test_a_lab_that_holds_a_swarm_is_not_destroyed(
 ) -> None:
     """Found by a newcomer: a swarm that was well was removed, since one of its hosts had left."""
     labs = Labs(monkeypatch, kind("m2 is not ready"), ["m2", "m3"])
-    with pytest.raises(FailedPrecondition, match=r"m2 is not ready.*on m2, m3 and stays.*`swarmctl lab down`"):
+    with pytest.raises(
+        FailedPrecondition, match=r"m2 is not ready.*on m2, m3 and stays.*`swarmctl lab down --name default`"
+    ):
         await quickstart.build_lab()
     assert labs.did == ["up"]
 
@@ -207,6 +210,36 @@ async def test_remains_without_a_swarm_are_replaced(monkeypatch: pytest.MonkeyPa
     labs = Labs(monkeypatch, DeadlineExceeded("m2 is not ready"), [])
     await quickstart.build_lab()
     assert labs.did == ["up", "down", "up"]
+
+
+async def test_an_existing_lab_keeps_its_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    Labs(monkeypatch, Unavailable(""), []).failure = None
+    monkeypatch.setattr(quickstart, "load", lambda name: plan(name, 3, 2, []).with_host("w3"))
+    assert (await quickstart.build_lab()).size == "3 managers and 3 workers"
+    monkeypatch.setattr(quickstart, "load", lambda name: plan(name, 1, 1, []))
+    with pytest.raises(FailedPrecondition, match="fewer than 3 hosts"):
+        await quickstart.build_lab()
+
+
+@pytest.mark.parametrize(
+    ("name", "variables", "has_swarmd", "commands"),
+    [
+        ("default", {}, False, []),
+        ("default", {}, True, ["export SWARM_LAB=default"]),
+        ("other", {"SWARM_LAB": "other"}, True, []),
+        ("other", {"SWARM_HOST": "ssh://a"}, False, ["unset SWARM_HOST", "export SWARM_LAB=other"]),
+    ],
+)
+def test_the_suggested_commands_go_to_the_lab(
+    *, name: str, variables: dict[str, str], has_swarmd: bool, commands: list[str], tmp_path: Path
+) -> None:
+    if has_swarmd:
+        (tmp_path / "swarmd.sock").touch()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "environ", {"XDG_CONFIG_HOME": str(tmp_path), **variables})
+        patch.setattr(quickstart, "RUN_DIRECTORY", tmp_path)
+        assert quickstart.select_lab(name) == commands
+        assert os.environ == {"XDG_CONFIG_HOME": str(tmp_path), "SWARM_LAB": name}
 
 
 async def test_only_root_may_inspect_a_lab(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,61 @@
+"""What `lab up` says about a machine that lacks programs or kernel features."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+from swarm.errors import FailedPrecondition
+
+from orchestrator.lab.requirements import check_kernel, check_programs
+
+
+@pytest.fixture
+def programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A directory at the start of PATH."""
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    return tmp_path
+
+
+def refuse(program: Path, pattern: str) -> None:
+    """The program fails if its arguments match."""
+    program.write_text(f'#!/bin/sh\ncase "$*" in {pattern}) exit 1; esac\nexec {shutil.which(program.name)} "$@"\n')
+    program.chmod(0o755)
+
+
+@pytest.mark.root
+async def test_a_complete_kernel_is_tried_once_in_each_boot(programs: Path) -> None:
+    record = programs / "record"
+    assert await check_kernel(record) == []
+    refuse(programs / "unshare", "*")
+    assert await check_kernel(record) == []
+    record.write_text("an earlier boot")
+    with pytest.raises(FailedPrecondition, match="allows no new namespaces"):
+        await check_kernel(record)
+
+
+@pytest.mark.root
+async def test_all_missing_features_are_named(programs: Path) -> None:
+    refuse(programs / "ip", "*vxlan*")
+    refuse(programs / "nft", "*egress*")
+    with pytest.raises(FailedPrecondition, match="lacks CONFIG_VXLAN, CONFIG_NETFILTER_EGRESS, which"):
+        await check_kernel(programs / "record")
+    assert not (programs / "record").exists()
+
+
+@pytest.mark.root
+async def test_an_optional_feature_gets_a_warning(programs: Path) -> None:
+    refuse(programs / "nft", "*inet*fib*")  # as in WSL's Linux 6.6
+    (warning,) = await check_kernel(programs / "record")
+    assert "CONFIG_NFT_FIB_INET" in warning and "--firewall" in warning
+    assert not (programs / "record").exists()
+
+
+def test_one_command_installs_all_missing_programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("ip", "runc", "buildah"):
+        (tmp_path / name).touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(FailedPrecondition, match="recommends nftables conmon busybox-static`"):
+        check_programs({"busybox": "busybox-static"})
