@@ -6,13 +6,15 @@ import argparse
 import contextlib
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from ipaddress import ip_address
+from typing import Any
 
 from dns.exception import DNSException
 from lexicon.client import Client
 from lexicon.config import ConfigResolver
 from lexicon.exceptions import ProviderNotAvailableError
+from lexicon.interfaces import Provider
 from swarm.errors import InvalidArgument
 from swarm.specs.networking.domains import WILDCARD
 from swarm.specs.syntax.env_files import decoded, secret_entries
@@ -24,9 +26,12 @@ from orchestrator.https.client.problems import Problem
 
 KIND = "dns-provider"
 PROPAGATION_TIMEOUT = 1800.0  # seconds; then the authority is asked anyway. NameSilo needs over 15 minutes
-ADDRESS_TTL = 60  # seconds, unless the secret names one
+ADDRESS_TTL = 60  # seconds, for the first record of a name, unless the secret names one
+_APEX_IS_AT = ("digitalocean", "hetzner")  # they call a bare domain "@", and lexicon does not translate that
 _LABEL = "_acme-challenge"
 _EXPLANATION = re.compile(r'"(?:message|error|detail)"\s*:\s*"((?:[^"\\]|\\.)+)"')  # in the JSON of a refusal
+
+Record = Mapping[str, Any]  # as lexicon lists it
 
 
 def check_settings(job: AcmeJob, domain: str) -> None:
@@ -52,8 +57,8 @@ def _record_name(job: AcmeJob, domain: str) -> str:
     return name
 
 
-def _client(job: AcmeJob, name: str, default_ttl: int | None = None) -> Client:
-    """For the zone of this record. Raises Problem."""
+def _client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Record | None = None) -> Client:
+    """For the zone of this record. New records get the TTL of `like`, if it has one. Raises Problem."""
     settings = _settings(job)
     provider, delegated = settings.pop("provider"), settings.pop("delegated", "").lower().strip(".")
     is_below = f".{name}".endswith((f".{delegated}", f".{delegated}.{lookups.registered_domain(name)}"))
@@ -66,7 +71,11 @@ def _client(job: AcmeJob, name: str, default_ttl: int | None = None) -> Client:
         )
         raise Problem(KIND, problem, _correct(job)) from error
     options = _options(job, client, settings)
-    client.config.with_dict({"ttl": options.pop("ttl") or default_ttl, provider: options})
+    ttl = options.pop("ttl") or default_ttl
+    if like is not None:
+        # At Hetzner, a record without a TTL has the zone's. Only "0" keeps lexicon from sending another.
+        ttl = like.get("ttl") or ("0" if provider == "hetzner" else ttl)
+    client.config.with_dict({"ttl": ttl, provider: options})
     if provider == "namecheap":
         _refuse_zone_with_mail(job, str(client.config.resolve("lexicon:domain")))
     return client
@@ -146,33 +155,65 @@ def published(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
 
 
 def update_addresses(job: AcmeJob, name: str) -> None:
-    """Adds the healthy addresses to the name, and then removes the unwanted ones. Raises Problem.
+    """Adds the healthy addresses to the name, and then removes the unwanted ones. Raises the first Problem at the end."""
+    problems: list[Problem] = []
+    for type_, version in (("A", 4), ("AAAA", 6)):
+        if healthy := [address for address in job.records.healthy if ip_address(address).version == version]:
+            problems += _update_type(job, name, type_, healthy)
+    if problems:
+        raise problems[0]
 
-    It removes a record only while the provider lists a healthy one of that type. It names each record by its content,
-    because lexicon's other ways to change records can hit their neighbours."""
-    client = _client(job, name, ADDRESS_TTL)
-    with _calling(job, "did not update them"), client as records:
 
-        def listed(type_: str) -> dict[str, str]:
-            """Each address with the provider's spelling of it."""
-            found = (each for each in records.list_records(type_, name) if each["type"] == type_)
-            return {str(ip_address(each["content"])): each["content"] for each in found}
+def _update_type(job: AcmeJob, name: str, type_: str, healthy: list[str]) -> Iterator[Problem]:
+    """Removes a record only while the provider lists a healthy one. So one always stays, and passes its attributes on.
 
-        for type_, version in (("A", 4), ("AAAA", 6)):
-            healthy = [address for address in job.records.healthy if ip_address(address).version == version]
-            if not healthy:
-                continue
-            present = listed(type_)
-            if missing := [address for address in healthy if address not in present]:
-                for address in missing:
-                    records.create_record(type_, name, address)
-                present = listed(type_)
-            if present.keys() & healthy:
-                for address in sorted(present.keys() & job.records.unwanted):
-                    if records.delete_record(rtype=type_, name=name, content=present[address]) is False:
+    It names each record by its content, because lexicon's other ways to change records can hit their neighbours."""
+    try:
+        current = _listed(job, name, type_)
+        missing = [address for address in healthy if address not in current]
+        for address in missing:
+            try:
+                with _addresses_of(job, name, like=next(iter(current.values()), None)) as (provider, label):
+                    _create(provider, type_, label, address)
+            except Problem as problem:  # the record of a dead host must go anyway
+                yield problem
+        if missing:
+            current = _listed(job, name, type_)
+        if current.keys() & healthy:
+            for address in sorted(current.keys() & job.records.unwanted):
+                with _addresses_of(job, name) as (provider, label):
+                    if provider.delete_record(None, type_, label, current[address]["content"]) is False:
                         raise RuntimeError(f"it did not delete {address}")
-            if absent := [address for address in healthy if address not in present]:
-                raise RuntimeError(f"it does not list {absent[0]} after it was added")
+        if absent := [address for address in healthy if address not in current]:
+            yield Problem(KIND, f"the DNS provider does not list {absent[0]} after it was added", _correct(job))
+    except Problem as problem:
+        yield problem
+
+
+@contextlib.contextmanager
+def _addresses_of(job: AcmeJob, name: str, like: Record | None = None) -> Iterator[tuple[Provider, str]]:
+    """Logs in. Yields the provider, and its spelling of the name. Raises Problem."""
+    client = _client(job, name, ADDRESS_TTL, like)
+    with _calling(job, "did not update them"), client as records:
+        is_at = client.provider_name in _APEX_IS_AT and name == records.provider.domain
+        yield records.provider, "@" if is_at else name
+
+
+def _listed(job: AcmeJob, name: str, type_: str) -> dict[str, Record]:
+    """By address."""
+    with _addresses_of(job, name) as (provider, label):
+        found = provider.list_records(type_, label)
+        return {str(ip_address(each["content"])): each for each in found if each["type"] == type_}
+
+
+def _create(provider: Provider, type_: str, name: str, address: str) -> None:
+    """Lexicon neither reads nor writes whether a record is behind Cloudflare's proxy."""
+    if provider.provider_name == "cloudflare":
+        url = f"/zones/{provider.domain_id}/dns_records"
+        if any(each.get("proxied") for each in provider._get(url, {"name": name})["result"]):
+            provider._post(url, {"type": type_, "name": name, "content": address, "proxied": True, "ttl": 1})  # "auto"
+            return
+    provider.create_record(type_, name, address)
 
 
 @contextlib.contextmanager
