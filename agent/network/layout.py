@@ -26,6 +26,7 @@ TABLE = "swarm"  # nftables, in the host's and in the containers' namespaces
 STANDALONE_TABLE = "swarm_local"  # in the host's namespace
 FORWARDING_TABLE = "swarm_forwarding"  # the same
 FIREWALL_TABLE = "swarm_firewall"  # the same
+VRRP_TABLE = "swarm_vrrp"  # the same
 HANDOVER_TABLE = "swarm_handover"  # the same
 BUILD_TABLE_PREFIX = "swarm_build_"  # the same
 COPY_SUFFIX = "_expected"  # of the copy with which a table is compared

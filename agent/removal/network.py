@@ -41,7 +41,8 @@ def _remove_own(run_directory: Path) -> list[str]:
                 return remove_tables(nft, *patterns)
 
         verification.remove_copies(contexts)
-        delete(layout.TABLE, layout.STANDALONE_TABLE, layout.HANDOVER_TABLE, rf"{layout.BUILD_TABLE_PREFIX}\d+")
+        delete(layout.TABLE, layout.STANDALONE_TABLE, rf"{layout.BUILD_TABLE_PREFIX}\d+")
+        delete(layout.HANDOVER_TABLE, layout.VRRP_TABLE)
         Forwarding(run_directory, contexts).release()
         if delete(layout.FORWARDING_TABLE):
             return ["IP forwarding stays on until the next boot, because another program has a bridge or NAT rules."]

@@ -50,7 +50,10 @@ def _holder_findings(addresses: str, holders: Sequence[Node]) -> Iterator[Findin
     alive = sorted(node_name(node) for node in holders if node.status.state != NODE_STATE_DOWN)
     if len(alive) > 1:
         problem = f"several nodes hold {addresses}: {some_of(alive)}"
-        advice = "let VRRP (IP protocol 112) pass between their advertised addresses"
+        advice = (
+            "let VRRP (IP protocol 112) pass between their advertised addresses. "
+            "If the provider's firewall cannot, advertise addresses of a private network"
+        )
         yield finding("swarm", "", DOUBLED, problem, advice, severity=CRITICAL)
     elif not holders:
         advice = "only a node with a healthy proxy and keepalived can; see the problems of the proxy nodes"

@@ -70,7 +70,7 @@ def _refused(team: TeamSpec, service: types.Service, destinations: list[str]) ->
         service.spec.name,
         "egress-refused",
         f"could not connect to {some_of(destinations)}: hosts and private networks are closed to team {team.name}",
-        f"if it needs that, {who_can(team.name, flags)}",
+        f"if it needs that (give the subnet if the address can change), {who_can(team.name, flags)}",
         severity=NOTE,
     )
 

@@ -15,7 +15,7 @@ from swarm import names
 from agent.network.host.rules import PublishedPort, bridge_sets, openings
 from agent.network.ipv6.listeners import ipv4_side
 from agent.network.kernel.ruleset import Chain, ElementSet, Table
-from agent.network.layout import STANDALONE_TABLE, VRRP
+from agent.network.layout import STANDALONE_TABLE
 from agent.network.wiring import BridgeNetwork, Wiring
 
 _POSTROUTING = "type nat hook postrouting priority 100; policy accept;"
@@ -63,11 +63,6 @@ def bridge_table6(networks: Iterable[BridgeNetwork]) -> Table | None:
     outside = tuple(_masquerade(one, f"ip6 saddr {one.subnet6}") for one in bridges if one.masquerades)
     chains = {
         "forwarding": _forwarding("icmpv6"),
-        # With the host's address as their source, these packets would count in the election of floating addresses.
-        "vrrp": Chain(
-            (f"meta l4proto {VRRP} iifname @bridges oifname != @bridges drop",),
-            "type filter hook forward priority -10; policy accept;",
-        ),
         "source_nat": Chain(outside, _POSTROUTING),
         **_host_isolation(bridges, 6),
     }

@@ -25,6 +25,7 @@ from agent.network.firewall import firewalld, host, openings, problems
 from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.chains import BaseChain
 from agent.network.firewall.table import Access, firewall_table
+from agent.network.firewall.vrrp import VrrpFilter
 from agent.network.host import devices
 from agent.network.ipv6.listeners import LOOPBACK, Listener
 from agent.network.kernel.ruleset import Table, difference
@@ -63,7 +64,8 @@ class Firewall:
         self._others = Addresses()
         self._removed_at: dict[str, float] = {}  # by address
         self._stored = _load(self._path)
-        self._settings = self._stored or FirewallSettings()
+        self._vrrp = VrrpFilter(state_dir)
+        self._settings = self._stored or FirewallSettings(vrrp=self._vrrp.is_on)
         self._members: Callable[[], Members] | None = None
         self._public: object = None  # what decided the open ports, as last applied
         self._changed = asyncio.Event()
@@ -108,6 +110,7 @@ class Firewall:
             self._settings, self._applied, self._chains, self.problems = FirewallSettings(), None, None, []
             self._others, self._removed_at = Addresses(), {}
             with as_swarm_error("the firewall rules cannot be removed"):
+                await self._vrrp.turn_off()
                 await self._remove()
 
     async def _update(self, *, verify: bool) -> list[str]:
@@ -136,6 +139,10 @@ class Firewall:
             self._chains = None
         uplinks = await asyncio.to_thread(devices.uplinks, known.local_address or known.address)
         repairs = []
+        if settings.vrrp:
+            repairs += await self._vrrp.turn_on(verify=verify)
+        else:
+            await self._vrrp.turn_off()
         if settings.enabled:
             await self._store(settings)
             repairs += await self._protect(access, complete=known.complete, verify=verify)

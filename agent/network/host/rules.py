@@ -11,8 +11,7 @@ Isolation: overlays cannot reach each other, and the outside reaches them only t
 other tables of the host, so a firewall that drops forwarded packets must allow our bridges.
 
 Tunnels: the host accepts plain tunnel packets only from the addresses of other swarm nodes. `mesh` has the others.
-Containers' packets leave with their host's address, so containers may not send tunnel packets at all. Nor may they send
-VRRP to a node, because that would take the floating addresses from their holder.
+Containers' packets leave with their host's address, so containers may not send tunnel packets at all.
 
 Connections: one address may have only a limited number of connections to each of the swarm's own ports. gRPC cannot
 limit this, because it sees no caller before its first call. Packets above the limit are dropped, not refused. So if many
@@ -29,7 +28,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.network.ipv6.listeners import ipv4_side
 from agent.network.kernel.ruleset import MISSED, Chain, ElementSet, Table, balanced
-from agent.network.layout import BRIDGE_PREFIX, BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, VRRP, rotation
+from agent.network.layout import BRIDGE_PREFIX, BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, rotation
 from agent.network.overlay_plan import Overlay
 from agent.network.view import NetworkView
 from agent.network.wiring import BridgeNetwork, Wiring
@@ -202,10 +201,6 @@ def _filters(tunnel_port: int) -> dict[str, Chain]:
                 # route_localnet is on for replies to 127.0.0.1. It must not let containers reach the host's loopback.
                 "iifname @bridges ip daddr 127.0.0.0/8 drop",
                 *(f"iifname {bridges} udp dport {tunnel_port} drop" for bridges in ("@bridges", *others)),
-                *(
-                    f'ip protocol {VRRP} iifname "{BRIDGE_PREFIX}*" meta iifkind "bridge" {node} drop'
-                    for node in ("ip daddr @tunnel_ends", "fib daddr type local")
-                ),
             ),
             "type filter hook prerouting priority -300; policy accept;",
         ),

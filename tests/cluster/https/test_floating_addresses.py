@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import signal
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -87,17 +88,26 @@ def test_one_node_serves_both_addresses_also_to_the_tasks_of_teams(swarm: Swarm)
     assert "belongs to node m2" in lab.refused("swarm", "update", f"--proxy-address={lab.host('m2').address}")[1]
 
 
-def test_a_container_cannot_send_vrrp_to_a_node(swarm: Swarm) -> None:
-    lab, holder = swarm.lab, swarm.holder()
-    target = lab.host(holder)
-    # Only the container's packets have this length: a header and two bytes.
-    watch = "type filter hook input priority -400; ip protocol 112 ip length 22 counter"
-    on(target, f"nft 'table ip watch {{ chain input {{ {watch}; }}; }}'")
+def test_containers_send_vrrp_to_a_node_only_without_floating_addresses(swarm: Swarm) -> None:
+    lab, target = swarm.lab, swarm.lab.host(swarm.holder())
+    # Only our packets have this length: a header and two bytes.
+    watch = "type filter hook input priority -5; ip protocol 112 ip length 22 counter"
     send = f"import socket; socket.socket(2, 3, 112).sendto(b'hi', ('{target.address}', 0))"
-    for task in lab.running("shop-web"):
-        on(target, f'nsenter --target={lab.task_pid(task.id)[1]} --net python3 -c "{send}"')
-    on(target, f'python3 -c "{send}"')  # this one counts
-    assert "packets 1 " in on(target, "nft list table ip watch; nft delete table ip watch")
+    lab.swarmctl("service", "create", "--name=own", "--mode=global", "--stop-signal=KILL", *shlex.split(SERVE))
+
+    def arrived() -> str:
+        on(target, f"nft 'table ip watch {{ chain input {{ {watch}; }}; }}'")
+        for task in lab.running("own"):
+            on(target, f'nsenter --target={lab.task_pid(task.id)[1]} --net python3 -c "{send}"')
+        on(target, f'python3 -c "{send}"')  # this one always counts
+        return on(target, "nft list table ip watch; nft delete table ip watch")
+
+    assert "packets 1 " in arrived()
+    lab.swarmctl("swarm", "update", f"--proxy-address-rm={swarm.address}", f"--proxy-address-rm={ADDRESS6}")
+    eventually(lambda: "packets 4 " in arrived())
+    lab.swarmctl("swarm", "update", f"--proxy-address={swarm.address}", f"--proxy-address={ADDRESS6}")
+    eventually(lambda: "packets 1 " in arrived())
+    lab.swarmctl("service", "rm", "own")
 
 
 def test_the_holder_runs_the_command_with_its_secret(swarm: Swarm, tmp_path: Path) -> None:

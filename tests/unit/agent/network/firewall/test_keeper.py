@@ -188,3 +188,18 @@ async def test_a_manager_is_open_to_all_only_while_nodes_behind_nat_may_call(ker
         assert await is_open()  # the removed node must still learn of its removal
         now += keeper.FORMER_MEMBER_PERIOD
         assert not await is_open()
+
+
+async def test_vrrp_is_dropped_only_while_the_swarm_has_a_floating_address(kernel: Kernel, tmp_path: Path) -> None:
+    async with running(tmp_path, FirewallSettings()):
+        assert not kernel.commands
+    async with running(tmp_path, FirewallSettings(vrrp=True)):
+        dropping, kernel.commands = kernel.commands, ""
+    assert "l4proto 112" in dropping
+    async with running(tmp_path) as firewall:  # after a reboot, without a manager
+        assert kernel.commands == dropping
+        kernel.commands = ""
+        assert len(await firewall.restore()) == 1 and kernel.commands == dropping
+    async with running(tmp_path, FirewallSettings()):
+        assert kernel.commands.endswith("delete table inet swarm_vrrp\n")
+    assert not (tmp_path / "vrrp").exists()
