@@ -2,6 +2,14 @@
 
 from __future__ import annotations
 
+# A provider's firewall, for the namespace of the switch between the hosts.
+ONLY_SSH = """table bridge provider {
+    chain between {
+        type filter hook forward priority 0
+        meta l4proto { tcp, udp } th sport != 22 th dport != 22 drop
+    }
+}"""
+
 
 def one_to_one(public: str, private: str) -> str:
     """A script for `sh -e` on the host, whose `eth0` has `public` in a /24. `private` is in a /24 too.

@@ -2,7 +2,7 @@
 
 Nothing listens on the swarm's ports yet, and the hosts' firewalls may still close them. So a host asks the other's sshd for its
 key, which also exposes another machine with the same private address. If sshd is closed to it, any answer counts: to a ping, or
-a connection that is accepted or refused. `doctor` checks the ports themselves after the setup.
+a connection that is accepted or refused. `ports` then checks the ports themselves.
 """
 
 from __future__ import annotations
@@ -82,8 +82,8 @@ def probe(server: Server, peers: Sequence[Peer]) -> str:
     for peer in peers:
         if peer.address not in keys:
             return (
-                f"it gets no answer from {peer.name} at {peer.address}; give the hosts another advertise-addr, or "
-                f"behind-nat=true. If a firewall only drops ssh and ping, write {server.name},probe=false"
+                f"it gets no answer from {peer.name} at {peer.address}; open the ports above, or give the hosts another "
+                f"advertise-addr or behind-nat=true. If a firewall only drops ssh and ping, write {server.name},probe=false"
             )
         if peer.host_key and keys[peer.address] not in ("", peer.host_key):
             return (

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support import like_macos
-from tests.support.nat import one_to_one
+from tests.support.nat import ONLY_SSH, one_to_one
 from tests.support.openssh import LOG_OUT
 from tests.support.servers import Host, Site, images, servers
+from tests.support.servers.host import execute
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
 
@@ -85,6 +88,14 @@ def is_untouched(host: Host) -> bool:
     return not host.run("ls -d /usr/lib/swarmctl /var/lib/swarm /var/tmp/swarmctl.*", check=False).stdout
 
 
+@contextmanager
+def providers_firewall(site: Site) -> Iterator[None]:
+    nft = [*site.laptop._in_site, "nft"]
+    execute([*nft, ONLY_SSH], "closing the provider's firewall")
+    yield
+    execute([*nft, "delete table bridge provider"], "opening the provider's firewall")
+
+
 def test_from_bare_servers_to_a_site() -> None:
     with servers(["bookworm", "trixie", "bookworm"], firewall="ufw") as site:
         laptop, (first, inner, third) = site.laptop, site.hosts
@@ -116,6 +127,10 @@ def test_from_bare_servers_to_a_site() -> None:
         assert laptop.swarmctl("context", "ls", "-q").stdout == "default\n"
         laptop.swarmctl("context", "create", "other", "--host", "ssh://server3")
         assert "leads to another swarm" in refusal(laptop, "swarm", "init", "--ssh", "root@server1", "--name", "other")
+        with providers_firewall(site):
+            said = refusal(laptop, "swarm", "init", "--ssh", "root@server1", "--ssh", "ann@server3", *PACKAGES)
+        assert "ann@server3: a firewall blocks 7946/tcp, 7947/udp, 7948/udp from root@server1" in said
+        assert "80/tcp, 443/tcp" in said
         assert all(site.each(is_untouched))
 
         # Each run continues where Ctrl-C stopped the one before. The first also finds apt busy.
@@ -129,6 +144,9 @@ def test_from_bare_servers_to_a_site() -> None:
         assert 'The context "shop" is in use: commands now go to this swarm.' in shown and shown.endswith("exit 0\n")
         assert PASSWORD not in shown
 
+        with providers_firewall(site):
+            assert "it reaches no manager" in refusal(laptop, "node", "add", "ann@server3", *PACKAGES)
+        assert is_untouched(third)
         added = laptop.swarmctl("node", "add", "ann@server3", "--role", "manager", *PACKAGES, timeout=500)
         print(added.stdout, added.stderr)
         assert max(map(len, added.stderr.splitlines())) <= 80

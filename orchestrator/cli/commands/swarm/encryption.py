@@ -68,12 +68,12 @@ def follow_change(managers: Managers, before: types.ClusterSpec) -> None:
         f"{_PAUSE}, until the nodes have exchanged keys. Open TCP connections continue. "
         f"The MTU of overlay networks falls by {WIREGUARD_OVERHEAD} bytes."
     )
-    announce_ports()
+    _announce_ports()
     if not _wait(managers, lambda cluster: cluster.HasField("mesh"), "the change").unable:
         output.line("All ready nodes have keys. `swarmctl doctor` tests the paths between them.")
 
 
-def announce_ports() -> None:
+def _announce_ports() -> None:
     first, second = WIREGUARD_PORTS
     _say(f"Encryption needs UDP ports {first} and {second} open between all hosts, also in the provider's firewall.")
 

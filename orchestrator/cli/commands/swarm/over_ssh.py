@@ -20,7 +20,6 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.contexts import warn_of_overrides
-from orchestrator.cli.commands.swarm.encryption import announce_ports
 from orchestrator.cli.commands.swarm.init_flags import Availability, DryRun, InitFlags, PackageFiles
 from orchestrator.cli.commands.system.doctor import doctor
 from orchestrator.cli.flags.swarm_settings import ClusterFlags, DataPath, change_cluster, show_unlock_key
@@ -34,7 +33,7 @@ from orchestrator.client.target import Target
 from orchestrator.servers import hosts
 from orchestrator.servers.package.choice import Packages
 from orchestrator.servers.remote import Server, connected, each, fail
-from orchestrator.servers.setup import steps
+from orchestrator.servers.setup import ports, steps
 from orchestrator.servers.setup.checks import Swarm, network_warnings, warnings
 from orchestrator.servers.setup.choices import choose_pool
 from orchestrator.servers.setup.plan import Plan, first_manager, plan
@@ -82,10 +81,11 @@ def init(context: typer.Context, options: InitFlags) -> None:
         )
         if not setup.decide(swarm, dry_run=options.dry_run):
             return
-        setup.install()
         if swarm.id:
             change_cluster(managers, options)
-        else:
+            setup.try_managers(managers, keep=spec.allow_from)
+        setup.install()
+        if not swarm.id:
             pools = options.default_addr_pool or setup.address_pools(founder)
             flags = replace(
                 options, default_addr_pool=pools, firewall=swarm.firewall, encrypted=swarm.encrypted
@@ -145,6 +145,7 @@ def add(
     with setup.logged_in():
         if not setup.decide(swarm, dry_run=dry_run):
             return
+        setup.try_managers(managers)
         setup.install()
         setup.join(managers, context.find_root().obj.context_name)
     _examine(context, list(setup.nodes.values()))
@@ -178,6 +179,9 @@ class _Setup:
 
     def decide(self, swarm: Swarm, *, dry_run: bool) -> bool:
         """Shows the plan, and returns whether to carry it out. Raises SwarmError if a host cannot take part."""
+        if not self.refused:
+            for line in ports.listing(swarm):
+                output.note(line)
         found = {self.wishes[server]: facts for server, facts in self.facts.items()}
         plans, reasons = plan(found, swarm, partial(self._probe, swarm))
         for server, facts in self.facts.items():
@@ -207,8 +211,7 @@ class _Setup:
                 continue
             for warning in (*warnings(one.facts), *network_warnings(one.facts, one.wish, one.address, swarm)):
                 output.note(f"Warning: {server.name}: {warning}")
-        if swarm.encrypted or swarm.has_mesh:
-            announce_ports()
+        self._try_ports(swarm)
         if dry_run:
             self.packages.check(one.facts.target for one in self.plans.values() if one.installs)
             output.line("This was a dry run: nothing was changed.")
@@ -222,6 +225,26 @@ class _Setup:
         )
         fail(failures, REFUSED)
         return {self.wishes[server]: reason for server, reason in reasons.items() if reason}
+
+    def _try_ports(self, swarm: Swarm) -> None:
+        senders = ports.senders(self.plans, swarm)
+        reasons, unknown = each(
+            list(senders), lambda one: ports.blocked(senders[one], one, ports.needed(self.plans[one], swarm))
+        )
+        for server, error in unknown.items():
+            output.note(f"Warning: {server.name}: its ports were not checked: {error}")
+        fail({server: FailedPrecondition(reason) for server, reason in reasons.items() if reason}, REFUSED)
+
+    def try_managers(self, managers: Managers, keep: Sequence[str] = ()) -> None:
+        """Before an installation for a running swarm. `keep` is as for `_admitting`."""
+        if not any(one.installs for one in self.plans.values()):
+            return
+        with self._admitting(managers, keep) as tokens:
+            fail(each(self._newcomers(), partial(self._require_manager, tokens.addresses))[1], REFUSED)
+
+    def _require_manager(self, addresses: Sequence[str], server: Server) -> None:
+        if self.wishes[server].probe != "false":
+            ports.require_manager(server, [split_address(address)[0] for address in addresses])
 
     def install(self) -> None:
         files = {}
@@ -266,9 +289,26 @@ class _Setup:
         return each(servers, attempt)[1]
 
     def join(self, managers: Managers, context_name: str, keep: Sequence[str] = ()) -> None:
-        """Joins the hosts that are no members yet, and records all members in the context. The firewall admits the hosts
-        meanwhile. `keep` are entries of `--allow-from` that must stay."""
-        newcomers = [server for server in self.plans if server not in self.nodes]
+        """Joins the hosts that are no members yet, and records all members in the context."""
+
+        def work(server: Server) -> None:
+            one = self.plans[server]
+            self._require_manager(tokens.addresses, server)
+            steps.join(server, one, tokens.manager if one.role == MANAGER else tokens.worker, tokens.addresses)
+
+        swarm_id = _cluster(managers).id
+        with self._admitting(managers, keep) as tokens:
+            failures = self.enter(self._newcomers(), "Joining the swarm…", work)
+            self._record(context_name, swarm_id)
+            fail(failures, UNFINISHED)
+
+    def _newcomers(self) -> list[Server]:
+        return [server for server in self.plans if server not in self.nodes]
+
+    @contextmanager
+    def _admitting(self, managers: Managers, keep: Sequence[str]) -> Iterator[control.GetJoinTokensResponse]:
+        """The swarm's firewall admits the new hosts meanwhile. `keep` are entries of `--allow-from` that must stay."""
+        newcomers = self._newcomers()
         tokens = managers.call(lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest())
         sources, failures = each(
             newcomers, lambda one: steps.source_address(one, split_address(tokens.addresses[0])[0])
@@ -284,19 +324,19 @@ class _Setup:
         if cluster.spec.firewall and added:
             change_cluster(managers, ClusterFlags(allow_from=sorted(added)))
 
-        def work(server: Server) -> None:
-            one = self.plans[server]
-            steps.join(server, one, tokens.manager if one.role == MANAGER else tokens.worker, tokens.addresses)
-
-        failures = self.enter(newcomers, "Joining the swarm…", work)
-        self._record(context_name, cluster.id)
-        # Members need no entry, so those of an interrupted run go too.
-        needless = (added | {entries[server] for server in self.nodes if server in own}) - set(keep)
-        try:
+        def close() -> None:
+            # Members need no entry, so those of an interrupted run go too.
+            needless = (added | {entries[server] for server in self.nodes if server in own}) - set(keep)
             if cluster.spec.firewall and needless & (added | set(cluster.spec.allow_from)):
                 change_cluster(managers, ClusterFlags(allow_from_rm=sorted(needless)))
-        finally:
-            fail(failures, UNFINISHED)
+
+        try:
+            yield tokens
+        except SwarmError:  # not after Ctrl-C, because a join continues on its host
+            with suppress(SwarmError):
+                close()
+            raise
+        close()
 
     def _record(self, name: str, swarm_id: str) -> None:
         """Adds the nodes to the context. If it leads over ssh, it can then also use the new managers."""

@@ -6,8 +6,10 @@ from dataclasses import asdict, fields
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from swarm.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import GetJoinTokensResponse
 
@@ -18,7 +20,7 @@ from orchestrator.cli.flags.swarm_settings import ClusterFlags
 from orchestrator.cli.progress.hosts import HostProgress
 from orchestrator.client import contexts
 from orchestrator.servers import hosts
-from orchestrator.servers.setup import steps
+from orchestrator.servers.setup import ports, steps
 from orchestrator.servers.setup.plan import Plan
 from orchestrator.servers.setup.wishes import Wish
 from tests.support.https.secrets import certificate_pem
@@ -98,10 +100,14 @@ def test_the_firewall_admits_only_the_router_of_a_host_behind_nat_while_it_joins
     monkeypatch.setattr(over_ssh, "change_cluster", change)
     monkeypatch.setattr(over_ssh, "_cluster", lambda _: cluster)
     monkeypatch.setattr(steps, "source_address", lambda *_: "192.168.1.5/32")
+    monkeypatch.setattr(ports, "require_manager", Mock(side_effect=[FailedPrecondition("no manager"), None]))
     monkeypatch.setattr(steps, "join", lambda *_: None)
     monkeypatch.setattr(hosts, "facts", lambda _: host("home", node_id="n2"))
     setup = over_ssh._Setup(["home,behind-nat=true,outer-addr=203.0.113.7"], Wish(), None)
-    setup.plans = {server: Plan(host("home"), wish, "worker", "", "") for server, wish in setup.wishes.items()}
+    setup.plans = {server: Plan(host("home"), wish, "worker", "", "26.1.1") for server, wish in setup.wishes.items()}
     managers: Any = SimpleNamespace(call=lambda *_: GetJoinTokensResponse(addresses=["192.0.2.1:2377"]))
-    setup.join(managers, contexts.DEFAULT)
+    with pytest.raises(FailedPrecondition, match="no host was changed:\n  home: no manager"):
+        setup.try_managers(managers)
     assert seen == changes
+    setup.join(managers, contexts.DEFAULT)
+    assert seen == changes * 2

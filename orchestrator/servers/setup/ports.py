@@ -1,0 +1,122 @@
+"""Finds a provider's firewall that closes the swarm's ports, before anything is installed.
+
+A silent port proves nothing, because the host's own firewall may drop the packet, and swarmd will open that one. So one host
+sends to the ports, and the other watches its interfaces, where packets appear before its firewall judges them.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+
+from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT, WIREGUARD_PORTS
+
+from orchestrator.servers.remote import Server
+from orchestrator.servers.setup.checks import Swarm, own_address
+from orchestrator.servers.setup.plan import Plan
+from orchestrator.servers.setup.wishes import MANAGER
+
+WATCH_TIMEOUT = 10  # seconds
+LEAST_ROUNDS = 2  # of packets that must get lost before a port counts as closed
+ADMISSION_TIMEOUT = 20  # seconds; the managers' own firewalls need a moment to admit a host
+_OF_MANAGERS = (f"{ENROLMENT_PORT}/tcp", f"{CLUSTER_PORT}/tcp")
+
+# Takes seconds and ports, and prints the ports that got no packet. It reads only headers.
+# A bare server may have no Python, but every system with apt has Perl.
+_WATCH = r"""
+my ($AF_PACKET, $SOCK_DGRAM, $ETH_P_ALL) = (17, 2, unpack("S", pack("n", 3)));
+my %protocols = (6 => "tcp", 17 => "udp");
+my ($seconds, @ports) = @ARGV;
+my %silent = map { $_ => 1 } @ports;
+socket(my $interfaces, $AF_PACKET, $SOCK_DGRAM, $ETH_P_ALL) or die "no packet socket: $!\n";
+$SIG{ALRM} = sub { print join(" ", sort keys %silent); exit };
+alarm $seconds;
+while (%silent) {
+    my $link = recv($interfaces, my $header, 44, 0) or next;
+    my ($ethertype, $is_for_others) = unpack("x2 n x6 C", $link);
+    my $fields = {0x0800 => "x9 C x12 n", 0x86dd => "x6 C x35 n"}->{$ethertype};  # IPv4, IPv6
+    next if $is_for_others or not $fields;
+    my ($protocol, $port) = unpack($fields, pack("a44", $header));
+    delete $silent{"$port/$protocols{$protocol}"};
+}
+"""
+
+
+def listing(swarm: Swarm) -> list[str]:
+    """Lines that name all ports to open."""
+    sides = {
+        ", ".join(_OF_MANAGERS): "to the managers, from all hosts",
+        ", ".join((f"{AGENT_PORT}/tcp", *_of_tunnels(swarm))): "between all hosts",
+        "80/tcp, 443/tcp, published ports": "from your visitors",
+    }
+    width = max(map(len, sides))
+    rows = (f"  {ports:{width}}   {side}" for ports, side in sides.items())
+    return ["A firewall of your provider must let these ports pass:", *rows]
+
+
+def _of_tunnels(swarm: Swarm) -> Iterator[str]:
+    if not swarm.encrypted:
+        yield f"{swarm.data_path_port or VXLAN_PORT}/udp"
+    if swarm.encrypted or swarm.has_mesh:
+        yield from (f"{port}/udp" for port in WIREGUARD_PORTS)
+
+
+def needed(plan: Plan, swarm: Swarm) -> dict[str, str]:
+    """The host's address for each port that the others must reach."""
+    of_calls = (*(_OF_MANAGERS if plan.role == MANAGER else ()), f"{AGENT_PORT}/tcp")
+    data_path = own_address(plan.facts, plan.wish.data_path_addr) or plan.address
+    return dict.fromkeys(of_calls, plan.address) | dict.fromkeys(_of_tunnels(swarm), data_path)
+
+
+def senders(plans: Mapping[Server, Plan], swarm: Swarm) -> dict[Server, Server]:
+    """For each joining host, the one that tries its ports. They form a ring; `doctor` later tries the other pairs."""
+    nat_nodes = {node.id for node in swarm.nodes if node.behind_nat}
+    ring = [
+        server
+        for server, one in plans.items()
+        if not (one.wish.behind_nat or one.facts.node_id in nat_nodes or one.wish.probe == "false")
+    ]
+    if len(ring) < 2:
+        return {}
+    return {server: ring[index - 1] for index, server in enumerate(ring) if plans[server].joins}
+
+
+def blocked(sender: Server, receiver: Server, ports: Mapping[str, str]) -> str:
+    """Why the receiver cannot take part; empty if all of `needed` arrive. Raises SwarmError if that stays unknown."""
+    send = "".join(f"{_call(address, port, timeout=1)} &\n" for port, address in ports.items()) + "wait"
+    rounds = 0
+    with ThreadPoolExecutor(1) as thread:
+        watching = thread.submit(receiver.run, ["perl", "-e", _WATCH, str(WATCH_TIMEOUT), *ports])
+        while wait([watching], timeout=0.2).not_done:
+            sender.run(send, root=False)
+            rounds += not watching.done()
+    if not (silent := watching.result().out.split()):
+        return ""
+    if rounds < LEAST_ROUNDS:
+        raise DeadlineExceeded(f"{sender.name} responds too slowly")
+    return f"a firewall blocks {', '.join(silent)} from {sender.name}; {_advice(receiver)}"
+
+
+def require_manager(server: Server, addresses: Sequence[str]) -> None:
+    """Raises FailedPrecondition unless the host reaches one of the running managers, which must admit it."""
+    both = (" && ".join(_call(address, port, timeout=2) for port in _OF_MANAGERS) for address in addresses)
+    script = f"""
+        end=$(($(date +%s) + {ADMISSION_TIMEOUT}))
+        until ({") || (".join(both)}); do [ "$(date +%s)" -lt $end ] || exit 1; sleep 0.2; done"""
+    if server.run(script, root=False, check=False).code:
+        raise FailedPrecondition(
+            f"it reaches no manager ({', '.join(addresses)}) at {' and '.join(_OF_MANAGERS)}; {_advice(server)}"
+        )
+
+
+def _call(address: str, port: str, timeout: int) -> str:
+    """A command that opens a connection, or sends a datagram."""
+    number, protocol = port.split("/")
+    script = 'echo >"$0"' if protocol == "udp" else ': >"$0"'
+    return shlex.join(["timeout", str(timeout), "bash", "-c", script, f"/dev/{protocol}/{address}/{number}"])
+
+
+def _advice(server: Server) -> str:
+    return f"open the ports above, or skip this check with {server.name},probe=false"
