@@ -219,7 +219,12 @@ class ImagesService(ImagesServicer):
             raise InvalidArgument("the imported image needs a name")
         async with archives.drain_on_error(requests), scratch(self._uploads) as directory:
             archive = directory / "rootfs.tar"
-            await archives.receive(_pieces(requests, "archive"), archive, archives.MAX_ARCHIVE_BYTES)
+            if options.busybox:
+                from agent.images.busybox import pack_busybox  # loads tarfile
+
+                await pack_busybox(archive)
+            else:
+                await archives.receive(_pieces(requests, "archive"), archive, archives.MAX_ARCHIVE_BYTES)
             yield node.ImageProgress(line=f"importing {options.reference}")
             async with self._images.holding():
                 image_id = await self._images.import_archive(archive, options.reference, list(options.changes))

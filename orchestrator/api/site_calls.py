@@ -6,13 +6,14 @@ from swarm.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarm.host.labs import in_lab
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.console import console_spec
+from swarm.specs.networking.domains import parse_domain
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.routes_pb2 import AcmeSpec, ProxySpec
-from swarm.v1.site_certificates_pb2 import SiteCertificate
+from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
 
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.route_list import list_routes
-from orchestrator.https import internal_ca, orders
+from orchestrator.https import internal_ca, orders, staging
 from orchestrator.https.issuers import directory_of
 from orchestrator.identity.membership import require_cluster
 from orchestrator.services.routes import check_routes
@@ -77,3 +78,12 @@ class SiteCalls(Calls):
         )
         certificate: SiteCertificate = shown(require_written(written))
         return certificate
+
+    async def TestSiteCertificate(
+        self, request: control_pb2.TestSiteCertificateRequest, context: Context
+    ) -> SiteProblem:
+        domain = parse_domain(request.domain)
+        await self.GetSiteAuthority(control_pb2.GetSiteAuthorityRequest(), context)  # also makes the account's key
+        snapshot = self.store.snapshot()
+        directory = directory_of(require_cluster(snapshot).spec.acme, in_lab=in_lab())
+        return await staging.try_order(snapshot, domain, directory)

@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from swarm.feature_levels import level_of_node
 from swarm.names import NO_PROXY, some_of
 from swarm.specs.https.console import ENABLE
-from swarm.specs.https.proxies import DEFAULT_CONSTRAINTS, is_proxy_node
+from swarm.specs.https.proxies import ADDRESS_LABEL, DEFAULT_CONSTRAINTS, is_proxy_node, public_addresses
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
 from orchestrator.findings.finding import CRITICAL, Observed, finding
-from orchestrator.https.records import ADDRESS_LABEL, dns_names, public_addresses
+from orchestrator.https.records import dns_names
 from orchestrator.queries.routes import all_routed, closed_logins, console_service
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name

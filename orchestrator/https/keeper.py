@@ -48,6 +48,15 @@ async def run_client(job: AcmeJob) -> Mapping[str, AcmeResult]:
     return AcmeResults.FromString((await run(command, stdin=job.SerializeToString(), timeout=timeout)).stdout).domains
 
 
+def new_job(snapshot: Snapshot, directory: str, *, order: bool) -> AcmeJob:
+    """With the swarm's settings and account, and without domains."""
+    keys, secret = require_cluster(snapshot).site_keys, dns_secret(snapshot)
+    job = AcmeJob(spec=acme_spec(snapshot), order=order, account_key_pem=keys.acme_key_pem)
+    job.spec.directory, job.thumbprint = directory, keys.acme_thumbprint
+    job.dns_settings = secret.spec.data if secret else b""
+    return job
+
+
 @dataclass(eq=False)
 class CertificateKeeper:
     store: Store
@@ -118,10 +127,7 @@ class CertificateKeeper:
     def _job(self, domains: Iterable[str], *, order: bool) -> AcmeJob:
         """Leaves out the domains that no longer want the swarm's authority, so a job never calls another one."""
         snapshot = self.store.snapshot()
-        keys, secret = require_cluster(snapshot).site_keys, dns_secret(snapshot)
-        job = AcmeJob(spec=acme_spec(snapshot), order=order, account_key_pem=keys.acme_key_pem)
-        job.spec.directory, job.thumbprint = self._directory(snapshot), keys.acme_thumbprint
-        job.dns_settings = secret.spec.data if secret else b""
+        job = new_job(snapshot, self._directory(snapshot), order=order)
         for each in map(snapshot.table(kinds.SITE_CERTIFICATE).by_name, domains):
             if each is not None and each.wanted_issuer == job.spec.directory:
                 may_ask = each.issuer == job.spec.directory and not each.HasField("failure")

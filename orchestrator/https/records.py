@@ -14,11 +14,9 @@ from ipaddress import ip_address
 from swarm.addresses import join_address
 from swarm.clock import Clock
 from swarm.errors import SwarmError
-from swarm.specs.https.proxies import HEALTH_CHECKER, HEALTH_PATH, PROXY_PORTS, is_proxy_node
-from swarm.subnets import is_public
+from swarm.specs.https.proxies import HEALTH_CHECKER, HEALTH_PATH, PROXY_PORTS, is_proxy_node, public_addresses
 from swarm.v1.acme_pb2 import AcmeJob, ProxyRecords
 from swarm.v1.site_certificates_pb2 import SiteProblem
-from swarm.v1.types_pb2 import Node
 
 from orchestrator.https.keeper import Client, run_client
 from orchestrator.https.upkeep import acme_spec, dns_secret
@@ -28,7 +26,6 @@ from orchestrator.store import Snapshot, Store
 
 log = logging.getLogger(__name__)
 
-ADDRESS_LABEL = "proxy.address"  # of a node: its addresses for DNS, with commas
 INTERVAL = 5.0  # seconds between two rounds of checks
 TIMEOUT = 3.0  # seconds for a check
 AGREEING = 3  # equal results in a row that decide
@@ -41,19 +38,6 @@ def dns_names(snapshot: Snapshot) -> Sequence[str]:
     """None on standby, because the records may lead to the original swarm."""
     cluster = snapshot.cluster
     return () if cluster is None or is_on_standby(cluster) else cluster.spec.proxy.dns_names
-
-
-def public_addresses(node: Node) -> list[str]:
-    """Empty if none is known, or if the label has a mistake."""
-    try:
-        if ADDRESS_LABEL in node.spec.labels:
-            return [
-                str(ip_address(text.strip().replace("%", " "))) for text in node.spec.labels[ADDRESS_LABEL].split(",")
-            ]
-        is_usable = not node.behind_nat and is_public(ip_address(node.description.address))
-    except ValueError:
-        return []
-    return [node.description.address] if is_usable else []
 
 
 def records_of(names: Sequence[str], results: Results, known: Collection[str]) -> ProxyRecords:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from swarm.clock import seconds_of, timestamp
 from swarm.ids import IdSource
+from swarm.specs.https.proxies import THROWAWAY_ENDING
 from swarm.v1.acme_pb2 import Issued
 from swarm.v1.routes_pb2 import ROUTE_ISSUER_INTERNAL, AcmeSpec, Route
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
@@ -51,7 +52,7 @@ def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: I
     for stored in table:
         if stored.spec.name in wanted:
             continue
-        if seconds_of(stored.expires_at) <= now:
+        if seconds_of(stored.expires_at) <= now or stored.spec.name.endswith(THROWAWAY_ENDING):
             changes.append(Remove(kinds.SITE_CERTIFICATE, stored.id))
         elif stored.in_use:
             changed = copy_of(stored)

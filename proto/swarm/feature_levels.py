@@ -42,6 +42,7 @@ DEPLOYMENT_HINTS = 7  # `retries_steps` and `for_deployment`: older managers ref
 DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
+BUSYBOX_IMAGES = 8  # agents make the image of `doctor --full`
 UPGRADE_LABEL = "swarm.upgrade"  # the version that the swarm is upgraded to; the level does not rise while it is set
 HEARTBEAT_LABEL = "swarm.upgrade.heartbeat"  # while hosts restart: the heartbeat period to restore, such as `0ms`
 # A snapshot restore on a new host sets it, and `swarm resume` removes it.

@@ -6,13 +6,14 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
+from swarm.specs.https.proxies import STAGING_DIRECTORY
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import AcmeSpec
 
 from orchestrator.cli.flags.text_files import read_text
 from orchestrator.validation.acme import certificates_in, check_acme_spec
 
-_DIRECTORIES = {"letsencrypt": "", "staging": "https://acme-staging-v02.api.letsencrypt.org/directory"}
+_DIRECTORIES = {"letsencrypt": "", "staging": STAGING_DIRECTORY}
 
 
 @dataclass

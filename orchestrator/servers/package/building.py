@@ -27,7 +27,7 @@ from orchestrator.servers.package.target import GLIBC_MINOR, Package, PackageTar
 DEPENDS = (
     "systemd", "crun", "runc", "conmon", "buildah", "netavark", "nftables", "iproute2", "conntrack", "tini", "rsync",
     "restic", "git", "openssh-client", "ca-certificates", "procps", "libstdc++6", "haproxy", "keepalived",
-    "wireguard-go",
+    "wireguard-go", "busybox-static | busybox",
 )  # fmt: skip
 DESCRIPTION = """container orchestrator in the style of Docker Swarm
  The daemon swarmd runs the containers, networks and volumes of one host, and

@@ -102,6 +102,7 @@ async def fetch(
     file: Path | None = None,
     idle_timeout: float | None = None,
     tls: ssl.SSLContext | None = None,
+    tls_name: str = "",
     proxy: str = "",
     unix_socket: str | None = None,
     connections: Connections | None = None,
@@ -116,6 +117,7 @@ async def fetch(
         body,
         idle_timeout=idle_timeout,
         tls=tls,
+        tls_name=tls_name,
         proxy=proxy,
         unix_socket=unix_socket,
         connections=connections,
@@ -137,6 +139,7 @@ async def stream(
     *,
     idle_timeout: float | None = None,
     tls: ssl.SSLContext | None = None,
+    tls_name: str = "",
     proxy: str = "",
     unix_socket: str | None = None,
     connections: Connections | None = None,
@@ -145,6 +148,7 @@ async def stream(
 
     `idle_timeout` limits each connect, read and write; use `asyncio.timeout` for a total deadline. Without `tls`, the host's
     CAs are trusted. The URL `proxy` may hold a password. Without `connections`, the request gets one of its own.
+    `tls_name` replaces the host of the URL in the handshake.
     """
     async with AsyncExitStack() as stack:
         with _http_errors():
@@ -152,11 +156,11 @@ async def stream(
             if tls is None and target.scheme == b"https":
                 tls = await asyncio.to_thread(client_context)
             sent = {"Host": host, "User-Agent": "swarmctl", "Accept-Encoding": "identity", **(headers or {})}
-            timeouts = {"timeout": dict.fromkeys(("connect", "read", "write"), idle_timeout)}
+            options = {"timeout": dict.fromkeys(("connect", "read", "write"), idle_timeout), "sni_hostname": tls_name}
             connections = connections or await stack.enter_async_context(aclosing(Connections()))
             pool = await connections.pool(tls, proxy, unix_socket)
             response = await stack.enter_async_context(
-                pool.stream(method, target, headers=list(sent.items()), content=body, extensions=timeouts)
+                pool.stream(method, target, headers=list(sent.items()), content=body, extensions=options)
             )
         received = [(name.decode().lower(), value.decode("latin-1")) for name, value in response.headers]
         yield Response(response.status, received, b""), await stack.enter_async_context(aclosing(_chunks(response)))

@@ -116,7 +116,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
         _CONTROL + method: _WRITE
         for method in (
             "UpdateCluster", "GetJoinTokens", "RotateJoinToken", "GetUnlockKey", "RotateUnlockKey", "IssueCertificate",
-            "RevokeCertificate", "RenewSiteCertificate", "SaveSnapshot",
+            "RevokeCertificate", "RenewSiteCertificate", "TestSiteCertificate", "SaveSnapshot",
             "UpdateNode", "RemoveNode", "CreateService", "UpdateService", "RemoveService", "CreateNetwork", "RemoveNetwork",
             "CheckImages", "CheckStack", "CheckLogin", "TransferLeadership", "VerifyImage",
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",

@@ -55,7 +55,8 @@ NOT_THEIRS = {  # a refusal of the name
 }
 CLOSED = {  # a refusal of the method
     "Control": """UpdateCluster GetJoinTokens RotateJoinToken RotateAuthority GetUnlockKey RotateUnlockKey IssueCertificate
-        RevokeCertificate RenewSiteCertificate SaveSnapshot UpdateNode RemoveNode TransferLeadership RebalanceServices
+        RevokeCertificate RenewSiteCertificate TestSiteCertificate
+        SaveSnapshot UpdateNode RemoveNode TransferLeadership RebalanceServices
         MoveService CheckLogin VerifyImage RemoveVolumeCopy TransferVolume PromoteVolume
         CheckPlugin InstallPlugin UpdatePlugin RemovePlugin GetPlugin ListPlugins""",
     "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring",

@@ -10,12 +10,16 @@ from swarm.mesh import is_mesh_address
 from swarm.specs.networking.domains import MAX_SUBNETS, check_stored, parse_domain, parse_subnet
 from swarm.specs.scheduling.constraints import MAX_CONSTRAINTS, check_constraint, parse_constraint
 from swarm.specs.syntax.checks import check_count, check_name, check_text, in_field, refuse
+from swarm.subnets import is_public
 from swarm.v1.routes_pb2 import ProxySpec
 from swarm.v1.types_pb2 import PORT_PROTOCOL_UDP, PUBLISH_MODE_HOST, Node, ServiceSpec
 
 PROXY_PORTS = (80, 443)  # TCP
 CHALLENGE_PATH = "/.well-known/acme-challenge"  # of HTTP-01; a slash and the token follow
 INTERNAL_ISSUER = "internal"  # in a `SiteCertificate`: the internal CA
+STAGING_DIRECTORY = "https://acme-staging-v02.api.letsencrypt.org/directory"
+THROWAWAY_ENDING = ".invalid"  # the certificate of such a domain is removed with its route
+ADDRESS_LABEL = "proxy.address"  # of a node: its addresses for DNS, with commas
 DEFAULT_CONSTRAINTS = ("node.role==manager",)
 MAX_ADDRESSES = 8  # floating ones
 MAX_DNS_NAMES = 32
@@ -26,6 +30,19 @@ HEALTH_CHECKER = "swarm-health"  # the User-Agent of our own requests for that p
 def is_proxy_node(proxy: ProxySpec, node: Node) -> bool:
     """Whether the constraints select the node, whatever its state and availability."""
     return all(parse_constraint(text).allows(node) for text in proxy.constraints or DEFAULT_CONSTRAINTS)
+
+
+def public_addresses(node: Node) -> list[str]:
+    """Empty if none is known, or if the label has a mistake."""
+    try:
+        if ADDRESS_LABEL in node.spec.labels:
+            return [
+                str(ip_address(text.strip().replace("%", " "))) for text in node.spec.labels[ADDRESS_LABEL].split(",")
+            ]
+        is_usable = not node.behind_nat and is_public(ip_address(node.description.address))
+    except ValueError:
+        return []
+    return [node.description.address] if is_usable else []
 
 
 def publishes_proxy_port(spec: ServiceSpec, proxy: ProxySpec, nodes: Iterable[Node]) -> int:

@@ -19,13 +19,13 @@ import pytest
 from swarm.clock import SystemClock
 from swarm.feature_levels import RESTORED_LABEL
 from swarm.rpc.cancellation import cancelled
+from swarm.specs.https.proxies import ADDRESS_LABEL, public_addresses
 from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteProblem
 
 from orchestrator.findings import Observed
 from orchestrator.findings.proxies import record_findings
-from orchestrator.https import records
-from orchestrator.https.records import ADDRESS_LABEL, AGREEING, RecordKeeper
+from orchestrator.https.records import AGREEING, RecordKeeper
 from orchestrator.store import Create, Remove, Update, copy_of, kinds
 from tests.support.waiting import eventually, until
 from tests.unit.orchestrator.api.support import Api
@@ -170,4 +170,4 @@ async def test_a_swarm_on_standby_changes_nothing(server: PowerDns, leader: Lead
 )
 def test_a_private_address_gets_into_dns_only_by_the_label(advertised: str, label: str, expected: list[str]) -> None:
     node = types.Node(description={"address": advertised}, spec={"labels": {ADDRESS_LABEL: label} if label else {}})
-    assert records.public_addresses(node) == expected
+    assert public_addresses(node) == expected

@@ -7,12 +7,14 @@ from pathlib import Path
 
 import pytest
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.specs.https.proxies import STAGING_DIRECTORY
 from swarm.v1 import control_pb2 as control
+from swarm.v1.acme_pb2 import AcmeJob, AcmeResult
 from swarm.v1.routes_pb2 import AcmeSpec, Route, RouteSecret
 from swarm.v1.types_pb2 import Service, ServiceSpec
 
 from orchestrator.findings.sites import site_findings
-from orchestrator.https import internal_ca
+from orchestrator.https import internal_ca, staging
 from orchestrator.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of, issuer_of
 from orchestrator.identity.authority import DAY
 from orchestrator.store import Create, Update, copy_of, kinds
@@ -128,3 +130,16 @@ def test_no_public_authority_is_asked_for_a_private_name(domain: str) -> None:
 def test_a_lab_uses_only_private_authorities(given: str, real: str, lab: bool) -> None:
     assert directory_of(AcmeSpec(directory=given), in_lab=False) == real
     assert directory_of(AcmeSpec(directory=given), in_lab=True) == (real if lab else "")
+
+
+async def test_a_test_order_spares_the_limits_of_lets_encrypt() -> None:
+    api, jobs = await Api().start(), []
+
+    async def client(job: AcmeJob) -> dict[str, AcmeResult]:
+        jobs.append((job.spec.directory, job.order))
+        return {"shop.example.com": AcmeResult(problem={"problem": "refused"} if job.order else None)}
+
+    assert (await staging.try_order(api.snapshot, "shop.example.com", LETS_ENCRYPT, client)).problem == "refused"
+    with pytest.raises(FailedPrecondition, match="no ACME authority"):
+        await staging.try_order(api.snapshot, "shop.test", LETS_ENCRYPT, client)
+    assert jobs == [(STAGING_DIRECTORY, False), (STAGING_DIRECTORY, True)]
