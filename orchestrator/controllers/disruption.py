@@ -1,10 +1,12 @@
-"""The rule for stopping a serving task on purpose, in an update, a drain or a rebalancing move.
+"""The rule for stopping a serving task on purpose, in an update, a drain, a rebalancing move or a reboot.
 
 Each slot that does not serve counts against the update's parallelism, whatever the reason. So nothing completes an outage
 that a lost host has begun. A task that does not serve may always stop, so that a fix still goes out.
 
 The slots of one drained node do not hold each other, or a node with two replicas could never be emptied. A host that shuts
-down cannot wait. Swarms without the defaults of level 8 have only the limits of `pace`.
+down waits only briefly, and only for tasks that are starting. So `node reboot` asks before it begins.
+
+Swarms without the defaults of level 8 have only the limits of `pace`, except in `node reboot`.
 """
 
 from __future__ import annotations
@@ -14,9 +16,9 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
 
-from swarm.feature_levels import has_defaults
+from swarm.feature_levels import STOP_RULE, has_defaults
 from swarm.specs.scheduling.modes import is_job
-from swarm.v1.types_pb2 import TASK_STATE_COMPLETE, TASK_STATE_READY, Service, Task
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, TASK_STATE_COMPLETE, TASK_STATE_READY, Service, Task
 
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.queries.lookup import name_of_task
@@ -25,7 +27,15 @@ from orchestrator.queries.update_status import IN_PROGRESS
 from orchestrator.services.update_defaults import config_of
 from orchestrator.services.verdicts import failed_task
 from orchestrator.store import Snapshot
-from orchestrator.store.states import has_run, is_ended, is_healthy, is_unplaceable, is_unready, needs_old_address
+from orchestrator.store.states import (
+    has_run,
+    is_ended,
+    is_healthy,
+    is_serving,
+    is_unplaceable,
+    is_unready,
+    needs_old_address,
+)
 from orchestrator.store.task_table import SlotKey
 
 
@@ -33,11 +43,22 @@ def serves(state: ServiceState, task: Task) -> bool:
     return is_healthy(task) and state.node_condition(task) not in (NodeCondition.LOST, NodeCondition.GONE)
 
 
+def _must_stop(state: ServiceState, task: Task) -> bool:
+    """Whether a serving task is about to stop, whatever this rule says."""
+    return state.is_shutting_down(task) or state.node_condition(task) is NodeCondition.DATA_MOVING
+
+
+def _is_drained(snapshot: Snapshot, task: Task) -> bool:
+    node = snapshot.nodes.get(task.node_id)
+    return node is not None and node.spec.availability == AVAILABILITY_DRAIN
+
+
 class Gap(NamedTuple):
-    """A slot that does not serve."""
+    """A slot that does not serve, or is about to stop."""
 
     task: Task  # its newest
     node_id: str  # where it ran last
+    is_starting: bool = True
 
 
 @dataclass
@@ -47,6 +68,7 @@ class Disruptions:
     state: ServiceState
     keys: Collection[SlotKey] | None = None
     idle: Collection[SlotKey] = ()
+    empties_node: bool = False  # the caller will stop all tasks of the node, and has chosen to follow the rule
 
     def take(self, task: Task) -> bool:
         """Whether the task may stop now. If so, its slot counts from now on."""
@@ -60,15 +82,19 @@ class Disruptions:
         """The newest tasks of the slots that keep `task` from stopping. Empty if it may stop."""
         if not self._protects(task):
             return []
-        is_drained = self.state.node_condition(task) is NodeCondition.DRAINING
-        found = [gap.task for gap in self._gaps if not is_drained or gap.node_id != task.node_id]
+        gaps, shuts_down = self._gaps, self.state.is_shutting_down(task)
+        if shuts_down or self.empties_node or _is_drained(self.state.snapshot, task):
+            gaps = [gap for gap in gaps if gap.node_id != task.node_id]
+        found = [gap.task for gap in gaps if gap.is_starting or not shuts_down]
         return found if len(found) >= (config_of(self.state.service).parallelism or 1) else []
 
     def _protects(self, task: Task) -> bool:
         state, service = self.state, self.state.service
-        if not has_defaults(state.snapshot.cluster, 8) or is_job(service.spec) or config_of(service).all_at_once:
+        is_on = self.empties_node or has_defaults(state.snapshot.cluster, STOP_RULE)
+        if not is_on or is_job(service.spec) or config_of(service).all_at_once:
             return False
-        return serves(state, task) and not (task.canary or task.verdict.failure or state.is_shutting_down(task))
+        is_moving = state.node_condition(task) is NodeCondition.DATA_MOVING
+        return serves(state, task) and not (task.canary or task.verdict.failure or is_moving)
 
     @cached_property
     def _gaps(self) -> list[Gap]:
@@ -77,11 +103,15 @@ class Disruptions:
         healthy = sum(is_healthy(task) for slot in slots for task in slot.current)
         if self.state.snapshot.tasks.running(self.state.service.id)[1] < healthy + len(self.idle):
             slots += self.state.slots(self.idle)
-        return [Gap(slot.newest, _last_node(slot)) for slot in slots if self._is_missed(slot)]
+        return [Gap(slot.newest, _last_node(slot), self._is_starting(slot)) for slot in slots if self._is_missed(slot)]
+
+    def _is_starting(self, slot: Slot) -> bool:
+        return not is_stuck(slot.newest) and not any(serves(self.state, task) for task in slot.current)
 
     def _is_missed(self, slot: Slot) -> bool:
         state, service = self.state, self.state.service
-        if not slot.current or slot.is_canary or any(serves(state, task) for task in slot.current):
+        keeps_serving = any(serves(state, task) and not _must_stop(state, task) for task in slot.current)
+        if not slot.current or slot.is_canary or keeps_serving:
             return False
         if service.update_status.state in IN_PROGRESS and failed_task(service, slot.tasks, state.now) is not None:
             return False  # the update's settings tolerate this failure, or it would have ended
@@ -95,6 +125,15 @@ def _last_node(slot: Slot) -> str:
     return next((task.node_id for task in reversed(slot.tasks) if has_run(task)), "")
 
 
+def holding_on(snapshot: Snapshot, task: Task, now: float) -> list[Task]:
+    """What keeps a task from stopping together with the others of its node. `now` is the wall-clock time."""
+    service = snapshot.services.get(task.service_id)
+    revision = None if service is None else snapshot.revisions.get(service.revision_id)
+    if service is None or revision is None or not is_serving(task) or main_of(snapshot, service.id) is not None:
+        return []
+    return Disruptions(ServiceState(snapshot, service, revision, now), empties_node=True).holding(task)
+
+
 class Hold(NamedTuple):
     reason: str
     advice: str
@@ -103,15 +142,16 @@ class Hold(NamedTuple):
 def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | None:
     """Why an update or a drain waits, unless it only waits for tasks that are starting. `now` is the wall-clock time."""
     revision = snapshot.revisions.get(service.revision_id)
-    if revision is None or not has_defaults(snapshot.cluster, 8) or main_of(snapshot, service.id) is not None:
+    if revision is None or not has_defaults(snapshot.cluster, STOP_RULE) or main_of(snapshot, service.id) is not None:
         return None
     state = ServiceState(snapshot, service, revision, now)
     disruptions = Disruptions(state)
-    for slot in state.slots(key for key, tasks in snapshot.tasks.slots(service.id) if len(tasks) > 1):
-        if not slot.older:
+    keys = [key for key, tasks in snapshot.tasks.slots(service.id) if len(tasks) > 1 or _is_drained(snapshot, tasks[0])]
+    for slot in state.slots(keys):
+        if not slot.current:
             continue
-        old, new = slot.older[-1], slot.newest
-        is_drain = state.node_condition(old) is NodeCondition.DRAINING
+        old, new = (slot.older or slot.current)[-1], slot.newest  # global tasks and moving volumes have no successor
+        is_drain = _is_drained(snapshot, old)
         is_due = is_drain or new.status.state == new.desired_state == TASK_STATE_READY or needs_old_address(new)
         holding = disruptions.holding(old) if is_due else []
         if stuck := next(filter(is_stuck, holding), None):

@@ -240,8 +240,10 @@ def _enforce_drain(view: ServiceView, newest: Task, older: list[Task], plan: _Pl
         ends = _drain_deadline(view, task, newest)
         if not is_unplaceable(newest) and view.now < ends:
             plan.wakes.append(ends)
-        elif limiter.disruptions.take(task):
+        elif limiter.disruptions.take(task) or (view.is_shutting_down(task) and view.now >= ends):
             plan.changes.append(stop(task))
+        elif view.is_shutting_down(task):
+            plan.wakes.append(ends)
     return bool(drained)
 
 

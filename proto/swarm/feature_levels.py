@@ -39,6 +39,7 @@ POD_LIFECYCLE = 7  # the phases of hooks, and the settings in `specs.manifests`
 PODS = 7  # `Task.partner_id`, `Task.sidecars`, `Task.pod_id`, `ServiceSpec.ordered` and `shares_task_id`
 AUTOSCALING = 7  # `ServiceSpec.autoscale`
 DEPLOYMENT_HINTS = 7  # `retries_steps` and `for_deployment`: older managers refuse unknown fields from members
+STOP_RULE = 8  # as a default: updates and drains stop no serving task while other replicas are down
 DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.

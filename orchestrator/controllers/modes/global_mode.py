@@ -13,8 +13,9 @@ from swarm.specs.images.platforms import runs_on
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, AVAILABILITY_PAUSE, NODE_STATE_READY, Node, Service
 
+from orchestrator.controllers.disruption import Disruptions
 from orchestrator.controllers.modes.mode import Arrangement, Mode
-from orchestrator.controllers.service_view import ServiceView, Slot, stop
+from orchestrator.controllers.service_view import NodeCondition, ServiceView, Slot, stop
 from orchestrator.queries.team_rules import constraints_of
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.states import is_wanted
@@ -38,22 +39,32 @@ class Global(Mode):
         allowed = _allowed(view.snapshot, changed, view.service)
         used = {slot.key for slot in slots if slot.current}
         leaving = {slot.key for slot in slots if slot.leaving}
-        changes: list[Change] = [stop(task) for slot in slots if slot.key not in allowed for task in slot.current]
+        changes = _stop(view, [slot for slot in slots if slot.key not in allowed])
         running = {node_id for node_id, node in sorted(allowed.items()) if _should_run(node, used)}
         changes += [view.new_task(node_id, opens_slot=True) for node_id in sorted(running - used - leaving)]
         return Arrangement(changes, [slot for slot in slots if slot.current and slot.key in running])
 
     def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         """A task on a node that is gone, drained or down gets no successor, which would be on the same node."""
-        changes: list[Change] = []
-        stay = []
+        go, stay = [], []
         for slot in slots:
             node = view.snapshot.nodes.get(str(slot.key))
             if node is None or node.spec.availability == AVAILABILITY_DRAIN:
-                changes += map(stop, slot.current)
+                go.append(slot)
             elif node.status.state == NODE_STATE_READY:
                 stay.append(slot)
-        return Arrangement(changes, stay)
+        return Arrangement(_stop(view, go), stay)
+
+
+def _stop(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
+    """A drain waits while the tasks of other nodes do not serve."""
+    disruptions = Disruptions(view, view.keys, view.idle)
+    return [
+        stop(task)
+        for slot in slots
+        for task in slot.current
+        if view.node_condition(task) is not NodeCondition.DRAINING or not disruptions.holding(task)
+    ]
 
 
 def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotKey]) -> list[str]:

@@ -28,10 +28,12 @@ from dataclasses import dataclass, field
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm import volume_versions as versions
 from swarm.clock import seconds_of, timestamp
+from swarm.feature_levels import STOP_RULE, has_defaults
 from swarm.leases import TAKEOVER_DELAY
 from swarm.specs.storage.volumes import has_contents, has_lost, has_primary
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Volume, VolumeCopy, VolumeHome
 
+from orchestrator.controllers.disruption import holding_on
 from orchestrator.controllers.volumes.copies import can_receive, can_run, choose_copies, demands_on, rank, siblings
 from orchestrator.scheduler.volumes.contents import (
     Candidate,
@@ -60,6 +62,7 @@ RECENT = 300.0  # seconds, or two copy periods; with an older copy, the tasks do
 # Seconds for a stopped volume to reach its new primary. Then the tasks restart on the old one.
 FINAL_SYNC_TIMEOUT = 600.0
 FAILING_SYNC_TIMEOUT = 30.0  # the same if the old primary reports a problem
+HOLD_CHECK_INTERVAL = 2.0  # seconds; changes of tasks do not trigger a look at the volumes
 
 
 @dataclass
@@ -265,11 +268,21 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
         return None
     if not primary.HasField("leaving_since"):
         together = [other for other in siblings(snapshot, volume) if other.home.next_node_id == target.id]
-        if all(_has_arrived(node, target, each, now) for each in (volume, *together)):
-            primary.leaving_since.CopyFrom(timestamp(now))
-            return now + FINAL_SYNC_TIMEOUT
-        return None
+        if not all(_has_arrived(node, target, each, now) for each in (volume, *together)):
+            return None
+        if _is_drain_held(snapshot, node, [volume, *together], now):
+            return now + HOLD_CHECK_INTERVAL
+        primary.leaving_since.CopyFrom(timestamp(now))
+        return now + FINAL_SYNC_TIMEOUT
     return _settle(snapshot, volume, node, target, now=now, waited=waited)
+
+
+def _is_drain_held(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
+    """Whether the tasks of these volumes must keep serving for now."""
+    if node.spec.availability != AVAILABILITY_DRAIN or not has_defaults(snapshot.cluster, STOP_RULE):
+        return False
+    users = {service.id for volume in volumes for service in users_of(snapshot, volume)}
+    return any(task.service_id in users and holding_on(snapshot, task, now) for task in snapshot.tasks.on_node(node.id))
 
 
 def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float) -> float | None:

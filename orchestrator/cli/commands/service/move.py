@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated
 
 import typer
 from swarm.clock import seconds_of
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.names import task_name
 from swarm.specs.scheduling.modes import mode_name
 from swarm.specs.storage.volumes import binds
 from swarm.specs.syntax.quantities import byte_count
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
-from swarm.v1.overview_pb2 import ForecastRequest
+from swarm.v1.overview_pb2 import ForecastRequest, GetStatusRequest
 
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.findings import finding_lines, text_width
 from orchestrator.cli.formatting.forecasts import print_forecast
 from orchestrator.cli.invocation import Managers, Node, session
 from orchestrator.cli.objects.generic import ObjectCommands
@@ -120,6 +122,7 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
                 f"The volume {volume.spec.name} stays on {node}; tasks that need it stop until that node is active again, "
                 "and `swarmctl status` names them"
             )
+    _note_holds(context)
     if not options.detach:
         _wait_for(managers, moving, deadline, quiet=options.quiet)
         for name in sorted({name for volume in moving for name in volume.services}):
@@ -128,6 +131,15 @@ def drain(context: typer.Context, node: Node, *, options: DrainFlags) -> None:
                 wait.wait(managers, service, quiet=options.quiet, timeout=seconds)
                 output.line(f"{name} was down for {_downtime(managers, service) or 0:.1f}s")
     output.line(node)
+
+
+def _note_holds(context: typer.Context) -> None:
+    """Says which tasks stay for now. The drain has begun, so this does not fail if the managers are older or busy."""
+    with suppress(SwarmError):
+        for each in session(context).overview().call(lambda stub: stub.GetStatus, GetStatusRequest()).findings:
+            if each.kind == "held":
+                for line in finding_lines(each, text_width()):
+                    output.note(line)
 
 
 def _state(managers: Managers, name: str, primary: types.VolumeHome) -> str:
