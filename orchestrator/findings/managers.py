@@ -58,7 +58,7 @@ def _lost(snapshot: Snapshot, consensus: ConsensusStatus, reached_at: Mapping[st
                 advice = "see on that host why it does not run: /var/lib/swarm/logs/manager.log"
         else:
             final = (
-                f"swarmctl node rm --force {name}"
+                f"swarmctl node replace {name} HOST, or swarmctl node rm --force {name}"
                 if left >= needed
                 else "swarmctl swarm recover, on a manager that is left"
             )

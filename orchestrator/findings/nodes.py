@@ -81,7 +81,8 @@ def node_state(node: types.Node, now: float) -> Finding | None:
             kind, problem, advice, severity = "left", "left the swarm", f"swarmctl node rm {node.id}", NOTE
         case types.NODE_STATE_DOWN:
             kind, problem = "down", f"is down: {message}" if message else "is down"
-            advice = f"start swarmd there. If the host is lost: swarmctl node rm --force {name}"
+            final = f"swarmctl node replace {name} HOST, or swarmctl node rm --force {name}"
+            advice = f"start swarmd there. If the host is lost: {final}"
         case _:
             since = seconds_of(node.meta.created_at)
             kind, problem, advice = "unconnected", "has not connected yet", "check that swarmd runs there"

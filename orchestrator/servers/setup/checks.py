@@ -129,7 +129,7 @@ def _of_newcomer(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
             yield f"{host.ports[port]} uses port {port}, which the swarm needs; free the port"
     for node in swarm.nodes:
         if node.description.hostname == host.hostname:
-            yield f"a node has its host name {host.hostname}; rename the host, or run `swarmctl node rm {node.id}`"
+            yield f"a node has its host name {host.hostname}; rename the host, or use `swarmctl node replace`"
     is_translated = not wish.behind_nat and translated_address(host, wish.advertise_addr)
     if is_translated and own_address(host, wish.listen_addr):
         yield f"{wish.advertise_addr} is on no interface, so it must listen at all addresses; leave out listen-addr"

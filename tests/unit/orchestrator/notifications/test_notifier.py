@@ -61,7 +61,8 @@ async def test_a_problem_is_notified_once_and_again_when_it_is_resolved(api: Api
     await set_state(api, types.NODE_STATE_DOWN)
     (message,) = await run_for(api, 500)
     assert message["text"] == (
-        "Swarm default: 🟠 node host1 is down → start swarmd there. If the host is lost: swarmctl node rm --force host1"
+        "Swarm default: 🟠 node host1 is down → start swarmd there. If the host is lost: "
+        "swarmctl node replace host1 HOST, or swarmctl node rm --force host1"
     )
     (found,) = message["appeared"]
     assert (found["type"], found["name"], found["kind"], found["severity"]) == ("node", "host1", "down", "warning")

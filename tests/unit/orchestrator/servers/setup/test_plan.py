@@ -47,7 +47,7 @@ def wish(text: str) -> Wish:
         ({"clock_ahead": -90}, "", "90 s behind"),
         ({"ports": {"2377/tcp": "dockerd"}}, "", "dockerd uses port 2377/tcp"),
         ({"ports": {"4789/udp": "the kernel"}}, "", "port 4789/udp"),
-        ({"hostname": "a"}, "", "node rm n1"),
+        ({"hostname": "a"}, "", "node replace"),
         ({"has_record": True}, "", "swarmd does not answer"),
         ({"addresses": []}, "", "no IP address"),
         ({}, ",advertise-addr=eth7", "no address or interface eth7; it has 10.0.0.2 (eth0)"),
