@@ -41,9 +41,13 @@ def rebalance(
 
     As many tasks move at a time as an update replaces. After Ctrl-C, or with --detach, no further ones begin to move.
     """
+    move_tasks(context, services or [], options)
+
+
+def move_tasks(context: typer.Context, services: list[str], options: RebalanceFlags) -> None:
     seconds = wait_seconds(options)
     managers = session(context).control()
-    request = control.RebalanceServicesRequest(references=services or (), dry_run=options.dry_run)
+    request = control.RebalanceServicesRequest(references=services, dry_run=options.dry_run)
     moved, seconds_left = False, STALL_TIMEOUT
     while seconds_left:
         response = managers.call(lambda stub: stub.RebalanceServices, request)

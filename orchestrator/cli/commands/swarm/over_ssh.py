@@ -58,7 +58,7 @@ def init(context: typer.Context, options: InitFlags) -> None:
         contexts.check_name(options.name)
     check_cluster_spec(spec := options.spec())
     defaults = Wish("", "", options.advertise_addr, options.listen_addr, options.availability, options.data_path_addr)
-    setup = _Setup(options.ssh or (), defaults, options.package)
+    setup = Setup(options.ssh or (), defaults, options.package)
     if (first := first_manager(list(setup.wishes.values()))) is None:
         raise InvalidArgument("a swarm needs a manager; give one host role=manager, or no role")
     founder = next(server for server, wish in setup.wishes.items() if wish == first)
@@ -69,7 +69,7 @@ def init(context: typer.Context, options: InitFlags) -> None:
             fail(setup.refused, REFUSED)
         if setup.facts[founder].role == MANAGER:
             managers = session(context).control()
-            swarm = _read_swarm(managers)
+            swarm = read_swarm(managers)
             _check_unchangeable(spec, _cluster(managers).spec)
         swarm = replace(
             swarm,
@@ -136,9 +136,9 @@ def add(
 
     Example: swarmctl node add ann@d ann@e,advertise-addr=eth1 --role worker"""
     defaults = Wish("", role, advertise_addr, "", availability, data_path_addr, str(behind_nat).lower(), outer_addr)
-    setup = _Setup(destinations, defaults, package)
+    setup = Setup(destinations, defaults, package)
     managers = session(context).control()
-    swarm = _read_swarm(managers)
+    swarm = read_swarm(managers)
     managers.call(
         lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest()
     )  # refuses users who may not add nodes
@@ -151,7 +151,7 @@ def add(
     _examine(context, list(setup.nodes.values()))
 
 
-class _Setup:
+class Setup:
     """One run over the hosts that the user named. Its methods are in the order of their calls."""
 
     def __init__(self, texts: Sequence[str], defaults: Wish, files: Sequence[Path] | None) -> None:
@@ -357,7 +357,7 @@ def _cluster(managers: Managers) -> types.Cluster:
     return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
 
 
-def _read_swarm(managers: Managers) -> Swarm:
+def read_swarm(managers: Managers) -> Swarm:
     info = managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     nodes = [node for page in listed(managers, lambda stub: stub.ListNodes) for node in page.nodes]
     cluster = _cluster(managers)

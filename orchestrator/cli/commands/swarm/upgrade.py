@@ -44,14 +44,15 @@ from orchestrator.servers.upgrade.rollout import POLL_INTERVAL, Reached, Rollout
 from orchestrator.wording.objects import name_of
 
 MAX_PARALLELISM = 100  # each host costs this machine two processes
+SshDestinations = Annotated[
+    list[str] | None,
+    typer.Option("--ssh", metavar="[USER@]HOST", help="How to reach one of the nodes; may be repeated"),
+]
 
 
 @dataclass
 class UpgradeFlags:
-    ssh: Annotated[
-        list[str] | None,
-        typer.Option("--ssh", metavar="[USER@]HOST", help="How to reach one of the nodes; may be repeated"),
-    ] = None
+    ssh: SshDestinations = None
     package: Annotated[
         list[Path] | None,
         typer.Option("--package", metavar="FILE", help="Install this package; repeat it for other kinds of hosts"),
@@ -89,7 +90,7 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
     target: Target = context.find_root().obj
     if not session(context).may_change():
         raise PermissionDenied("a viewer cannot upgrade the swarm; use an administrator's certificate")
-    managers = _Managers(context)
+    managers = Managers(context)
     swarm = managers.read()
     if options.finish:
         _finish(managers, swarm, timeout, dry_run=options.dry_run)
@@ -98,11 +99,11 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
         raise FailedPrecondition("a lab runs the swarmctl that started it, and has no ssh; stop it and start it again")
     if options.rollback:
         plan.check_may_roll_back(swarm)
-    with reach(swarm, options.ssh or (), _destinations(target, swarm), force=options.force) as reached:
+    with reach(swarm, options.ssh or (), destinations(target, swarm), force=options.force) as reached:
         spare = [
             reached.servers[node.id].address for node in swarm.nodes if node.is_manager and node.id in reached.servers
         ]
-        command = _Command(_Managers(context, spare), swarm, reached, options, parallelism, timeout)
+        command = _Command(Managers(context, spare), swarm, reached, options, parallelism, timeout)
         if swarm.autolock:
             _warn_of_readable_snapshots(list(reached.servers.values()))
         if not options.dry_run:
@@ -114,7 +115,7 @@ def upgrade(context: typer.Context, *, options: UpgradeFlags) -> None:
 
 
 @dataclass(frozen=True)
-class _Managers:
+class Managers:
     """Each call has its own session, because it may run on any thread."""
 
     context: typer.Context
@@ -170,7 +171,7 @@ class _Managers:
 
 @dataclass(frozen=True)
 class _Command:
-    managers: _Managers
+    managers: Managers
     swarm: plan.Swarm
     reached: Reached
     options: UpgradeFlags
@@ -264,7 +265,7 @@ def _warn_of_readable_snapshots(servers: Sequence[Server]) -> None:
         )
 
 
-def _finish(managers: _Managers, swarm: plan.Swarm, timeout: float, *, dry_run: bool) -> None:
+def _finish(managers: Managers, swarm: plan.Swarm, timeout: float, *, dry_run: bool) -> None:
     plan.check_may_finish(swarm)
     level = max(swarm.level, min(node.level for node in swarm.nodes if node.is_manager))
     if dry_run:
@@ -285,7 +286,7 @@ def _finish(managers: _Managers, swarm: plan.Swarm, timeout: float, *, dry_run: 
         output.line(f"This client is {VERSION}; nodes run {', '.join(others)}.")
 
 
-def _destinations(target: Target, swarm: plan.Swarm) -> dict[str, str]:
+def destinations(target: Target, swarm: plan.Swarm) -> dict[str, str]:
     """For each node, what the context remembers, or else the context's user at the node's address."""
     known = contexts.read(target.context_name)
     first = (target.host or known.host).partition(",")[0]

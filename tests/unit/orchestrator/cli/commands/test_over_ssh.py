@@ -103,7 +103,7 @@ def test_the_firewall_admits_only_the_router_of_a_host_behind_nat_while_it_joins
     monkeypatch.setattr(ports, "require_manager", Mock(side_effect=[FailedPrecondition("no manager"), None]))
     monkeypatch.setattr(steps, "join", lambda *_: None)
     monkeypatch.setattr(hosts, "facts", lambda _: host("home", node_id="n2"))
-    setup = over_ssh._Setup(["home,behind-nat=true,outer-addr=203.0.113.7"], Wish(), None)
+    setup = over_ssh.Setup(["home,behind-nat=true,outer-addr=203.0.113.7"], Wish(), None)
     setup.plans = {server: Plan(host("home"), wish, "worker", "", "26.1.1") for server, wish in setup.wishes.items()}
     managers: Any = SimpleNamespace(call=lambda *_: GetJoinTokensResponse(addresses=["192.0.2.1:2377"]))
     with pytest.raises(FailedPrecondition, match="no host was changed:\n  home: no manager"):
