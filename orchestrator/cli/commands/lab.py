@@ -60,7 +60,7 @@ Found = Annotated[
     str | None,
     typer.Option(
         "--name", envvar="SWARM_LAB", metavar="NAME", callback=_chosen_name,
-        help="Name of the lab, if several run",
+        help="Name of the lab",
     ),
 ]  # fmt: skip
 Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json", help="Output format")]
@@ -165,7 +165,7 @@ def ls(
     output_format: Format = "table",
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print names only")] = False,
 ) -> None:
-    """List the labs on this machine: how many of their hosts run, and their addresses."""
+    """List the labs on this machine."""
     output.check_format(output_format)
     found = [layout for name in labs.described() if (layout := load(name)) is not None]
     if quiet:
