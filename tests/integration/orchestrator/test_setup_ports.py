@@ -11,7 +11,7 @@ from contextlib import ExitStack
 import pytest
 from swarm.errors import FailedPrecondition
 
-from orchestrator.cli.commands.swarm.over_ssh import _Setup
+from orchestrator.cli.commands.swarm.over_ssh import Setup
 from orchestrator.servers.remote import Result, Server
 from orchestrator.servers.setup import ports
 from orchestrator.servers.setup.checks import Swarm
@@ -66,7 +66,7 @@ def _servers(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 def decide(*texts: str, address: str = "10.0.0.{}/24", **settings: int) -> bool:
-    setup = _Setup(texts, Wish(), None)
+    setup = Setup(texts, Wish(), None)
     for number, server in enumerate(setup.wishes, 1):
         setup.facts[server] = host(server.name, f"eth0={address.format(number)}")
     return setup.decide(Swarm(setup.packages.version, **settings), dry_run=False)
