@@ -16,13 +16,12 @@ from swarm.v1.types_pb2 import TASK_STATE_READY, UPDATE_STATE_UPDATING, Service,
 from orchestrator.controllers.disruption import Disruptions, serves
 from orchestrator.controllers.service_view import NodeCondition, ServiceView, Slot
 from orchestrator.queries.update_status import is_paused
-from orchestrator.services.restarts import exited_by_itself
+from orchestrator.services.crashes import crash_loop
 from orchestrator.services.update_defaults import config_of, monitor_period, parallelism
 from orchestrator.store import earliest
-from orchestrator.store.states import has_run, is_ended, is_healthy, needs_old_address
+from orchestrator.store.states import is_ended, is_healthy, needs_old_address
 
 VERDICT_TIMEOUT = 10.0  # seconds after the monitor period for which an update waits for the judge
-CRASH_LOOP = 2  # crashes of one version in a slot after which other slots do not wait for it
 
 
 def gets_verdict(service: Service, task: Task) -> bool:
@@ -91,10 +90,9 @@ class HandoverLimiter:
         may_start = newest.status.state >= TASK_STATE_READY or needs_old_address(newest) or newest.stop_first_reason
         if slot.older or is_ended(newest) or not may_start or is_healthy(newest):
             return False
-        crashes = sum(
-            task.revision_id == newest.revision_id and exited_by_itself(task) and has_run(task) for task in slot.tasks
-        )
-        return crashes < CRASH_LOOP and self.state.node_condition(newest) is NodeCondition.OK
+        own = [task for task in slot.tasks if task.revision_id == newest.revision_id]
+        is_looping = crash_loop(self.state.service, own, self.state.now) is not None
+        return not is_looping and self.state.node_condition(newest) is NodeCondition.OK
 
     def _settles_at(self, slot: Slot) -> float:
         newest = slot.newest

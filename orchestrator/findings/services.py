@@ -19,7 +19,6 @@ from orchestrator.controllers.disruption import lasting_hold
 from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.runs import is_skipped
 from orchestrator.controllers.stall_reason import is_of_earlier_run, stall_reason
-from orchestrator.findings.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.outages import start_timeout, unready_task, why_down
 from orchestrator.findings.releases import crashing_finding, paused_advice
@@ -27,6 +26,7 @@ from orchestrator.findings.volumes import has_conflict, other_contents
 from orchestrator.queries.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
 from orchestrator.scheduler.volumes import placement, remedies
 from orchestrator.scheduler.volumes.primaries import local_volumes
+from orchestrator.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.services.verdicts import crashing_release
 from orchestrator.store import Snapshot
 from orchestrator.store.states import has_run, is_live

@@ -12,8 +12,8 @@ from swarm.errors import DeadlineExceeded
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.findings.crashes import last_crash
 from orchestrator.releases.history import History, end
+from orchestrator.services.crashes import last_crash
 from orchestrator.stacks.states import has_served
 from orchestrator.store import Snapshot
 

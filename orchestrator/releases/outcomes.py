@@ -12,10 +12,10 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK, OUTCOME_UNSPECIFIED
 
 from orchestrator.controllers.progress import RolloutProgress, closed_port, measure
-from orchestrator.findings.crashes import last_crash
 from orchestrator.queries.update_status import is_automatic_rollback, is_paused, reason_of
 from orchestrator.releases.data import fallback_of
 from orchestrator.releases.scope import taken_from
+from orchestrator.services.crashes import last_crash
 from orchestrator.services.update_defaults import failure_action
 from orchestrator.services.verdicts import is_held_back
 from orchestrator.store import Snapshot, earliest

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.findings.crashes import crash_loop
+from orchestrator.controllers.pace import HandoverLimiter
+from orchestrator.controllers.service_view import NodeCondition, Slot
+from orchestrator.services.crashes import crash_loop
 from tests.unit.orchestrator.findings.test_findings import NOW, service, task
 
 
@@ -33,3 +37,11 @@ def slot(lived: float, codes: tuple[int, int], *, out_of_memory: bool = False, a
 )
 def test_two_crashes(tasks: list[types.Task], is_loop: bool) -> None:
     assert (crash_loop(service(), tasks, NOW) is not None) == is_loop
+
+
+@pytest.mark.parametrize(("codes", "waits"), [((1, 1), False), ((1, 2), True)])
+def test_other_slots_wait_for_a_starting_task_unless_it_is_in_a_loop(codes: tuple[int, int], waits: bool) -> None:
+    *crashed, _ = slot(90, codes)
+    starting = task("t3", types.TASK_STATE_STARTING)
+    view = Mock(service=service(), now=NOW, node_condition=lambda _: NodeCondition.OK)
+    assert HandoverLimiter(view, ()).waits_for(Slot(1, (*crashed, starting), [starting])) == waits

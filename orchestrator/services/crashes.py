@@ -1,4 +1,4 @@
-"""Recognizes crash loops from the history of a service's slots, for findings and for releases. Pure.
+"""Recognizes crash loops from the history of a service's slots, for findings, updates and releases. Pure.
 
 A loop alternates between a running task and none. So nothing here depends on which of the two holds at the moment: a loop
 lasts until a task has clearly outlived the ones that crashed. So its finding keeps its kind and its severity.
