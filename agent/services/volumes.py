@@ -96,7 +96,8 @@ class NodeVolumesService(NodeVolumesServicer):
             raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
         async with snapshot(volumes, name, self.freezer, self.clock) as path:
             captured_at = self.clock.wall()
-            await volumes.swarm.catch_up(name)
+            if (declared := volumes.swarm.declared(name)) and declared.spec.copies.HasField("failover"):
+                await volumes.swarm.catch_up(name)  # no copy takes over while a backup is newer
             made = await restic.back_up(path, captured_at, [volume_versions.as_tag(label)])
         await restic.remove_old()
         return made

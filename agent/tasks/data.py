@@ -130,6 +130,8 @@ class DataUpgrade:
             elif is_covered and status.state != types.TASK_STATE_COMPLETE and await self._may_restore():
                 await restore(self._store, self._snapshots, self._is_alone, self._backends.clock)
                 self._outcome = types.DATA_OUTCOME_RESTORED
+                # Otherwise a failover would start the old version on a copy of the converted files.
+                await asyncio.gather(*map(self._store.swarm.catch_up, self._snapshots))
         except (OSError, SwarmError) as error:
             log.warning("task %s: its data stays as it left it: %s", self._task.id, error)
         return self._outcome

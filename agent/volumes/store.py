@@ -68,7 +68,7 @@ class SwarmHooks:
     changed: Callable[[], None] = lambda: None  # called when the node's report of its volumes may have changed
     admit: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # waits for the volume's lease
     stop_copying: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # called after a removal
-    catch_up: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # called before a backup is stored
+    catch_up: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # updates the volume's copies
 
 
 class VolumeStore:

@@ -46,7 +46,7 @@ REPORT_INTERVAL = 120.0  # seconds between two reports that differ only in times
 OVERDUE = 5.0  # seconds by which a copy may be late before its primary node seems lost
 COMMAND_TIMEOUT = 60.0  # for the commands before and after a copy
 SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused because it did not know the volume yet
-CATCH_UP_TIMEOUT = 60.0  # seconds for which a backup waits for the copies
+CATCH_UP_TIMEOUT = 60.0  # seconds for which a backup or a restored snapshot waits for the copies
 MAX_DESCRIPTION = 60 << 10  # bytes; the managers accept 64 KiB
 NEVER = float("inf")
 
@@ -56,7 +56,7 @@ class ReplicationState:
     """The replication state of one volume. Times are monotonic."""
 
     began: float = -NEVER  # when the last round began
-    wanted_at: float = -NEVER  # a backup waits for a round that begins after this time
+    wanted_at: float = -NEVER  # `catch_up` waits for a round that begins after this time
     covered: float = -NEVER  # when the last finished round began
     reached: frozenset[str] = frozenset()  # the nodes that it reached
     problem: str = ""
@@ -130,11 +130,11 @@ class PrimaryVolumes:
             self._progress.pop(volume.id, None)
 
     async def catch_up(self, name: str) -> None:
-        """Waits for a new round, because no copy takes over while a backup is newer. Failing copies stop no backup.
+        """Waits for a new round, unless copying fails or takes too long.
 
         The managers learn of this round in time: nodes report their copies when the primary is lost (`is_last_copy`)."""
         volume = self.store.swarm.declared(name)
-        if volume is None or not volume.spec.copies.HasField("failover") or volume.id not in self._progress:
+        if volume is None or volume.id not in self._progress:
             return
         progress = self._progress[volume.id]
         progress.wanted_at = self.clock.monotonic()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -74,6 +75,20 @@ async def test_the_snapshot_has_the_last_write_of_the_old_version_and_returns(ag
     assert contents(rows) == ["last", "last", "converted"]
     (await agents.start()).apply(world())
     assert agents.current.workers["t1"].status.data == types.DATA_OUTCOME_RESTORED
+
+
+async def test_the_copies_get_the_snapshot_before_the_old_version_may_start(agents: Agents, rows: Path) -> None:
+    volumes, copied = agents.host.volumes, []
+
+    async def catch_up(name: str) -> None:
+        copied.append((name, rows.read_text(), agents.host.sink.last("t1").data))
+
+    await agents.start()
+    await started(agents)
+    volumes.swarm = replace(volumes.swarm, catch_up=catch_up)
+    rows.write_text("converted")
+    assert await outcome(agents) == types.DATA_OUTCOME_RESTORED
+    assert copied == [("data", "old", types.DATA_OUTCOME_UNSPECIFIED)]
 
 
 async def test_a_port_that_was_open_for_a_moment_prevents_no_restore(agents: Agents, rows: Path) -> None:
