@@ -5,6 +5,7 @@ A database without its files starts empty and looks healthy. So only the specs c
 
 from __future__ import annotations
 
+import re
 from posixpath import normpath
 
 from swarm.specs.scheduling.modes import is_job
@@ -17,9 +18,11 @@ from orchestrator.services.databases import is_database
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Snapshot
 
+_DATA_SETTING = re.compile(r"(data|data.?(dir|directory|path)|dbpath)$", re.IGNORECASE)
+
 
 def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool) -> list[str]:
-    """A sentence for each volume that no service would mount any more, and for each mount that a database loses."""
+    """A sentence for each volume that no service would mount any more, and for each mount or path that a database loses."""
     services, named = services_of(snapshot, stack.name), by_name(stack, "service")
     current = {service.spec.name: service.spec for service in services}
     after = named if prune else {**current, **named}
@@ -34,6 +37,27 @@ def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool) -> list[str]:
             if source in volumes - mounted or is_database(snapshot, service):
                 change = f"no longer get it at {target}" if name in after else "be removed"
                 found.append(f"{name} has data in {source}, and would {change}")
+        heir = next((spec for spec in heirs if data_mounts(spec) & data_mounts(service.spec)), None)
+        if heir and (paths := _changed_paths(service.spec, heir)) and is_database(snapshot, service):
+            found.append(f"{name} may look for its data elsewhere, because its setting for {min(paths)} changes")
+    return found
+
+
+def _changed_paths(old: ServiceSpec, new: ServiceSpec) -> set[str]:
+    """A new setting that names the mount itself only spells out the default."""
+    targets = {target for _, _, target in data_mounts(old)}
+    before, after = _named_paths(old, targets), _named_paths(new, targets)
+    return before - after or after - before - targets
+
+
+def _named_paths(spec: ServiceSpec, targets: set[str]) -> set[str]:
+    """Those of variables and arguments that lead into one of the `targets`, or have a name such as PGDATA."""
+    container, found = spec.task.container, set()
+    for word in (*container.env, *container.command, *container.args):
+        setting, _, value = word.rpartition("=")
+        is_inside = any(f"{value}/".startswith(f"{target}/") for target in targets)
+        if value.startswith("/") and (is_inside or _DATA_SETTING.search(setting)):
+            found.add(normpath(value))
     return found
 
 

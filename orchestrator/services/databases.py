@@ -74,10 +74,13 @@ def _signs_of_application(snapshot: Snapshot, service: types.Service, ports: set
     is_needed = any(each.service == spec.name for other in others if not is_hook(other) for each in other.depends_on)
     is_watched = not any(each.network in PREDEFINED_NETWORKS for each in spec.task.networks)
     is_known = any(was_ready(task, spec) for task in snapshot.tasks.of_service(service.id))
-    if is_known and is_watched and not (ports or is_needed):
-        yield "it accepts no connections"
     awaited = (snapshot.services.by_name(each.service) for each in spec.depends_on)
     depends = any(each is None or not is_hook(each.spec) for each in awaited)  # all workloads wait for hooks
+    # No port is not enough: a database may open its port late.
+    of_sites = {each for other in others if _original_of(snapshot, other).routes for each in written_data(other)}
+    is_worker = depends or written_data(spec) <= of_sites or not has_defaults(snapshot.cluster, DATA_UPGRADES)
+    if is_worker and is_known and is_watched and not (ports or is_needed):
+        yield "it accepts no connections"
     if depends and ((is_published and not is_needed) or not has_defaults(snapshot.cluster, DATA_UPGRADES)):
         yield "it is a client of other services"
     if is_published and not has_defaults(snapshot.cluster, DATA_UPGRADES):

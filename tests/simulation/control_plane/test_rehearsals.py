@@ -16,7 +16,7 @@ from orchestrator.clones.rehearsals import waiting_for
 from orchestrator.releases.left_data import left_data
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from orchestrator.store import Create
+from orchestrator.store import Create, Update, copy_of
 from tests.simulation.control_plane.stacks import version_of
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 from tests.simulation.control_plane.world import Agent
@@ -169,6 +169,23 @@ def test_which_data_is_left(name: str, source: str, target: str, prune: bool, is
     (mount,) = stack.services[-1].task.container.mounts
     stack.services[-1].name, mount.source, mount.target = f"shop_{name}", source, target
     assert bool(left_data(World().snapshot, stack, prune=prune)) == is_left
+
+
+def test_a_database_leaves_its_data_if_it_looks_elsewhere(world: World) -> None:
+    for old, new, is_left in (
+        ("A=1", "PGDATA=/data/pgdata", True),
+        ("A=1", "PGDATA=/elsewhere", True),
+        ("PGDATA=/data/16", "PGDATA=/data/17", True),
+        ("PGDATA=/data/16", "A=1", True),
+        ("--dir=/data", "--dir=/tmp", True),
+        ("A=1", "PGDATA=/data", False),
+        ("PGDATA=/data/16", "PGDATA=/data/16/", False),
+        ("KEY=/run/a", "KEY=/database/b", False),
+    ):
+        db, stack = copy_of(world.service("db")), with_database("B")
+        for container, word in ((db.spec.task.container, old), (stack.services[-1].task.container, new)):
+            (container.args if word.startswith("-") else container.env).append(word)
+        assert bool(left_data(world.snapshot.with_changes([Update(db)]), stack, prune=False)) == is_left, (old, new)
 
 
 def test_a_database_leaves_its_data_only_with_consent(world: World) -> None:

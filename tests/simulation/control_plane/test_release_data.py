@@ -198,7 +198,7 @@ def test_which_services_are_databases(world: DataWorld) -> None:
         ([8123], False, "a database: it writes to shop_data"),
         ([8123], True, "a database: it writes to shop_data"),
         ([80], True, "an application: it is a web server"),
-        ([], False, "an application: it accepts no connections"),
+        ([], False, "a database: it writes to shop_data"),
     ],
 )
 def test_a_service_that_nothing_names_is_protected_if_it_may_be_a_database(
