@@ -2,15 +2,20 @@
 past them.
 
 Only growth is refused. A team above its quota can still update and shrink its services, and failed updates roll back.
+
+Clones never block a release: previews get what production leaves, and rehearsals have room of their own.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
+from enum import Enum, auto
 from typing import Any
 
 from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.feature_levels import YIELDING_CLONES, has_defaults
 from swarm.specs.containers.log_drivers import file_limit
 from swarm.specs.services import check_service_spec
 from swarm.specs.teams.limits import LIMITS, limits_of, quota_of, task_limits
@@ -19,6 +24,7 @@ from swarm.specs.teams.quotas import MEASURES, unlimited, usage_of
 from swarm.v1.teams_pb2 import Quota, TeamSpec, TeamUsage
 from swarm.v1.types_pb2 import Service, ServiceSpec
 
+from orchestrator.queries.clones import clone_owning
 from orchestrator.queries.pods import possible_pods
 from orchestrator.queries.update_status import is_automatic_rollback
 from orchestrator.store import Kind, kinds
@@ -26,8 +32,22 @@ from orchestrator.store.changes import Change, key_of_change
 from orchestrator.store.snapshot import Snapshot
 from orchestrator.teams.obstacles import Obstacle, advised
 
+REHEARSAL_ROOM = 3  # times the quota, because a clone also has the jobs of its checks
 _FILES: tuple[Kind[Any], ...] = (kinds.SECRET, kinds.CONFIG)
 _WAYS = {"pids": "set a lower --limit-pids", "log_bytes": "lower the log options max-size or max-file"}
+
+
+class _Use(Enum):
+    PRODUCTION = auto()
+    PREVIEW = auto()
+    REHEARSAL = auto()
+
+
+def _use_of(snapshot: Snapshot, name: str) -> _Use:
+    clone = clone_owning(snapshot, name)
+    if clone is None or not has_defaults(snapshot.cluster, YIELDING_CLONES):
+        return _Use.PRODUCTION
+    return _Use.REHEARSAL if clone.copy.rehearsal_id else _Use.PREVIEW
 
 
 def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
@@ -39,23 +59,24 @@ def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
     pods = [pod for _, id_ in written if (pod := possible_pods(after).get(id_))]
     written += [(kinds.SERVICE, each.id) for pod in pods for each in pod.sidecars]  # they grow with their main service
     problems: list[str] = []
-    growths: dict[str, Counter[str]] = defaultdict(Counter)
+    growths: dict[tuple[str, _Use], Counter[str]] = defaultdict(Counter)
     for kind, id_ in dict.fromkeys(written):
         old, new = before.get(kind, id_), after.get(kind, id_)
         if new is None or (team := before.teams.owner_of(new.spec.name)) is None:
             continue
+        total = growths[team.id, _use_of(after, new.spec.name)]
         if kind in _FILES:
             replaced = before.table(kind).by_name(new.spec.name)
-            growths[team.id]["file_bytes"] += len(new.spec.data) - (len(replaced.spec.data) if replaced else 0)
+            total["file_bytes"] += len(new.spec.data) - (len(replaced.spec.data) if replaced else 0)
         elif old is None or old.revision_id == new.revision_id or not is_automatic_rollback(new):
             growth = _usage(after, new)
             growth.subtract(_usage(before, old) if old else ())
-            growths[team.id].update(growth)
+            total.update(growth)
             found = *_missing_limits(team.spec, new, growth), *_exceeded_limits(after, team.spec, old or Service(), new)
             problems += (advised(team.spec, each) for each in found)
-    for team_id, growth in growths.items():
+    for (team_id, use), growth in growths.items():
         spec = before.teams[team_id].spec
-        problems += (advised(spec, each) for each in _exceeded_quotas(after, spec, growth, unstored=Counter()))
+        problems += (advised(spec, each) for each in _exceeded_quotas(after, spec, use, growth, unstored=Counter()))
     if problems:
         raise FailedPrecondition("\n".join(problems))
 
@@ -85,11 +106,11 @@ def foreseen_obstacles(
         total.update(growth)
         yield from _missing_limits(team, new, growth)
         yield from _exceeded_limits(snapshot, team, old or Service(), new)
-    yield from _exceeded_quotas(snapshot, team, total, unstored=total)
+    yield from _exceeded_quotas(snapshot, team, _Use.PRODUCTION, total, unstored=total)
 
 
 def team_usage(snapshot: Snapshot, team: TeamSpec) -> TeamUsage:
-    used, cluster = _used_by(snapshot, team), snapshot.cluster
+    used, cluster = _used_by(snapshot, team, _Use.PREVIEW), snapshot.cluster
     return TeamUsage(
         name=team.name,
         used=Quota(**{field: used[field] for field in MEASURES}),
@@ -104,13 +125,17 @@ def _usage(snapshot: Snapshot, service: Service) -> Counter[str]:
     return usage_of(service, len(snapshot.nodes), snapshot.specs_of(service)[-1].task, pod.main if pod else None)
 
 
-def _used_by(snapshot: Snapshot, team: TeamSpec) -> Counter[str]:
+def _used_by(snapshot: Snapshot, team: TeamSpec, use: _Use) -> Counter[str]:
     """Earlier versions of secrets and configs do not count, because members cannot remove them."""
-    owns = name_matcher(prefixes_of(team))
-    used = sum((_usage(snapshot, each) for each in snapshot.services if owns(each.spec.name)), Counter[str]())
+    owns, counted = name_matcher(prefixes_of(team)), {use, _Use.PRODUCTION} if use is _Use.PREVIEW else {use}
+
+    def counts(name: str) -> bool:
+        return bool(owns(name)) and _use_of(snapshot, name) in counted
+
+    used = sum((_usage(snapshot, each) for each in snapshot.services if counts(each.spec.name)), Counter[str]())
     for kind in _FILES:
         table = snapshot.table(kind)
-        current = (each for each in table if owns(each.spec.name) and not table.is_outdated(each))
+        current = (each for each in table if counts(each.spec.name) and not table.is_outdated(each))
         used["file_bytes"] += sum(len(each.spec.data) for each in current)
     return used
 
@@ -145,14 +170,16 @@ def _asked(spec: ServiceSpec) -> dict[str, int]:
 
 
 def _exceeded_quotas(
-    snapshot: Snapshot, team: TeamSpec, growth: Counter[str], unstored: Counter[str]
+    snapshot: Snapshot, team: TeamSpec, use: _Use, growth: Counter[str], unstored: Counter[str]
 ) -> Iterator[Obstacle]:
     """`unstored` is the part of `growth` that the snapshot lacks."""
     quota = quota_of(snapshot.cluster, team)
     grown = [field for field in MEASURES if getattr(quota, field) and growth[field] > 0]
-    used = _used_by(snapshot, team) if grown else Counter[str]()
+    used = _used_by(snapshot, team, use) if grown else Counter[str]()
     for field in grown:
         needed, allowed = used[field] + unstored[field], getattr(quota, field)
+        if use is _Use.REHEARSAL:
+            needed = math.ceil(needed / REHEARSAL_ROOM)
         if needed > allowed:
             noun, flag, show = MEASURES[field]
             problem = f"the quota of team {team.name} for {noun} is {show(allowed)}, and it would take {show(needed)}"
