@@ -200,6 +200,7 @@ _CHECKS: Mapping[str, Callable[[_Request, Any], None]] = {
     "StageReleaseFile": lambda check, request: check.name("stack", request.stack),
     "RollBackStack": lambda check, request: check.name("stack", request.name),
     "ApproveStack": lambda check, request: check.name("stack", request.name),
+    "AbandonDeployment": lambda check, request: check.name("stack", request.name),
     "ForgetStack": lambda check, request: check.name("stack", request.reference),
     "DecryptDataKey": lambda check, request: check.name("stack", request.stack),
     "CheckImages": _Request.check_images,

@@ -11,7 +11,7 @@ from itertools import chain
 
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
-from swarm.feature_levels import REQUESTS
+from swarm.feature_levels import REQUESTS, has_defaults
 from swarm.ids import IdSource
 from swarm.specs.scheduling.schedules import next_firing
 from swarm.v1 import stacks_pb2 as stacks
@@ -208,6 +208,10 @@ def _continue(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource)
     if state.stage in stages.ON_THE_WAY_BACK and all(map(works, state.answers.values())):
         state.way_back = Rehearsal.WAY_BACK_WORKS
     _note_untried(snapshot, rehearsal)
+    is_unattended = request_of(snapshot, rehearsal).trigger in UNATTENDED
+    if is_unattended and not state.way_back and has_defaults(snapshot.cluster, REQUESTS):
+        candidates.hold(rehearsal, f"there may be no way back: release {state.previous} fails before the update")
+        return []
     return _pass(snapshot, rehearsal, now, ids)
 
 

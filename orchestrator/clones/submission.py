@@ -23,6 +23,7 @@ from orchestrator.clones import images
 from orchestrator.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.queries.clones import ANYWHERE, stack_named
 from orchestrator.queries.team_rules import team_limits_for
+from orchestrator.releases import recipes
 from orchestrator.releases.contents import present_of, services_of
 from orchestrator.releases.history import History
 from orchestrator.releases.policy import rehearsal_spec, set_schedule
@@ -92,6 +93,7 @@ def lasting_settings(
     _check_options(snapshot, request, stack)
     name, stored = stack.name, stack_named(snapshot, stack.name)
     new = copy_of(stored)
+    recipes.remember(snapshot, new, request.recipes, stack.services)
     if request.HasField("copy") and not stored.HasField("copy"):
         asked = request.copy
         new.copy.CopyFrom(stacks.StackCopy(source=asked.source, from_backups=asked.from_backups, egress=asked.egress))

@@ -96,13 +96,10 @@ def publish(
     ]
 
 
-def publish_build(
-    snapshot: Snapshot, offered: Image, names: Sequence[str], inputs: str, now: float, *, is_push: bool = False
-) -> list[Change]:
+def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inputs: str, now: float) -> list[Change]:
     """Like `publish`, but keeps an available image that another node has built from the same `inputs`.
 
-    Each node has its own build cache. Without this, a deploy through another node would restart all services.
-    A push also keeps the image of the same node, which has then only lost its cache."""
+    Each node has its own build cache. Without this, a deploy through another node would restart all services."""
     if not inputs or not names or offered.index or features.level_of(snapshot.cluster) < features.BUILD_INPUTS:
         return publish(snapshot, offered, names, now)
     build = LastBuild(inputs=inputs, node_id=offered.variants[0].holders[0].node_id, image_id=offered.id)
@@ -110,7 +107,7 @@ def publish_build(
     if current is not None and current.id != offered.id and catalog.holders_of(snapshot, current.id):
         last = next(each.last_build for each in current.names if each.name == names[0])
         is_rebuilt = last.node_id == build.node_id and last.image_id != build.image_id  # as after `--no-cache`
-        if last.inputs == inputs and (is_push or not is_rebuilt):
+        if last.inputs == inputs and not is_rebuilt:
             offered = Image(id=current.id, variants=current.variants, bases=offered.bases)
             del offered.variants[0].holders[:]  # it has no new ones
     return publish(snapshot, offered, names, now, build)

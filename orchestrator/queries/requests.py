@@ -1,16 +1,19 @@
-"""Finds the requests of a stack, and the rehearsals that hold them until they are released."""
+"""Finds and records the requests of a stack, and the rehearsals that hold them until they are released."""
 
 from __future__ import annotations
 
+from swarm.clock import timestamp
 from swarm.errors import Conflict
 from swarm.feature_levels import REQUESTS
+from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, StackRequest
 
 from orchestrator.queries.clones import stack_named
 from orchestrator.stacks.states import has_outcome, is_waiting, shrink
-from orchestrator.store import Change, Snapshot, Update, copy_of, features
+from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features
 
+KEPT_REQUESTS = 20  # the newest of each stack, besides the open ones
 UNATTENDED = (StackRequest.TRIGGER_PUSH, StackRequest.TRIGGER_IMAGE)
 
 
@@ -41,3 +44,30 @@ def superseded(rehearsal: Release, reason: str) -> Change:
     ended.state, ended.error, ended.error_kind = stacks.RELEASE_STATE_SUPERSEDED, reason, Conflict(reason).kind
     shrink(ended)
     return Update(ended)
+
+
+def new_request(
+    snapshot: Snapshot, name: str, trigger: StackRequest.Trigger.ValueType, wanted: Release, now: float
+) -> StackRequest:
+    """Its number is 0 while the swarm keeps no requests."""
+    made = StackRequest(trigger=trigger, created_at=timestamp(now), user=wanted.actor.user, commit=wanted.commit)
+    if keeps_requests(snapshot):
+        made.number = 1 + max((each.number for each in stack_named(snapshot, name).requests), default=0)
+    return made
+
+
+def recorded(snapshot: Snapshot, name: str, request: StackRequest, ids: IdSource) -> list[Change]:
+    """Adds the request to its stack, or replaces it there."""
+    if not request.number:
+        return []
+    stored = stack_named(snapshot, name)
+    stack, held = copy_of(stored), {each.request for each in open_rehearsals(snapshot, name)}
+    del stack.requests[:]
+    for each in stored.requests:
+        if each.number in held or 0 < request.number - each.number < KEPT_REQUESTS:
+            stack.requests.append(each)
+    stack.requests.append(request)
+    if stored.id:
+        return [Update(stack)]
+    stack.id, stack.spec.name = ids(), name
+    return [Create(stack)]

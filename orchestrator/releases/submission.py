@@ -80,10 +80,9 @@ def roll_back(
         raise NotFound(f"nothing found in stack: {name}")
     target = _numbered(history, number) if number else _previous(history)
     if target is None:
-        return Submitted([], history.last, is_new=False)
+        return Submitted([], copy_of(history.last), is_new=False)
     release = return_to(history, target, wanted or Release())
-    if snapshot.table(kinds.SOURCE).by_name(name):
-        release.warnings.append(f"a rollback pauses following; to continue: swarmctl source resume {name}")
+    release.warnings.extend(pause_warnings(snapshot, name))
     trial = _try(snapshot, stack_of(history.snapshot, release), release, now, ids)
     if not dry_run:
         return Submitted(history.commits(after_rollback(snapshot, name, target.number)), release)
@@ -92,6 +91,11 @@ def roll_back(
         shown.steps.append("Continuing when the old tasks have stopped")
     shown.steps.extend(f"Removing {step.kind} {step.stored.spec.name}" for step in trial.pruned)
     return Submitted([], shown)
+
+
+def pause_warnings(snapshot: Snapshot, name: str) -> list[str]:
+    is_followed = snapshot.table(kinds.SOURCE).by_name(name)
+    return [f"a rollback pauses following; to continue: swarmctl source resume {name}"] if is_followed else []
 
 
 def check_size(snapshot: Snapshot, stack: Stack) -> None:

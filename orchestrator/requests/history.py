@@ -1,11 +1,9 @@
-"""Records requests, and says how far each has come. Its rehearsal and its release have that state."""
+"""Says how far each request has come. Its rehearsal and its release have that state."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.clock import timestamp
-from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.stacks_pb2 import Release, StackRequest
@@ -14,11 +12,9 @@ from orchestrator.clones import rehearsals
 from orchestrator.controllers.progress import measure
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.queries.clones import stack_named
-from orchestrator.queries.requests import keeps_requests, open_rehearsals, rehearsal_of
+from orchestrator.queries.requests import rehearsal_of
 from orchestrator.stacks.states import has_outcome, has_served
-from orchestrator.store import Change, Create, Snapshot, Update, copy_of
-
-KEPT_REQUESTS = 20  # the newest of each stack, besides the open ones
+from orchestrator.store import Snapshot, copy_of
 
 _STAGES = {
     stacks.RELEASE_STATE_WAITING: StackRequest.STAGE_WAITING,
@@ -26,33 +22,6 @@ _STAGES = {
     stacks.RELEASE_STATE_ROLLED_BACK: StackRequest.STAGE_ROLLED_BACK,
     stacks.RELEASE_STATE_SUPERSEDED: StackRequest.STAGE_SUPERSEDED,
 }
-
-
-def new_request(
-    snapshot: Snapshot, name: str, trigger: StackRequest.Trigger.ValueType, wanted: Release, now: float
-) -> StackRequest:
-    """Its number is 0 while the swarm keeps no requests."""
-    made = StackRequest(trigger=trigger, created_at=timestamp(now), user=wanted.actor.user, commit=wanted.commit)
-    if keeps_requests(snapshot):
-        made.number = 1 + max((each.number for each in stack_named(snapshot, name).requests), default=0)
-    return made
-
-
-def recorded(snapshot: Snapshot, name: str, request: StackRequest, ids: IdSource) -> list[Change]:
-    """Adds the request to its stack, or replaces it there."""
-    if not request.number:
-        return []
-    stored = stack_named(snapshot, name)
-    stack, held = copy_of(stored), {each.request for each in open_rehearsals(snapshot, name)}
-    del stack.requests[:]
-    for each in stored.requests:
-        if each.number in held or 0 < request.number - each.number < KEPT_REQUESTS:
-            stack.requests.append(each)
-    stack.requests.append(request)
-    if stored.id:
-        return [Update(stack)]
-    stack.id, stack.spec.name = ids(), name
-    return [Create(stack)]
 
 
 def described(snapshot: Snapshot, name: str, now: float) -> Iterator[StackRequest]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.errors import Conflict, FailedPrecondition, SwarmError
+from swarm.errors import Conflict, FailedPrecondition
 from swarm.feature_levels import REQUESTS, has_defaults
 from swarm.ids import IdSource
 from swarm.v1.control_pb2 import DeployStackRequest
@@ -13,15 +13,14 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release, StackRequest
 from orchestrator.clones import rehearsals
 from orchestrator.clones.submission import is_in_use, lasting_settings, with_policy
 from orchestrator.queries.clones import stack_named
-from orchestrator.queries.requests import UNATTENDED, open_rehearsals, rehearsal_of, superseded
+from orchestrator.queries.requests import UNATTENDED, new_request, open_rehearsals, recorded, rehearsal_of, superseded
 from orchestrator.releases import candidates, submission
 from orchestrator.releases.contents import stack_of
-from orchestrator.releases.history import MAX_ERROR, Commits, History, preceded_by
+from orchestrator.releases.history import Commits, History, preceded_by
 from orchestrator.releases.left_data import left_data
 from orchestrator.releases.policy import deploy_with_policy
 from orchestrator.releases.submission import Submitted
-from orchestrator.requests.history import new_request, recorded
-from orchestrator.sources.deployments import after_rollback, is_building
+from orchestrator.sources.deployments import after_deployment, after_rollback, is_building
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served, is_waiting
 from orchestrator.store import Change, Snapshot, Update, copy_of, merge_changes
@@ -42,7 +41,10 @@ def deploy(
     changes = lasting_settings(snapshot, options, stack, wanted, now, ids=ids)
     entry = StackRequest()
     if not options.rehearse.only:
-        entry = new_request(snapshot, name, trigger, wanted, now)
+        if trigger not in UNATTENDED:
+            services = None if wanted.pruning else {spec.name for spec in stack.services}
+            changes = merge_changes([*changes, *after_deployment(snapshot.with_changes(changes), name, services, ids)])
+        entry = new_request(snapshot.with_changes(changes), name, trigger, wanted, now)
         wanted.request = entry.number
         if options.HasField("policy"):
             wanted.policy.CopyFrom(options.policy)
@@ -67,16 +69,11 @@ def deploy(
     return _after(changes, made)
 
 
-def refused(
-    snapshot: Snapshot, request: DeployStackRequest, wanted: Release, *, error: SwarmError, now: float, ids: IdSource
-) -> Commits:
-    """Records a deployment whose rehearsal could not begin, so that a rollback after it undoes no other."""
-    options = with_policy(snapshot, request)
-    if not options.HasField("rehearse") or options.rehearse.only or not snapshot.releases.named(request.name):
-        return []
-    entry = new_request(snapshot, request.name, StackRequest.TRIGGER_DEPLOY, wanted, now)
-    entry.stage, entry.detail = StackRequest.STAGE_FAILED, str(error)[:MAX_ERROR]
-    return preceded_by(recorded(snapshot, request.name, entry, ids), [])
+def abandon(snapshot: Snapshot, name: str, reason: str, now: float, *, ids: IdSource, wanted: Release) -> list[Change]:
+    """Records a deployment that was never accepted. It supersedes nothing, and creates no stack."""
+    entry = new_request(snapshot, name, StackRequest.TRIGGER_DEPLOY, wanted, now)
+    entry.stage, entry.detail = StackRequest.STAGE_FAILED, reason
+    return recorded(snapshot, name, entry, ids) if snapshot.releases.named(name) else []
 
 
 def roll_back(
@@ -90,6 +87,7 @@ def roll_back(
     if not number and _was_not_released(history, now):
         made = Submitted([], copy_of(history.last), is_new=False)
         made.release.restores = made.release.number
+        del made.release.warnings[:]
     else:
         made = submission.roll_back(current, name, number, now, ids=ids, wanted=wanted, dry_run=dry_run)
     if dry_run:
@@ -98,6 +96,7 @@ def roll_back(
         return _after(changes, made)
     if overtaken or is_building(snapshot, name):
         changes += after_rollback(current, name, made.release.number)
+        made.release.warnings.extend(submission.pause_warnings(snapshot, name))
     return _unchanged(snapshot, _after(changes, made), entry, ids)
 
 

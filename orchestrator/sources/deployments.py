@@ -15,12 +15,20 @@ from collections.abc import Collection, Mapping
 
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import InvalidArgument, Unavailable
+from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.audit_pb2 import Actor
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 
-from orchestrator.queries.clones import stack_named
-from orchestrator.queries.requests import UNATTENDED, keeps_requests, open_rehearsals, rehearsal_of, superseded
+from orchestrator.queries.requests import (
+    keeps_requests,
+    new_request,
+    open_rehearsals,
+    recorded,
+    rehearsal_of,
+    superseded,
+)
 from orchestrator.sources.repository import Polled
 from orchestrator.stacks.states import has_outcome, has_served, is_inconclusive, is_waiting
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
@@ -41,6 +49,10 @@ _OUTCOMES = {
     stacks.RELEASE_STATE_FAILED: Deployment.FAILED,
     stacks.RELEASE_STATE_ROLLED_BACK: Deployment.ROLLED_BACK,
     stacks.RELEASE_STATE_SUPERSEDED: Deployment.SUPERSEDED,
+}
+_ENDED = {
+    Deployment.FAILED: stacks.StackRequest.STAGE_FAILED,
+    Deployment.SUPERSEDED: stacks.StackRequest.STAGE_SUPERSEDED,
 }
 _FORGOTTEN = stacks.Release(state=stacks.RELEASE_STATE_SUPERSEDED, error="the stack's history no longer has it")
 _IN_PROCESS = (Deployment.QUEUED, Deployment.BUILDING)
@@ -96,6 +108,18 @@ def outdated(snapshot: Snapshot, source: Source) -> list[Change]:
     return [superseded(each, f"commit {deployments[0].commit[:7]} was pushed") for each in rehearsals]
 
 
+def failure_record(snapshot: Snapshot, before: Source, after: Source, ids: IdSource) -> list[Change]:
+    """Adds a commit to the stack's requests when it ends without a release or rehearsal. Its retries add none."""
+    old, new = (next(iter(each.status.deployments), Deployment()) for each in (before, after))
+    is_known = (old.id == new.id and old.state in _ENDED) or new.release or new.rehearsal_id or new.retries
+    if is_known or new.state not in _ENDED or not snapshot.releases.named(name := after.spec.name):
+        return []
+    wanted = stacks.Release(commit=new.commit, actor=Actor(user=user_of(after)))
+    entry = new_request(snapshot, name, stacks.StackRequest.TRIGGER_PUSH, wanted, seconds_of(new.started_at))
+    entry.stage, entry.detail = _ENDED[new.state], new.error
+    return recorded(snapshot, name, entry, ids)
+
+
 def _inputs(spec: SourceSpec, tree: str) -> str:
     read = [tree, list(spec.files), list(spec.profiles), sorted(spec.variables.items())]
     return hashlib.sha256(json.dumps(read).encode()).hexdigest()[:32]
@@ -126,14 +150,12 @@ def _plan_retry(snapshot: Snapshot, deployment: Deployment, failed_at: float) ->
 def settle(snapshot: Snapshot, source: Source, running: Collection[str]) -> None:
     """Takes over the outcomes of releases. `running`: the ids of the deployments that this leader is working on."""
     releases = {each.number: each for each in snapshot.releases.of_stack(source.spec.name)}
-    asked = [*releases.values(), *open_rehearsals(snapshot, source.spec.name)]
     for index, each in enumerate(source.status.deployments):
         if each.state in _IN_PROCESS and each.id not in running:
             each.state = Deployment.INTERRUPTED
         if index == 0 and not each.rehearsal_id and (each.state == Deployment.INTERRUPTED or each.HasField("retry_at")):
             _find_submitted(snapshot, source, each)  # its request may be committed after its process is gone
-        is_overtaken = any(_is_of_user(source, one) and one.meta.created_index > each.after_index for one in asked)
-        if index or is_overtaken or _was_confirmed_since(snapshot, source, seconds_of(each.started_at)):
+        if index:
             each.ClearField("retry_at")  # it would undo a newer request
         if each.state == Deployment.REHEARSING or each.waiting_request:
             rehearsal = snapshot.releases.get(each.rehearsal_id) or _FORGOTTEN
@@ -148,15 +170,6 @@ def settle(snapshot: Snapshot, source: Source, running: Collection[str]) -> None
                 _never_again(source, each)
     if source.status.deployments:
         _compare_with_current(source, releases)
-
-
-def _was_confirmed_since(snapshot: Snapshot, source: Source, since: float) -> bool:
-    """Whether a user has asked for what runs already. That request has no release."""
-    for each in stack_named(snapshot, source.spec.name).requests:
-        is_unchanged = each.stage == stacks.StackRequest.STAGE_UNCHANGED
-        if is_unchanged and each.trigger not in UNATTENDED and seconds_of(each.created_at) > since:
-            return True
-    return False
 
 
 def _is_of_user(source: Source, release: stacks.Release) -> bool:
@@ -238,7 +251,28 @@ def _never_again(source: Source, deployment: Deployment) -> None:
 def is_building(snapshot: Snapshot, stack: str) -> bool:
     """Whether the stack's source has a commit that is yet to become a request."""
     source = snapshot.table(kinds.SOURCE).by_name(stack) or Source()
-    return any(each.state in (*_IN_PROCESS, Deployment.INTERRUPTED) for each in source.status.deployments[:1])
+    newest = next(iter(source.status.deployments), Deployment())
+    return newest.state in (*_IN_PROCESS, Deployment.INTERRUPTED) or newest.HasField("retry_at")
+
+
+def after_deployment(snapshot: Snapshot, stack: str, services: set[str] | None, ids: IdSource) -> list[Change]:
+    """A user deploys these `services`, or with None all. That supersedes a commit which still builds, or awaits a retry.
+
+    The managers have not seen that commit's files, so they assume the services of the source's last release."""
+    stored = snapshot.table(kinds.SOURCE).by_name(stack)
+    if stored is None or not is_building(snapshot, stack):
+        return []
+    own = [each for each in snapshot.releases.of_stack(stack) if each.actor.user == user_of(stored)]
+    named = {each.name for release in own[-1:] for each in release.services or release.contents.services}
+    if named and services is not None and not (named & services or stored.spec.prune):
+        return []
+    source = copy_of(stored)
+    newest = source.status.deployments[0]
+    if not newest.rehearsal_id and _find_submitted(snapshot, source, newest):
+        return []
+    newest.state, newest.error = Deployment.SUPERSEDED, "a user has deployed the stack since"
+    newest.ClearField("retry_at")
+    return [Update(source), *failure_record(snapshot, stored, source, ids)]
 
 
 def after_rollback(snapshot: Snapshot, stack: str, restored: int) -> list[Change]:

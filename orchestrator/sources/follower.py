@@ -102,11 +102,11 @@ class SourceFollower:
 
         def join(_: Snapshot, current: Source) -> None:
             for each in current.status.deployments:
-                if each.id == building.id:
+                if each.id == building.id and each.state != SourceDeployment.SUPERSEDED:
                     each.generation = current.status.generation = source.spec.generation
 
-        await self._edit(source.id, join)
-        return True
+        joined = await self._edit(source.id, join)
+        return joined is not None and joined.status.generation == source.spec.generation
 
     async def _edit(self, source_id: str, edit: Callable[[Snapshot, Source], None]) -> Source | None:
         """Returns the edited source, or None if it was removed."""
@@ -117,7 +117,8 @@ class SourceFollower:
             edit(snapshot, source := copy_of(stored))
             with suppress(Conflict, NotFound):
                 if source != stored:
-                    await self.transactions.commit([Update(source), *deployments.outdated(snapshot, source)])
+                    record = deployments.failure_record(snapshot, stored, source, self.ids)
+                    await self.transactions.commit([Update(source), *record, *deployments.outdated(snapshot, source)])
                 return source
         raise Conflict(f"source {source_id} keeps changing")
 
@@ -162,8 +163,9 @@ class SourceFollower:
                 current.status.deployments[0].state = SourceDeployment.BUILDING
 
         async with self._deployment_of[source.team_id], self._deployments:
-            await self._edit(source.id, start)
-            await self._deploy(source, deployment_id, archive)
+            started = await self._edit(source.id, start)
+            if started and _is_newest(started, deployment_id, SourceDeployment.BUILDING):
+                await self._deploy(source, deployment_id, archive)
 
     def _note_poll(self, spec: SourceSpec, polled: Polled, new_id: str, snapshot: Snapshot, source: Source) -> None:
         if source.spec == spec:  # otherwise this task is about to be cancelled

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 
 from swarm.errors import InvalidArgument
-from swarm.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.identity.authorization import is_member
 from swarm.rpc.servers import current_peer
 from swarm.specs.images.references import swarm_name
@@ -54,12 +53,11 @@ class ImageCalls(Calls):
         offered.bases.extend(publishing.own_bases(self.store.snapshot(), request.bases))
         warnings = publishing.hiding_warnings(self._seen(), names)
         warnings += publishing.unpinned_warnings(self._seen(), names)
-        is_push = bool(current_peer().followed_stack) and has_defaults(snapshot.cluster, DATA_UPGRADES)
         written = await self._write(
             types_pb2.Image,
             request.request_id,
             lambda snapshot: publishing.publish_build(
-                snapshot, offered, names, request.build_inputs, self.clock.wall(), is_push=is_push
+                snapshot, offered, names, request.build_inputs, self.clock.wall()
             ),
         )
         image = catalog.table(self.store.snapshot()).get(written.id) if written is not None else None

@@ -42,9 +42,10 @@ from orchestrator.api.stacks.checks import check_stack
 from orchestrator.clones.submission import as_deployed
 from orchestrator.controllers.progress import measure
 from orchestrator.images.trust import added_to, has_rules
-from orchestrator.releases import submission
+from orchestrator.queries.clones import stack_named
+from orchestrator.releases import recipes, submission
 from orchestrator.releases.contents import captured, drift, loaded, present_of, service_named, source_drift, stack_of
-from orchestrator.releases.history import Commits, forget_stack
+from orchestrator.releases.history import forget_stack
 from orchestrator.releases.submission import Submitted
 from orchestrator.requests import submission as requests
 from orchestrator.requests.history import described
@@ -109,10 +110,22 @@ class StackCalls(ServiceCalls):
             team=self._acting_team(request.name),
             actor=current_call().actor,
         )
-        decide = partial(requests.deploy, stack=stack, wanted=wanted, request=request)
-        if current_peer().followed_stack:
-            return await self._submit(request.request_id, partial(decide, trigger=stacks.StackRequest.TRIGGER_PUSH))
-        return await self._submit(request.request_id, decide, partial(requests.refused, request=request, wanted=wanted))
+        trigger = (
+            stacks.StackRequest.TRIGGER_PUSH if current_peer().followed_stack else stacks.StackRequest.TRIGGER_DEPLOY
+        )
+        decide = partial(requests.deploy, stack=stack, wanted=wanted, request=request, trigger=trigger)
+        return await self._submit(request.request_id, decide)
+
+    async def AbandonDeployment(
+        self, request: control.AbandonDeploymentRequest, context: Context
+    ) -> control.AbandonDeploymentResponse:
+        check_text("reason", request.reason, maximum=MAX_NAME, empty=False)
+        wanted, now = stacks.Release(actor=current_call().actor), self.clock.wall()
+        decide = partial(
+            requests.abandon, name=request.name, reason=request.reason, now=now, ids=self.ids, wanted=wanted
+        )
+        await self._write(stacks.Stack, request.request_id, decide)
+        return control.AbandonDeploymentResponse()
 
     async def StageReleaseFile(
         self, request: control.StageReleaseFileRequest, context: Context
@@ -201,8 +214,9 @@ class StackCalls(ServiceCalls):
 
         async def pin(spec: ServiceSpec) -> list[str]:
             stored, resolve = service_named(snapshot, spec.name), request.resolve_image.get(spec.name, "always")
-            if is_push and resolve == "always" and stored and is_database(snapshot, stored):
-                resolve = "changed"  # unrelated code must not restart it
+            if is_push and stored and is_database(snapshot, stored):  # unrelated code must not restart it
+                resolve = "changed" if resolve == "always" else resolve
+                recipes.keep_images(stack_named(snapshot, stack.name), request.recipes, spec, stored.spec)
             one = control.UpdateServiceRequest(
                 spec=merged(spec, stored.spec, keep_digest=resolve != "always") if stored else spec,
                 no_resolve_image=resolve == "never",
@@ -225,21 +239,13 @@ class StackCalls(ServiceCalls):
         refuse((failures[name] for name in sorted(failures)), NOTHING_DEPLOYED)
         return list(dict.fromkeys(warning for some in warnings for warning in some))
 
-    async def _submit(
-        self, request_id: str, decide: Callable[..., Submitted], record_refusal: Callable[..., Commits] | None = None
-    ) -> control.ReleaseProgress:
+    async def _submit(self, request_id: str, decide: Callable[..., Submitted]) -> control.ReleaseProgress:
         async def attempt() -> Submitted:
             if release := self._submitted_by(request_id):
                 return Submitted([], release)
             if current_peer().followed_stack:
                 deploying(self.store.snapshot(), current_peer())  # a rollback may have paused it meanwhile
-            snapshot, now = self.store.snapshot(), self.clock.wall()
-            try:
-                made = await in_thread(snapshot, partial(decide, now=now, ids=self.ids))
-            except SwarmError as error:
-                if record_refusal is not None:
-                    await self.releases.commit(record_refusal(snapshot, error=error, now=now, ids=self.ids))
-                raise
+            made = await in_thread(self.store.snapshot(), partial(decide, now=self.clock.wall(), ids=self.ids))
             await self.releases.commit(made.commits, request_id if made.is_new else "")
             return made
 

@@ -121,7 +121,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "CheckImages", "CheckStack", "CheckLogin", "TransferLeadership", "VerifyImage",
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",
             "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService", "ListBackups", "RequestBackup",
-            "DeployStack", "StageReleaseFile", "RollBackStack", "ApproveStack", "ForgetStack",
+            "DeployStack", "StageReleaseFile", "RollBackStack", "ApproveStack", "ForgetStack", "AbandonDeployment",
             "CreateOneOff", "RemoveVolumeCopy", "PublishImage", "UnpublishImage",
         )
     },
@@ -234,7 +234,7 @@ _MEMBERS_VIEW = frozenset((
 DEPLOYING_CALLS = (
     "CreateService", "UpdateService", "RemoveService", "SetServiceStopped", "CreateOneOff", "CreateNetwork", "RemoveNetwork",
     "CreateObject", "UpdateObject", "RemoveObject", "CheckStack", "DeployStack", "StageReleaseFile", "RollBackStack",
-    "ApproveStack", "ForgetStack",
+    "ApproveStack", "ForgetStack", "AbandonDeployment",
     "CheckImages", "PublishImage", "UnpublishImage", "RemoveVolume", "ListBackups", "RequestBackup",
     "DecryptDataKey",
 )  # fmt: skip

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from fnmatch import fnmatch
 
 import pytest
 from swarm.clock import duration
@@ -18,6 +19,7 @@ from orchestrator.queries.clones import stack_named
 from orchestrator.releases.contents import source_drift
 from orchestrator.requests import submission
 from orchestrator.requests.history import described
+from orchestrator.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Create, Update, copy_of
 from orchestrator.wording.requests import stage_of
@@ -195,6 +197,7 @@ def test_a_commit_whose_image_comes_later_is_tried_again(world: RequestWorld, de
         world.run(0.5)
         assert world.advice() == ["swarmctl source logs shop"]
     assert (git.builds, len(git.source.status.deployments)) == (3, 1)
+    assert world.stages() == ["failed"]
     git.build_error = None
     if deployed:
         world.submit(files(deployed))
@@ -290,8 +293,75 @@ def test_a_new_password_of_the_database_can_be_pushed(world: RequestWorld, rehea
     world.ask_route = ask_route  # the database now refuses the password of A, also in clones
     git.push(files("B", ReleasePolicy(rehearse=rehearses, checks=POLICY.checks)))
     world.until_quiet()
+    if rehearses:
+        assert world.production() == {"A"} and "may be no way back" in git.newest.error
+        world.ask(submission.approve, git.newest.waiting_request)
     assert world.production() == {"B"}
     git.push(files("B"))
     world.until_quiet()
     assert len(world.snapshot.releases.rehearsals_of("shop")) == rehearses
     assert stack_named(world.snapshot, "shop").policy == POLICY and git.newest.state == SourceDeployment.SERVED
+
+
+@pytest.mark.parametrize(("deployed", "loses_leader"), [("B", False), ("D", False), ("D", True), ("other", False)])
+def test_a_deployment_wins_over_a_push_that_still_builds(
+    world: RequestWorld, deployed: str, loses_leader: bool
+) -> None:
+    git = Repository(world)
+    git.push(files("B", None))
+    world.until_quiet()
+    git.build_time, stack = 20, files(deployed)
+    git.push(files("C", None))
+    world.run(5)
+    if deployed == "other":
+        stack.services = [stack.services[2]]
+        stack.services[0].name = "shop_other"
+    world.submit(stack)
+    if loses_leader:
+        world.leader.restart()
+    world.run(25)
+    world.until_quiet()
+    if deployed == "other":
+        assert version_of(world.service("web").spec) == "C"
+    else:
+        assert (world.production(), world.stages()[:-1]) == ({deployed}, ["served", "superseded"])
+        assert world.advice() == ["to deploy it: swarmctl source sync shop"]
+
+
+def test_a_rollback_after_a_push_that_did_not_build_keeps_the_good_release(world: RequestWorld) -> None:
+    git = Repository(world)
+    git.push(files("B", None))
+    world.until_quiet()
+    git.build_error = NotFound("no such image")
+    git.push(files("C", None))
+    world.run(5)
+    git.build_error = None
+    assert "pauses following" in world.ask(submission.roll_back).warnings[0]
+    world.run(30)
+    assert (world.production(), world.stages()) == ({"B"}, ["served", "failed", "unchanged"])
+
+
+@pytest.mark.parametrize(("defaults", "stage"), [(8, "waiting"), (7, "served")])
+def test_a_push_waits_if_its_way_back_could_not_be_tried(world: RequestWorld, defaults: int, stage: str) -> None:
+    world.set_level(8, defaults)
+    world.submit(files("B", worker="old"))
+    world.finish()
+    world.crashing_images["old"] = 0.5  # only tasks that start from now on
+    Repository(world).push(files("C"))
+    world.until_quiet()
+    assert world.stages() == ["served", stage]
+
+
+def test_a_team_at_its_quota_can_rehearse_beside_a_preview(world: RequestWorld) -> None:
+    used = team_usage(world.snapshot, TeamSpec(name="shop")).used
+    world.submit(files("B"), "shop-pr", copy={"source": "shop"})
+    world.run(30)
+    world._api([Create(Team(id="t", spec=TeamSpec(name="shop", quota={"replicas": used.replicas})))])
+    world.submit(files("B"), policy=POLICY)
+    world.run(10)
+    (web,) = (copy_of(each) for each in world.snapshot.services if fnmatch(each.spec.name, "*-rehearsal-*_web"))
+    web.spec.mode.replicated.replicas = REHEARSAL_ROOM * used.replicas
+    with pytest.raises(FailedPrecondition, match="quota"):
+        check_quotas(world.snapshot, [Update(web)])
+    world.run(110)
+    assert world.stages() == ["served"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -19,12 +20,12 @@ from orchestrator.cli.commands.stack.empty_volumes import confirm_empty_volumes
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
 from orchestrator.cli.commands.stack.following import Deadline, Follower
 from orchestrator.cli.commands.stack.images import build_images, check_images, check_pinning, note_build
-from orchestrator.cli.commands.stack.submitting import submit, takes_release
+from orchestrator.cli.commands.stack.submitting import Attempt, recording_failure, submit, takes_release
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.forecasts import note_forecast
 from orchestrator.cli.formatting.routes import note_routes
 from orchestrator.cli.images.credentials import service_login
-from orchestrator.cli.invocation import for_each, session
+from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
@@ -36,7 +37,7 @@ from orchestrator.stacks.checks import left_over, left_over_warnings, replaced_s
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.older_managers import adapt
-from orchestrator.stacks.plan import plan
+from orchestrator.stacks.plan import Plan, plan
 
 
 @dataclass
@@ -74,59 +75,58 @@ def deploy(context: typer.Context, name: ProjectName = "", *, options: DeployFla
 
     A service starts when those that it depends on run and are healthy.
     """
-    wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
-    stack = read_stack(context, options, name, builds=not options.no_build)
-    if not (stack.services or stack.networks or stack.secrets or stack.configs):
-        raise InvalidArgument(
-            "the files name nothing to deploy; if their services have profiles, choose one with --profile"
+    attempt = Attempt(name)
+    with recording_failure(context, attempt, is_request=not options.rehearse_only):
+        wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+        stack = read_stack(
+            context, options, name, builds=not options.no_build, on_name=partial(setattr, attempt, "stack")
         )
-    deploy_stack(context, stack, options)
+        if not (stack.services or stack.networks or stack.secrets or stack.configs):
+            raise InvalidArgument(
+                "the files name nothing to deploy; if their services have profiles, choose one with --profile"
+            )
+        deploy_stack(context, stack, options, attempt)
 
 
-def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags) -> None:
+def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, attempt: Attempt | None = None) -> None:
     """All steps after the files were read."""
+    attempt = attempt or Attempt()
+    attempt.failure = "it was refused"
     asked, made = clone_request(options, stack.policy), session(context)
     managers = made.control()
     present, cluster = read_swarm(managers)
     show_warnings(adapt(stack, present))
     stack = as_planned(managers, stack, present, asked.copy)
     is_clone = any(CLONE_LABEL in spec.labels for spec in stack.services)
-    is_preview = is_clone or asked.HasField("expires")
-    if is_preview:
+    is_temporary = is_clone or asked.HasField("expires")
+    if is_temporary:
         tag_builds(stack, present, builds=not options.no_build)
     first = plan(stack, present, prune=options.prune)
     refuse(first.refusals, NOTHING_DEPLOYED)
     is_release, builds = takes_release(stack, present), stack.builds and not options.no_build
     _check_managers_can(asked, present, is_release=is_release)
     # The managers check a release anyway, but nobody wants to wait for a build first.
-    checks_first = builds or not is_release or stack.has_manifests
-    names = [name for build in stack.builds for name in (build.image, *build.tags)] if builds else []
-    if checks_first and (checked := check_with_managers(managers, stack, first, present, names)):
-        refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
-        show_warnings(list(replaced_secrets(stack, present, checked.changed)))
+    if builds or not is_release or stack.has_manifests:
+        _check_first(managers, stack, first, present, builds=bool(builds))
     show_warnings([*first.warnings, *([] if options.prune else left_over_warnings(stack, present))])
     leaves_data = options.yes or confirm_empty_volumes(managers, stack, present, prune=options.prune)
+    attempt.failure = "a build failed"
+    built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
+    attempt.failure = "it was refused"
     if present.has_level(REQUESTS):
         asked.leaves_data = leaves_data
         if options.prune or not left_over(stack, present):  # files with a part of the stack do not remove its policy
             asked.policy.SetInParent()
-    built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
-    asked.built.extend(built if is_preview else ())
+    asked.built.extend(built if is_temporary else ())
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
     logins = {name: service_login(managers, image) for name, image in images.items()}
     refused = check_images(managers, stack, resolving, present, no_build=options.no_build)
 
-    def show_notes() -> None:
-        for note in first.notes:
-            output.note(note)
-        if options.quiet:
-            return
-        for spec in stack.services:
-            note_routes(spec, present.by_name("service").get(spec.name, types.Service()).spec)
-
+    show_notes = partial(_show_notes, stack, first, present, quiet=options.quiet)
     if is_release:
         begun = submit(managers, stack, resolving, logins, _pruning(options), options=asked)
+        attempt.failure = ""
         released = follow_rehearsal(managers, begun, options)
         if released is None:
             return
@@ -134,12 +134,28 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags) -> 
         follower.until_written()
         show_notes()
         follower.until_finished()
-        if released.is_new and not (options.quiet or options.detach or is_preview):
+        if released.is_new and not (options.quiet or options.detach or is_temporary):
             note_forecast(made.overview(), stack.name)
     else:
         check_pinning(managers, stack, resolving, present, logins, refused=refused)
         target = RemoteTarget(managers, show_warnings, resolving, logins, leave_timeout(stack, present))
+        attempt.failure = ""
         _deploy_from_here(target, stack, options, show_notes)
+
+
+def _check_first(managers: Managers, stack: Stack, planned: Plan, present: Present, *, builds: bool) -> None:
+    names = [name for build in stack.builds for name in (build.image, *build.tags)] if builds else []
+    if checked := check_with_managers(managers, stack, planned, present, names):
+        refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
+        show_warnings(list(replaced_secrets(stack, present, checked.changed)))
+
+
+def _show_notes(stack: Stack, planned: Plan, present: Present, *, quiet: bool) -> None:
+    for note in planned.notes:
+        output.note(note)
+    if not quiet:
+        for spec in stack.services:
+            note_routes(spec, present.by_name("service").get(spec.name, types.Service()).spec)
 
 
 def _check_managers_can(asked: DeployStackRequest, present: Present, *, is_release: bool) -> None:

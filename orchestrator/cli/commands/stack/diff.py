@@ -9,12 +9,13 @@ from typing import Annotated, Any
 import typer
 from swarm.errors import PermissionDenied
 from swarm.escaping import visible
-from swarm.feature_levels import STACK_RELEASES
+from swarm.feature_levels import REQUESTS, STACK_RELEASES
 from swarm.names import CLONE_LABEL
 from swarm.packing import unpacked
 from swarm.v1 import control_pb2 as control
+from swarm.v1 import stacks_pb2 as stacks
 
-from orchestrator.cli.commands.stack.clones import as_planned, tag_builds
+from orchestrator.cli.commands.stack.clones import as_planned, stored_stack, tag_builds
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
 from orchestrator.cli.commands.stack.releases import note_drift
 from orchestrator.cli.formatting import output
@@ -23,6 +24,7 @@ from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.stacks.present import check_with_managers, read_present
+from orchestrator.stacks.checks import left_over
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import KINDS, Kind, Present, Stack
 from orchestrator.stacks.older_managers import adapt
@@ -31,6 +33,7 @@ from orchestrator.wording.spec_diff import changed_fields
 
 # `inspect --pretty` shows only a part of these fields, under these titles.
 _SHOWN_IN_PART = {"task.networks": "Networks", "task.pre_start": "Pre-start step"}
+_POLICY_KEYS = {"egress": "allow-egress", "prove_backups": "prove-backups"}
 
 
 @dataclass
@@ -61,12 +64,22 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     steps = [*planned.changes, *([] if options.prune else removals(stack, present))]
     for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):
         lines += _lines(step, stack, names, prune=options.prune)
+    if present.has_level(REQUESTS) and (stack.policy is not None or options.prune or not left_over(stack, present)):
+        lines += _policy_lines(stored_stack(managers, stack.name), stack.policy or stacks.ReleasePolicy())
     for line in lines or ("No difference",):
         output.finished_line(line)
     if present.has_level(STACK_RELEASES):
         note_drift(managers, stack.name)
     if stack.builds:
         output.note("Source files were not compared; `stack deploy` builds the images again.")
+
+
+def _policy_lines(stored: stacks.Stack, new: stacks.ReleasePolicy) -> Iterator[str]:
+    """Without values, because a check may have a password."""
+    if new != stored.policy and not (stored.HasField("copy") or stored.HasField("expires_at")):
+        yield f"{'Changed' if new.ByteSize() else 'Removed'} release policy"
+        for field in changed_fields(stored.policy, new):
+            yield f"  ~ {_POLICY_KEYS.get(field, field)}"
 
 
 def _checked(managers: Managers, stack: Stack, planned: Plan, present: Present) -> control.CheckStackResponse:

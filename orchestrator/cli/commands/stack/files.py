@@ -69,7 +69,13 @@ def read_project(options: FileFlags, problems: Problems, name: str, installed: C
 
 
 def read_stack(
-    context: typer.Context, options: FileFlags, name: str, *, builds: bool = True, compares: bool = False
+    context: typer.Context,
+    options: FileFlags,
+    name: str,
+    *,
+    builds: bool = True,
+    compares: bool = False,
+    on_name: Callable[[str], None] = lambda _: None,
 ) -> Stack:
     """Prints the warnings. Raises InvalidArgument with all errors in the files.
 
@@ -81,6 +87,7 @@ def read_stack(
             raise InvalidArgument(
                 "the stack needs a name; give it as an argument, or write `name:` in the Compose file"
             )
+        on_name(project.name)
         _check_context(project, context.find_root().obj, problems)
         deployed = cache(lambda: read_deployed(session(context).control(), project.name))
         keys = DataKeys(lambda: session(context).control(), project.name, is_optional=compares)

@@ -162,6 +162,7 @@ def rollback(context: typer.Context, name: StackName, *, options: RollbackFlags)
         output.line(f"Rolling back stack {name} to release {begun.release.restores}")
     elif begun.release.restores == begun.release.number:
         output.line(f"The last request was not released, so stack {name} stays on release {begun.release.number}")
+        show_warnings(begun.release.warnings)
         output.note(f"To go further back: swarmctl stack rollback --to RELEASE {name}")
         return
     else:

@@ -1,23 +1,51 @@
-"""Sends a release to the managers."""
+"""Sends a release to the managers, or tells them that there will be none."""
 
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 
+import typer
+from swarm.errors import OutcomeUnknown, SwarmError
 from swarm.feature_levels import STACK_RELEASES
 from swarm.v1 import control_pb2 as control
 from swarm.v1.stacks_pb2 import Pruning, ReleaseLogin
 from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import Managers
+from orchestrator.cli.invocation import Managers, session
 from orchestrator.stacks.messages import as_contents, size_problem
 from orchestrator.stacks.model import Present, Stack
 
 INLINE_BYTES = 2 << 20  # of secrets and configs in the request; each further one takes a call
 SUBMIT_TIMEOUT = 120.0  # seconds; the managers ask registries and nodes
 GIT_TIMEOUT = 10.0  # seconds
+ABANDON_TIMEOUT = 5.0  # seconds
+
+
+@dataclass
+class Attempt:
+    """How far a deployment has come. The history gets `failure`, because an error may quote the user's variables."""
+
+    stack: str = ""
+    failure: str = "its files are invalid"  # empty once the deployment may have changed the stack
+
+
+@contextmanager
+def recording_failure(context: typer.Context, attempt: Attempt, *, is_request: bool) -> Iterator[None]:
+    """So `deploy || stack rollback` keeps the good release. The leader records the failures of pushes itself."""
+    try:
+        yield
+    except OutcomeUnknown:
+        raise
+    except Exception:
+        if is_request and attempt.stack and attempt.failure and not context.find_root().obj.unattended:
+            request = control.AbandonDeploymentRequest(name=attempt.stack, reason=attempt.failure)
+            with suppress(SwarmError):
+                session(context).control().call(lambda stub: stub.AbandonDeployment, request, timeout=ABANDON_TIMEOUT)
+        raise
 
 
 def takes_release(stack: Stack, present: Present) -> bool:

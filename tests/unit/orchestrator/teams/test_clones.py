@@ -23,6 +23,21 @@ def test_a_member_copies_only_what_the_member_may_deploy(swarm: Swarm) -> None:
     assert "shop-pr" not in swarm.run("admin", "network ls")
 
 
+def test_clones_take_no_quota_from_production_and_are_still_bounded(swarm: Swarm) -> None:
+    swarm.run("admin", "team update shop --quota-replicas 2")
+    swarm.run("ann", deploy(swarm, "shop"))
+    swarm.run("ann", deploy(swarm, "shop-pr", "--data-from shop"))
+    assert "quota" in swarm.refused("ann", "service scale --detach shop_web=2")
+    swarm.run("admin", "swarm update --defaults-level 8")
+    assert "quota" in swarm.refused("ann", deploy(swarm, "shop-more", "--data-from shop"))
+    swarm.run("ann", "service scale --detach shop_web=2")
+    for name in ("shop_web=3", "shop-pr_web=2"):
+        assert "quota" in swarm.refused("ann", f"service scale --detach {name}")
+    assert "ann failed" not in swarm.run("ann", "stack history --requests shop")
+    swarm.refused("ann", deploy(swarm, "shop", web="privileged: true"))
+    assert "ann failed" in swarm.run("ann", "stack history --requests shop")
+
+
 def test_no_command_takes_a_clone_out_of_its_isolation(swarm: Swarm) -> None:
     web = "ports: ['8000:80'], volumes: ['/srv:/srv']"
     swarm.run("admin", deploy(swarm, "shop", web=web))
@@ -54,7 +69,7 @@ def test_no_command_takes_a_clone_out_of_its_isolation(swarm: Swarm) -> None:
         ("data", "", False),
     ],
 )
-def test_an_empty_preview_writes_to_no_files_of_production(
+def test_a_stack_that_expires_writes_to_no_files_of_production(
     swarm: Swarm, source: str, volume: str, is_shared: bool
 ) -> None:
     def line(mode: str) -> str:

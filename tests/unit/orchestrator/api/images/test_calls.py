@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +27,6 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildResult
 from swarm.v1.node_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
 
-from orchestrator.api.images import calls
 from orchestrator.cli import main
 from orchestrator.cli.commands.stack import images as stack_images
 from orchestrator.images import catalog
@@ -383,16 +381,6 @@ def test_a_build_from_the_same_inputs_keeps_the_image_while_a_node_has_it(swarm:
     swarm.served.commit([Update(lost)])
     assert swarm.publish("db", ONE, inputs=other).image.id == ONE
     assert swarm.publish("db", TWO, inputs=other).image.id == TWO, "the same node has built it again"
-
-
-def test_a_push_keeps_the_image_if_the_build_cache_was_lost(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster, peer = copy_of(swarm.api.snapshot.cluster), calls.current_peer
-    cluster.feature_level = cluster.spec.defaults_level = 8
-    swarm.served.commit([Update(cluster)])
-    monkeypatch.setattr(calls, "current_peer", lambda: replace(peer(), followed_stack="shop"))
-    swarm.publish("db", ONE, inputs="a" * 64)
-    assert swarm.publish("db", TWO, inputs="a" * 64).image.id == ONE
-    assert swarm.publish("db", TWO, inputs="b" * 64).image.id == TWO
 
 
 @pytest.mark.parametrize("level", [features.IMAGES, features.RELEASES])

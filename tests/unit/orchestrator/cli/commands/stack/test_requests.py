@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
+from swarm.errors import FailedPrecondition
 from swarm.v1.types_pb2 import ServiceSpec
 
+from orchestrator.cli.commands.stack import images
 from orchestrator.queries.clones import stack_named
 from orchestrator.wording.spec_diff import HIDDEN, difference_lines, differences
 from tests.unit.orchestrator.cli.commands.stack import test_releases
@@ -40,6 +44,43 @@ def test_a_rollback_undoes_nothing_after_a_rehearsal_that_could_not_begin(swarm:
     assert "stays on release 2" in swarm.run("stack rollback s")
     assert requests(swarm)[2:] == ["deploy|failed|", "rollback|unchanged|2"]
     assert "Rehearsal 1" in swarm.deploy(WITH_DATA.replace("rows:", "other:"), "--rehearse --yes --detach")
+
+
+def test_a_rollback_undoes_nothing_after_a_deployment_that_was_not_accepted(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(images, "build_image", Mock(side_effect=FailedPrecondition("RUN failed")))
+    swarm.deploy("services: [", code=2)
+    swarm.run("stack history s", 3)
+    swarm.deploy(COMPOSE)
+    for text, name, code, reason in (
+        ("services: [", "s", 2, "its files are invalid"),
+        ("name: s\nservices: {web: {imag: x}}", "", 2, "its files are invalid"),
+        ("services: {web: {build: {dockerfile_inline: FROM x}}}", "s", 10, "a build failed"),
+        (COMPOSE + "x-release: {prove-backups: '@daily'}", "s", 10, "it was refused"),
+    ):
+        swarm.deploy(SECOND)
+        swarm.file.write_text(text)
+        swarm.run(f"stack deploy -c {swarm.file} {name}", code)
+        assert "stays on release 2" in swarm.run("stack rollback s")
+        assert reason in swarm.run("stack history --requests s")
+    swarm.deploy(SECOND)
+    swarm.deploy("services: [", "--rehearse-only", 2)
+    assert "to release 1" in swarm.run("stack rollback s")
+
+
+def test_a_diff_shows_the_policy_and_a_rollback_keeps_it(swarm: Swarm) -> None:
+    def diff(text: str) -> str:
+        swarm.file.write_text(text)
+        return swarm.run(f"stack diff -c {swarm.file} s")
+
+    swarm.deploy(COMPOSE)
+    assert "Changed release policy\n  ~ rehearse\n  ~ checks\n  ~ allow-egress\n" in diff(COMPOSE + POLICY)
+    swarm.deploy(SECOND + POLICY, "-q --no-rehearse")
+    swarm.run("stack rollback s")
+    assert "No difference" in diff(COMPOSE + POLICY)
+    assert "Removed release policy" in diff(COMPOSE)
+    assert "policy" not in diff("services: {web: {image: 'web:1'}}")
 
 
 def test_the_schedule_of_the_proof_comes_and_goes_with_the_file(swarm: Swarm) -> None:
