@@ -3,7 +3,8 @@
 1. The node's description says that it is shutting down. The managers then replace its tasks, as for a drained node. They
    leave its volumes and its availability alone, and the next `swarmd` sends a description without this mark. The health
    path of its proxy fails from now on, so that outer load balancers choose other nodes.
-2. The node stops the tasks that remain, and the standalone containers.
+2. The node stops the tasks that remain, and the standalone containers. Then it copies its volumes once more, so that
+   a failover loses nothing.
 3. It stops its manager, which hands over its leadership, its proxy and the other helpers.
 
 The first step needs a quorum, and is skipped without one. Every wait is bounded.
@@ -52,6 +53,7 @@ class Timeouts:
     replacement: float = 35.0  # the managers stop a task 30 s after they began to replace it
     leaving: float = 1.0  # for older managers to ask the tasks to stop
     stop: float = 20 * 60.0  # whatever the grace periods; systemd forces a reboot after 30 minutes
+    copies: float = 120.0  # for the last copies of volumes
 
 
 TIMEOUTS = Timeouts()
@@ -92,6 +94,8 @@ async def stop_containers(
             await asyncio.gather(standalone.stop_with_host(), *([member.tasks.stop_with_host()] if member else []))
     except TimeoutError:
         log.warning("some containers have not stopped within %g s", timeouts.stop)
+    if member is not None and (behind := await member.primaries.make_last_copies(timeouts.copies)):
+        log.warning("the copies of these volumes may lack the latest writes: %s", ", ".join(behind))
     if member is not None and member.is_shutdown_confirmed:
         await leaving.report(member)
 

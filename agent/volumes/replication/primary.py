@@ -57,6 +57,7 @@ class ReplicationState:
 
     began: float = -NEVER  # when the last round began
     wanted_at: float = -NEVER  # `catch_up` waits for a round that begins after this time
+    stopped_at: float = -NEVER  # the same for a shutdown, which cannot wait for a backoff
     covered: float = -NEVER  # when the last finished round began
     reached: frozenset[str] = frozenset()  # the nodes that it reached
     problem: str = ""
@@ -74,6 +75,8 @@ class ReplicationState:
         is_settled = volume.home.HasField("leaving_since") and volume.home.leaving_since == self.settled
         if not targets or is_settled or volume.home.conflict:
             return NEVER
+        if self.began < self.stopped_at:
+            return -NEVER
         if self.too_early:
             return self.began + SHORT_RETRY_DELAY
         if self.problem:
@@ -143,6 +146,17 @@ class PrimaryVolumes:
             lambda: progress.covered >= progress.wanted_at or progress.problem or progress.due(volume) == NEVER,
             CATCH_UP_TIMEOUT,
         )
+
+    async def make_last_copies(self, timeout: float) -> list[str]:
+        """For a shutdown, after the containers have stopped. Returns the volumes whose copies may lack writes."""
+        now = self.clock.monotonic()
+        rounds = [(each, self._progress.setdefault(each.id, ReplicationState())) for each in self.mine()]
+        rounds = [(volume, progress) for volume, progress in rounds if progress.due(volume) < NEVER]
+        for _, progress in rounds:
+            progress.stopped_at = now
+        self.changed()
+        await self._changed.wait_until(lambda: all(progress.covered >= now for _, progress in rounds), timeout)
+        return [volume.spec.name for volume, progress in rounds if progress.covered < now or progress.problem]
 
     async def run(self) -> None:
         """Runs until cancelled."""

@@ -105,3 +105,24 @@ async def test_a_backup_is_not_ahead_of_a_copy_that_may_take_over(
         assert events == ["copy"] * expected + ["backup"]
     finally:
         await cancelled(running)
+
+
+@pytest.mark.parametrize(("fails", "behind"), [((False, False), []), ((True, False), []), ((False, True), ["data"])])
+async def test_a_shutdown_makes_one_more_copy_whatever_came_of_the_last(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: tuple[bool, bool], behind: list[str]
+) -> None:
+    began = asyncio.Event()
+    results = [Mock(problems={"n1": Unavailable("down")} if each else {}, froze=60.0, ahead=()) for each in fails]
+
+    async def copy_round(*arguments, **options) -> Mock:
+        began.set()
+        return results.pop(0)
+
+    monkeypatch.setattr(rounds, "copy_round", copy_round)
+    primaries = await primary_of(volume(1, keeps_own=True), tmp_path)
+    running = asyncio.create_task(primaries.run())
+    try:
+        await asyncio.wait_for(began.wait(), 10)
+        assert await primaries.make_last_copies(30) == behind and not results
+    finally:
+        await cancelled(running)
