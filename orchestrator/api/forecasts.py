@@ -16,7 +16,7 @@ from swarm.v1.overview_pb2 import ForecastRequest, ForecastResponse
 from orchestrator.api.nodes.changes import remove_node
 from orchestrator.api.volumes.moves import follow_drain
 from orchestrator.consensus import ConsensusStatus
-from orchestrator.forecast.report import Scenario, forecast, loss_of, summary
+from orchestrator.forecast.report import Scenario, forecast, loss_of, reboot_of, summary
 from orchestrator.queries.clones import clone_owning
 from orchestrator.queries.lookup import find_node
 from orchestrator.store import Snapshot, Update, copy_of
@@ -80,6 +80,8 @@ def scenarios(snapshot: Snapshot, request: ForecastRequest, consensus: Consensus
         drained.spec.availability = types.AVAILABILITY_DRAIN
         moves = follow_drain(snapshot, node, drained.spec, now, ids=id_source(random.Random(node.id)))
         return [Scenario([node], [Update(drained), *moves])]
+    if request.reboot:
+        return [reboot_of(find_node(snapshot, request.reboot), consensus, now)]
     if request.remove:
         node = find_node(snapshot, request.remove, to_remove=True)
         return [Scenario([node], remove_node(snapshot, node, consensus, now, force=request.force))]

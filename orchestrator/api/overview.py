@@ -33,6 +33,7 @@ from orchestrator.api.events import list_events
 from orchestrator.api.forecasts import Forecasts
 from orchestrator.api.forwarding.forwarder import Forwarder, Route
 from orchestrator.api.nodes.agents import AgentChannel
+from orchestrator.api.nodes.changes import lost_with
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.api.nodes.running import ask_what_runs
 from orchestrator.api.services.explain import explain_service
@@ -45,6 +46,7 @@ from orchestrator.findings.leaderless import missing_tasks
 from orchestrator.findings.managers import voters
 from orchestrator.findings.observer import Observer
 from orchestrator.findings.teams import seen_findings
+from orchestrator.forecast.maintenance import maintenance_of
 from orchestrator.identity.membership import require_cluster
 from orchestrator.identity.monitoring import set_monitoring
 from orchestrator.notifications.notifier import Notifier
@@ -114,6 +116,15 @@ class OverviewService(OverviewServicer):
     ) -> overview_pb2.ForecastResponse:
         snapshot = await self._read()
         return await self._forecasts.get(snapshot, request, self.consensus.status(), current_peer(), self.clock.wall())
+
+    async def GetMaintenance(
+        self, request: overview_pb2.MaintenanceRequest, context: Context
+    ) -> overview_pb2.Maintenance:
+        snapshot = await self._read()
+        node, consensus, now = find_node(snapshot, request.node), self.consensus.status(), self.clock.wall()
+        found = await in_thread(snapshot, lambda state: maintenance_of(state, node, consensus, now))
+        found.losses.extend(await in_thread(snapshot, lambda state: list(lost_with(state, node))))
+        return found
 
     async def GetTraffic(self, request: traffic_pb2.TrafficRequest, context: Context) -> traffic_pb2.Traffic:
         snapshot = self.store.snapshot()

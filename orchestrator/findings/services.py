@@ -104,7 +104,8 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         )
     else:
         yield from _progress(snapshot, service, tasks, found, now)
-    if found.healthy < found.left and (hold := lasting_hold(snapshot, service, now)):
+    may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
+    if may_be_held and (hold := lasting_hold(snapshot, service, now)):
         yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
     yield from _history(snapshot, service, tasks, now)
 

@@ -75,11 +75,20 @@ class Play:
 
     def run(self, changes: Sequence[Change]) -> None:
         self._commit(changes)
-        if not self.has_quorum:
+        if self.has_quorum:
+            self._settle()
+        else:
             self._commit(list(self._expired_leases()))
-            return
+
+    def shut_down(self, marks: Sequence[Change]) -> None:
+        """The nodes' managers still vote while their tasks are replaced."""
+        self._commit(marks)
+        self._settle()
+        self.run([marked_down(self.after.nodes[node_id], self.now) for node_id in self.node_ids])
+
+    def _settle(self) -> None:
         volumes = [each for each in self.before.table(kinds.VOLUME) if each.home.node_id in self.node_ids]
-        end = self._began + HORIZON + max((seconds_of(each.spec.copies.failover) for each in volumes), default=0.0)
+        end = self.now + HORIZON + max((seconds_of(each.spec.copies.failover) for each in volumes), default=0.0)
         for _ in range(MAX_ROUNDS):
             decision = self._core.decide(self.after, self.now, self.now)
             self._commit(decision.changes)

@@ -15,7 +15,7 @@ from orchestrator.forecast.domains import domain_effects
 from orchestrator.forecast.outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNKNOWN, rank
 from orchestrator.forecast.playing import Play, marked_down
 from orchestrator.forecast.services import service_effects
-from orchestrator.store import Change, Snapshot
+from orchestrator.store import Change, Snapshot, Update, copy_of
 from orchestrator.store.tables import node_name
 
 _SUMMARIES = {
@@ -30,6 +30,7 @@ class Scenario(NamedTuple):
     nodes: Sequence[types.Node]
     changes: Sequence[Change]
     keeps_quorum: bool = True
+    shuts_down: bool = False  # the nodes stop once the managers have acted on `changes`
 
 
 def loss_of(nodes: Sequence[types.Node], consensus: ConsensusStatus, now: float) -> Scenario:
@@ -38,10 +39,17 @@ def loss_of(nodes: Sequence[types.Node], consensus: ConsensusStatus, now: float)
     return Scenario(nodes, [marked_down(node, now) for node in nodes], 2 * len(left) > len(voters(consensus)))
 
 
+def reboot_of(node: types.Node, consensus: ConsensusStatus, now: float) -> Scenario:
+    """Until the host is back."""
+    marked = copy_of(node)
+    marked.description.shutting_down = True
+    return loss_of([node], consensus, now)._replace(changes=[Update(marked)], shuts_down=True)
+
+
 def forecast(snapshot: Snapshot, scenario: Scenario, services: Sequence[types.Service], now: float) -> Forecast:
     """Plays the whole swarm, and reports on `services`, the worst first."""
     play = Play(snapshot, {node.id for node in scenario.nodes}, now, has_quorum=scenario.keeps_quorum)
-    play.run(scenario.changes)
+    (play.shut_down if scenario.shuts_down else play.run)(scenario.changes)
     effects = service_effects(play, services)
     effects += domain_effects(play, services, effects)
     effects.sort(key=lambda each: (rank(each), each.type, each.name))

@@ -112,6 +112,14 @@ def can_hold(node: Node | None) -> bool:
     )
 
 
+def missing_holders(snapshot: Snapshot, image: Image, variant: ImageVariant) -> int:
+    """How many more nodes should keep the variant, and could."""
+    if image.expendable or not (image.used or image.names):
+        return 0
+    able = list(islice(filter(can_hold, snapshot.nodes), _wanted(snapshot, image)))
+    return max(0, max(1, len(able)) - len(_good(snapshot, variant)))
+
+
 class _Nodes:
     """Finds new holders during one round. It ranks the nodes at most once."""
 

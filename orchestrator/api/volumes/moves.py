@@ -220,7 +220,8 @@ def follow_drain(
     if drained and not drains and node.status.state == types_pb2.NODE_STATE_READY:
         here = (volume for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node.id)
         return [change for volume in here for change in _stay(copy_of(volume))]
-    if drained or not drains or not _can_send(node) or features.level_of(snapshot.cluster) < NEEDS.level:
+    is_asked = drains and (not drained or spec == node.spec)  # a repeated drain moves what had no target before
+    if not is_asked or not _can_send(node) or features.level_of(snapshot.cluster) < NEEDS.level:
         return []
     changes: list[Change] = []
     for service_id, slot in sorted({(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}):

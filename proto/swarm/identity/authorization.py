@@ -127,6 +127,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     },
     **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "GetTraffic", "ExplainService", "ListEvents")},
     "/swarm.v1.Overview/GetForecast": _READ,
+    "/swarm.v1.Overview/GetMaintenance": _READ,
     **{_CONTROL + method: _READ for method in ("GetPlugin", "ListPlugins")},
     **{_CONTROL + method: _WRITE for method in ("CheckPlugin", "InstallPlugin", "UpdatePlugin", "RemovePlugin")},
     _CONTROL + "GetAgeKey": _READ,

@@ -59,7 +59,7 @@ CLOSED = {  # a refusal of the method
         SaveSnapshot UpdateNode RemoveNode TransferLeadership RebalanceServices
         MoveService CheckLogin VerifyImage RemoveVolumeCopy TransferVolume PromoteVolume
         CheckPlugin InstallPlugin UpdatePlugin RemovePlugin GetPlugin ListPlugins""",
-    "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring",
+    "Overview": "RecordEvent Notify ListAudit ReportAudit SetMonitoring GetMaintenance",
     "BuildHost": "Build Pull List Prune Import Load Save Resolve",
     "Users": "GetRights Invite ListCredentials ListAccess RevokeCredentials CheckProvider",
     "SiteLogin": "RedeemSiteCode",

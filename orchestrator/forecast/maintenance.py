@@ -1,0 +1,109 @@
+"""Says whether a node may stop or go now, and what the swarm lacks. `node reboot` and `node replace` wait on this.
+
+It counts ready tasks, so it also protects a database that replicates itself, whose forecast is "unknown".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Maintenance, Shortage
+
+from orchestrator.consensus import ConsensusStatus
+from orchestrator.controllers.disruption import holding_on
+from orchestrator.controllers.progress import TaskCounts
+from orchestrator.controllers.volumes.copies import can_receive
+from orchestrator.findings.managers import lost_managers, voters
+from orchestrator.forecast.report import loss_of
+from orchestrator.images import catalog
+from orchestrator.images.holders import missing_holders
+from orchestrator.queries.lookup import name_of_task
+from orchestrator.scheduler.volumes.placement import copies_of, is_lost, report_of
+from orchestrator.scheduler.volumes.primaries import data_on
+from orchestrator.store import Snapshot, kinds
+from orchestrator.store.states import is_ended
+from orchestrator.store.tables import node_name
+
+
+def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Maintenance:
+    """`now` is the wall-clock time."""
+    copies, images = list(_missing_copies(snapshot, node)), list(_missing_images(snapshot, node))
+    last_ones = [each.problem for each in (*copies, *images) if each.involves_node]
+    return Maintenance(
+        shortages=[*_missing_tasks(snapshot, node), *copies, *images],
+        holds=[*_holds(snapshot, node, consensus, now), *last_ones],
+        remains=[*_remains(snapshot, node), *last_ones],
+        is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
+        voters=sorted(set(voters(consensus)) - lost_managers(consensus)),
+    )
+
+
+def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+    counts, here = TaskCounts(snapshot), {task.service_id for task in snapshot.tasks.on_node(node.id)}
+    for service in sorted(snapshot.services, key=lambda each: each.spec.name):
+        found = counts.of(service)
+        if found.healthy < found.left and not is_job(service.spec):
+            problem = f"service {service.spec.name} has {found.healthy} of {found.left} tasks ready"
+            missing = found.left - found.healthy
+            yield Shortage(id=service.id, missing=missing, problem=problem, involves_node=service.id in here)
+
+
+def _missing_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+    others = sum(map(can_receive, snapshot.nodes)) - 1
+    for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda each: each.spec.name):
+        home, wanted = volume.home, min(volume.spec.copies.count, others)
+        current = sum(
+            can_receive(copy.node) and copy.held.generation == home.generation for copy in copies_of(snapshot, volume)
+        )
+        if not home.node_id or wanted < 1:
+            continue
+        if is_lost(snapshot, volume):
+            problem = "has lost its node"
+        elif failure := report_of(snapshot.nodes[home.node_id], volume).problem:
+            problem = f"was not copied: {failure}"
+        elif current < wanted:
+            problem = f"has {current} of {wanted} copies"
+        else:
+            continue
+        yield Shortage(
+            id=volume.id,
+            missing=max(1, wanted - current),
+            problem=f"volume {volume.spec.name} {problem}",
+            involves_node=node.id in (home.node_id, *(copy.node_id for copy in volume.copies)),
+        )
+
+
+def _missing_images(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+    for image in sorted(catalog.table(snapshot), key=lambda each: each.id):
+        for variant in image.variants:
+            if missing := missing_holders(snapshot, image, variant):
+                name = catalog.used_as(snapshot, image) or min((each.name for each in image.names), default=image.id)
+                yield Shortage(
+                    id=variant.image_id,
+                    missing=missing,
+                    problem=f"image {name} is on too few nodes",
+                    involves_node=any(each.node_id == node.id and each.confirmed for each in variant.holders),
+                )
+
+
+def _holds(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Iterator[str]:
+    if not loss_of([node], consensus, now).keeps_quorum:
+        for node_id in sorted(lost_managers(consensus)):
+            yield f"the quorum needs {node_name(node)} while {snapshot.nodes.name_of(node_id)} is unreachable"
+    for other in snapshot.nodes:
+        if other.description.shutting_down and other.status.state == types.NODE_STATE_READY:
+            yield f"{node_name(other)} is shutting down"
+    for task in snapshot.tasks.on_node(node.id):
+        if holding := holding_on(snapshot, task, now):
+            yield f"{name_of_task(task)} must not stop while {name_of_task(holding[0])} does not serve"
+
+
+def _remains(snapshot: Snapshot, node: types.Node) -> Iterator[str]:
+    volumes = {each.spec.name for each in snapshot.table(kinds.VOLUME) if each.home.node_id == node.id}
+    for name in sorted(volumes.union(data_on(snapshot, node.id).values())):
+        yield f"volume {name} is still on {node_name(node)}"
+    for task in snapshot.tasks.on_node(node.id):
+        if task.status.state >= types.TASK_STATE_ASSIGNED and not is_ended(task):
+            yield f"{name_of_task(task)} still runs on {node_name(node)}"

@@ -1,0 +1,143 @@
+"""Decides the steps that give a new node the place of an old one. Pure.
+
+A live manager keeps its vote until the new one has its own. A dead one loses it first, so that the quorum never depends on
+a manager that is still joining. The old node is removed last, because tasks that wait for its volumes then start empty.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.names import PROXY_ADDRESS_LABEL, some_of
+from swarm.specs.scheduling.constraints import parse_constraint
+from swarm.v1.overview_pb2 import Maintenance
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_ACTIVE,
+    AVAILABILITY_DRAIN,
+    NODE_ROLE_MANAGER,
+    NODE_ROLE_WORKER,
+    NODE_STATE_DOWN,
+    NODE_STATE_READY,
+    Node,
+    NodeSpec,
+    Service,
+)
+
+from orchestrator.wording.objects import name_of
+
+# Labels of the new node. A repeated command needs them after the old node has lost its role, or was removed.
+OLD_ID, OLD_NAME, OLD_ROLE = "swarm.replaces.id", "swarm.replaces.name", "swarm.replaces.role"
+
+
+@dataclass(frozen=True)
+class Step:
+    """With `node`, it merges `change` into that node's spec, or removes the node. Otherwise it only waits."""
+
+    text: str
+    node: Node | None = None
+    change: NodeSpec | None = None
+
+
+def is_down(node: Node) -> bool:
+    return node.status.state == NODE_STATE_DOWN
+
+
+def _named(nodes: Iterable[Node], reference: str) -> list[Node]:
+    return [node for node in nodes if reference and reference in (node.id, name_of(node), node.description.hostname)]
+
+
+def _only(found: Sequence[Node], reference: str) -> Node | None:
+    if len(found) > 1:
+        raise InvalidArgument(f'node "{reference}" is ambiguous; name one of {some_of([each.id for each in found])}')
+    return next(iter(found), None)
+
+
+def find_joined(nodes: Sequence[Node], host: str, old: str) -> Node | None:
+    """The node that HOST names. None if it is an address for ssh, as the name of the dead node may be."""
+    found = _named(nodes, host)
+    up = [node for node in found if not is_down(node)]
+    if not up and any(node not in _named(nodes, old) for node in found):
+        raise FailedPrecondition(f'node "{host}" is down; start it, or name another host')
+    return _only(up, host)
+
+
+def find_old(nodes: Sequence[Node], reference: str, new: Node) -> Node | None:
+    """None if an earlier run has removed it. Raises NotFound, InvalidArgument."""
+    others = [node for node in nodes if node.id != new.id]
+    if old := _only(_named(others, reference), reference):
+        return old
+    if reference in (new.spec.labels.get(OLD_ID), new.spec.labels.get(OLD_NAME)):
+        return None
+    if _named(nodes, reference):
+        raise InvalidArgument(f'node "{reference}" cannot replace itself; name another host')
+    raise NotFound(f'node "{reference}" was not found; `swarmctl node ls` lists the names and ids')
+
+
+def inheritance(old: Node, new: Node) -> NodeSpec:
+    """What is added to the new node's spec. Its own labels stay, such as another zone."""
+    labels = {key: value for key, value in old.spec.labels.items() if key != PROXY_ADDRESS_LABEL}
+    role = "manager" if old.spec.desired_role == NODE_ROLE_MANAGER else "worker"
+    labels |= {**new.spec.labels, OLD_ID: old.id, OLD_NAME: name_of(old), OLD_ROLE: role}
+    return NodeSpec(labels=labels, availability=AVAILABILITY_ACTIVE)
+
+
+def check_fits(old: Node, new: Node, nodes: Sequence[Node], services: Iterable[Service]) -> None:
+    """Raises FailedPrecondition if the new node cannot take the role, or a service would have no node left."""
+    if new.behind_nat and old.spec.desired_role == NODE_ROLE_MANAGER:
+        raise FailedPrecondition(f"{name_of(new)} is behind NAT, so it cannot replace a manager; name another host")
+    successor = deepcopy(new)
+    successor.spec.MergeFrom(inheritance(old, new))
+    if new.role != NODE_ROLE_MANAGER:
+        successor.role = old.role
+    left = [successor, *(node for node in nodes if node.id not in (old.id, new.id))]
+    commands = []
+    for service in services:
+        if not _unmet(service, old) and all(_unmet(service, node) for node in left):
+            flags = " ".join(f"--constraint-rm {shlex.quote(text)}" for text in _unmet(service, successor))
+            commands.append(f"swarmctl service update --detach {flags} {service.spec.name}")
+    if commands:
+        advice = f"constraints tie services to {name_of(old)}; first remove them, also from the Compose files:"
+        raise FailedPrecondition("\n  ".join((advice, *commands)))
+
+
+def _unmet(service: Service, node: Node) -> list[str]:
+    return [text for text in service.spec.task.placement.constraints if not parse_constraint(text).allows(node)]
+
+
+def next_step(old: Node, new: Node, state: Maintenance, *, is_given_up: bool) -> Step:
+    """`state` is that of the old node. `is_given_up`: the user has agreed to lose what only that node has."""
+    if new.status.state != NODE_STATE_READY:
+        return Step(f"Waiting: {name_of(new)} is not ready")
+    if is_down(old) and not is_given_up:
+        return Step(f"Waiting: {name_of(old)} has gone down; start it, or repeat the command to give it up")
+    if new.spec.labels.get(OLD_ID) != old.id:
+        return Step(f"Giving {name_of(new)} the labels of {name_of(old)}", new, inheritance(old, new))
+    if is_down(old):
+        step = _demotion(old) or _promotion(new, state)
+    else:
+        step = _promotion(new, state) or _drain(old, state) or _demotion(old)
+    return step or Step(f"Removing {name_of(old)}", old)
+
+
+def _promotion(new: Node, state: Maintenance) -> Step | None:
+    if new.spec.labels.get(OLD_ROLE) != "manager" or (new.id in state.voters and new.role == NODE_ROLE_MANAGER):
+        return None
+    return Step(f"Promoting {name_of(new)}", new, NodeSpec(desired_role=NODE_ROLE_MANAGER))
+
+
+def _drain(old: Node, state: Maintenance) -> Step | None:
+    """It repeats the drain, because a volume stays if no node could take it at that time."""
+    if old.spec.availability == AVAILABILITY_DRAIN and not state.remains:
+        return None
+    why = next((f": {text}" for text in (*state.holds, *state.remains)), "")
+    return Step(f"Draining{why}", old, NodeSpec(availability=AVAILABILITY_DRAIN))
+
+
+def _demotion(old: Node) -> Step | None:
+    if NODE_ROLE_MANAGER not in (old.role, old.spec.desired_role):
+        return None
+    return Step(f"Demoting {name_of(old)}", old, NodeSpec(desired_role=NODE_ROLE_WORKER))
