@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import logging
 import os
+import queue
 import socket
 import sys
+import threading
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -20,6 +22,8 @@ FORMAT = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
 INDENT = "    "
 JOURNAL_SOCKET = "/run/systemd/journal/socket"
 UNIT = "SWARM_SYSTEMD_UNIT"  # the variable in which `swarmd` names its unit, for itself and its children
+WRITE_TIMEOUT = 0.5  # seconds that a daemon waits for its log file
+MAX_WAITING = 1000  # entries; later ones are dropped
 _PRIORITIES = ((logging.CRITICAL, b"2"), (logging.ERROR, b"3"), (logging.WARNING, b"4"), (logging.INFO, b"6"))
 
 
@@ -69,6 +73,38 @@ class JournalHandler(logging.Handler):
             self.handleError(record)
 
 
+class DeadlineHandler(logging.Handler):
+    """Lets a thread pass the entries to `target`, so that a daemon keeps working while the disk of its log hangs.
+
+    As long as the disk works, the caller waits for its entry. So a crash loses none."""
+
+    def __init__(self, target: logging.Handler) -> None:
+        super().__init__()
+        self._target = target
+        self._waiting: queue.SimpleQueue[tuple[logging.LogRecord, threading.Event]] = queue.SimpleQueue()
+        self._written = threading.Event()  # of the last entry
+        self._written.set()
+        threading.Thread(target=self._write, name="log", daemon=True).start()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if self._waiting.qsize() < MAX_WAITING:
+            is_behind, self._written = not self._written.is_set(), threading.Event()
+            self._waiting.put((record, self._written))
+            self._written.wait(0 if is_behind else WRITE_TIMEOUT)
+
+    def flush(self) -> None:
+        self._written.wait(WRITE_TIMEOUT)
+
+    def _write(self) -> None:
+        while True:
+            record, written = self._waiting.get()
+            try:
+                self._target.handle(record)
+            except OSError:  # a rotated file cannot be opened again
+                self.handleError(record)
+            written.set()
+
+
 def journal_entry(fields: Mapping[str, bytes]) -> bytes:
     """An entry in the journal's native protocol (systemd.io/JOURNAL_NATIVE_PROTOCOL)."""
     return b"".join(
@@ -81,7 +117,7 @@ def journal_entry(fields: Mapping[str, bytes]) -> bytes:
 def set_up(level: str = "INFO", file: Path | None = None, *, name: str = "") -> None:
     """Sends the log of this process to `file`, which may be rotated, or else to standard error.
 
-    Below a systemd unit it also goes to the journal, with `name` as its identifier."""
+    Daemons give a `name`. Below a systemd unit their log also goes to the journal, with that identifier."""
     handler: logging.Handler
     if file is not None:
         from logging.handlers import WatchedFileHandler
@@ -91,6 +127,8 @@ def set_up(level: str = "INFO", file: Path | None = None, *, name: str = "") -> 
     else:
         handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(OneLineFormatter())
+    if name:
+        handler = DeadlineHandler(handler)
     handlers: list[logging.Handler] = [handler]
     if name and (unit := os.environ.get(UNIT)):
         would_repeat = file is None and _is_journal(sys.stderr.fileno())

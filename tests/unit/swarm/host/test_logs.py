@@ -5,9 +5,12 @@ from __future__ import annotations
 import io
 import logging
 import socket
+import threading
 
 import pytest
 from swarm.host import logs
+
+from tests.support.waiting import eventually
 
 FORGED = "2026-01-01 00:00:00,000 INFO    orchestrator.api.nodes.inside: ann: exec_start in task t1 on node b"
 
@@ -55,3 +58,15 @@ def test_the_journal_gets_identifier_and_priority_and_the_fallback_what_it_does_
         ]
     logger.info("the journal is gone")
     assert rest.getvalue() == "the journal is gone\n"
+
+
+def test_a_daemon_continues_while_the_disk_of_its_log_hangs(monkeypatch) -> None:
+    monkeypatch.setattr(logs, "WRITE_TIMEOUT", 0.01)
+    thawed, file, logger = threading.Event(), io.StringIO(), logging.Logger("some.module")
+    target = logging.StreamHandler(file)
+    target.addFilter(lambda _: thawed.wait())
+    logger.addHandler(logs.DeadlineHandler(target))
+    for number in range(3):
+        logger.warning("%d", number)
+    thawed.set()
+    eventually(lambda: file.getvalue() == "0\n1\n2\n")
