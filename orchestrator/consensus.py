@@ -116,7 +116,7 @@ class Consensus(Protocol):
     def leadership(self) -> Leadership: ...
 
     def is_current(self) -> bool:
-        """Whether this member knows a leader and has caught up with it. If not, its state may be days old."""
+        """Whether this member knows a leader and keeps up with it. If not, its state may be days old."""
         ...
 
     def on_leadership(self, callback: Callable[[Leadership], None]) -> None:

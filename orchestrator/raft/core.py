@@ -189,6 +189,10 @@ class Core(Commands):
         start = self.current_from
         return self._is_ready() or (start is not None and self.applied_index() >= start)
 
+    def refuses_entries(self) -> bool:
+        """Whether this follower falls behind, because its disk is full."""
+        return self.role is Role.FOLLOWER and self._no_room_for is not None
+
     def _publish(self) -> None:
         leader = self.leader_node
         if leader is None:

@@ -48,6 +48,7 @@ from orchestrator.raft.recovery import SnapshotSummary, export
 from orchestrator.raft.sealing import sealer_from
 from orchestrator.raft.service import RaftService
 from orchestrator.raft.snapshots import SnapshotStore
+from orchestrator.raft.stalls import StallWatch
 from orchestrator.raft.status import answering, member_of, status_of
 from orchestrator.raft.transport import GrpcLinks
 
@@ -80,7 +81,8 @@ class RaftNode(Consensus):
         self._stopping = threading.Event()
         self._executor = concurrent.futures.ThreadPoolExecutor(1, thread_name_prefix="raft-background")
         self._lock: IO[bytes] | None = None
-        self._leadership = Leadership(0, "", False, False)
+        self._leadership = self._published = Leadership(0, "", False, False)  # the second is that of the tick thread
+        self._stalls = StallWatch(self._stall_changed)
         self._configuration = pb.RaftConfiguration()
         self._on_leadership: list[Callable[[Leadership], None]] = []
         self._on_failure: list[Callable[[SwarmError], None]] = []
@@ -101,6 +103,7 @@ class RaftNode(Consensus):
         self._core = await asyncio.to_thread(self._load)
         self._links.started(asyncio.get_running_loop())
         self._presence.start()
+        self._stalls.start()
         self._thread = threading.Thread(target=self._run, name="raft-tick", daemon=True)
         self._thread.start()
 
@@ -146,6 +149,7 @@ class RaftNode(Consensus):
             with contextlib.suppress(SwarmError):
                 await self.transfer_leadership(None, timeout=_TRANSFER_ON_STOP)
         self._stopping.set()
+        self._stalls.stop()
         self._links.post(_nothing)
         await asyncio.to_thread(self._thread.join, _STOP_TIMEOUT)
         self._presence.stop()
@@ -164,6 +168,8 @@ class RaftNode(Consensus):
         try:
             while not self._stopping.is_set():
                 core.tick(_TICK_WAIT)
+                if not core.refuses_entries():
+                    self._stalls.advanced()
         except Exception as error:
             failure = error if isinstance(error, SwarmError) else InternalError(f"the replicated log stopped: {error}")
             log.error("this manager's Raft member stopped: %s", error, exc_info=isinstance(failure, InternalError))
@@ -208,7 +214,18 @@ class RaftNode(Consensus):
         self._links.lost = frozenset(configuration.lost)
         self._mailbox.post(self._set_configuration, configuration)
 
+    def _is_stalled(self) -> bool:
+        """Never the only member, because no other manager could take over."""
+        return self._stalls.is_stalled and len(self._configuration.members) > 1
+
+    def _stall_changed(self) -> None:
+        log.warning("this manager's log %s", "has stopped advancing" if self._stalls.is_stalled else "advances again")
+        self._set_leadership(self._published)
+
     def _set_leadership(self, leadership: Leadership) -> None:
+        self._published = leadership
+        if leadership.is_leader and self._is_stalled():
+            leadership = Leadership(leadership.term, "", False, False)
         if leadership == self._leadership:
             return
         self._leadership = leadership
@@ -291,7 +308,7 @@ class RaftNode(Consensus):
         return self._leadership
 
     def is_current(self) -> bool:
-        return self._core is not None and self._core.is_current()
+        return self._core is not None and self._core.is_current() and not self._is_stalled()
 
     def on_leadership(self, callback: Callable[[Leadership], None]) -> None:
         self._on_leadership.append(callback)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import threading
 
 import grpc
 import pytest
@@ -424,3 +425,20 @@ async def test_a_defect_in_applying_one_entry_does_not_stop_the_log(lab: Lab) ->
 def test_the_swarm_may_choose_when_a_snapshot_is_due() -> None:
     policy = CompactionPolicy(chosen_entries=lambda: 100)
     assert policy.is_due(100, 0) and not policy.is_due(99, 0) and not CompactionPolicy().is_due(100, 0)
+
+
+@pytest.mark.parametrize("leads", [True, False])
+async def test_a_member_whose_log_stops_advancing_is_not_current_and_does_not_lead(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch, leads: bool
+) -> None:
+    managers, thawed = await lab.grow(3), threading.Event()
+    await until(lambda: all(each.node.is_current() for each in managers))
+    leader = await until(lab.leader)
+    node = next(each.node for each in managers if (each is leader) == leads)
+    monkeypatch.setattr("orchestrator.raft.stalls.CHECKS", 1)
+    node._links.post(thawed.wait)
+    try:
+        await until(lambda: not node.is_current() and not node.leadership().is_leader)
+    finally:
+        thawed.set()
+    await until(lambda: node.is_current() and node.leadership().leader_id)
