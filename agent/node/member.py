@@ -29,6 +29,7 @@ from swarm.specs.https.console import ConsoleSettings
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.networking.ports import PortKey, conflict_messages
 from swarm.supervision import Loop
+from swarm.task_causes import is_out_of_service
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
@@ -39,6 +40,7 @@ from agent.logs.last_line import last_line
 from agent.network.firewall.addresses import PeerAddresses
 from agent.network.firewall.keeper import Members
 from agent.node.description import describe, is_own
+from agent.node.fitness.watch import FitnessWatch
 from agent.node.host_problems import (
     HostProblems,
     certificate_problems,
@@ -179,6 +181,7 @@ class Member:
         self._host_problems = HostProblems()
         self._routing = Routing()
         self._paths = PathWatch(self.session.describe)
+        self._fitness = FitnessWatch(self.record.node_id, self.session, self.assigned, self.proxy)
         self._closed_ports = ClosedPorts(
             lambda: self.assigned.mirror, self.tasks.pids, self.session.describe, self.clock
         )
@@ -250,6 +253,7 @@ class Member:
         }
         if self._parts.probes is not None:
             loops["path probes"] = partial(self._parts.probes.run, self._paths, self._neighbours)
+            loops["fitness"] = partial(self._fitness.run, self._options.state, self._parts.probes.ingress_bridge)
         return loops
 
     async def _report_failed_loops(self) -> None:
@@ -350,6 +354,8 @@ class Member:
         description.closed_tasks.extend(self._closed_ports.reports)
         description.proxy_addresses.extend(self.proxy.floating.held)
         description.limit_reports.extend(self._team_limits.reports)
+        if self._fitness.fault is not None:
+            description.fault.CopyFrom(self._fitness.fault)
         if self._repair is not None:
             description.last_repair.CopyFrom(self._repair)
         add_contents(description, self.volumes.contents())
@@ -459,6 +465,7 @@ class Member:
         self._parts.images.logins.use(settings.logins)
         self.plugins.use(settings.plugins)
         self.role.settings(settings)
+        self._fitness.take_verdict(is_unfit=is_out_of_service(settings.node))
         self.firewall.use(settings.firewall)
         self.is_shutdown_confirmed = settings.node.description.shutting_down
         self.data_plane.attachments.answered(settings.node.attachments)

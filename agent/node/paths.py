@@ -34,6 +34,7 @@ FAILURES = 4  # in a row, before a path counts as closed
 CONNECT_TIMEOUT = 3.5  # seconds, in which TCP sends three packets
 TOO_LARGE = "only small packets arrive"
 REFUSED = os.strerror(errno.ECONNREFUSED).lower()
+UNSUPPORTED = (errno.EPERM, errno.EACCES, errno.EAFNOSUPPORT)  # no restart helps with these errors of a packet socket
 
 
 class Port(NamedTuple):
@@ -75,9 +76,12 @@ def neighbour_ports(
             if host == peer.address:
                 yield from (Port(peer.node_id, host, one, may_refuse=True) for one in (*enrolment, port))
 
+    return [list(ports(peer)) for peer in neighbours_of(node_id, peers)]
+
+
+def neighbours_of(node_id: str, peers: Iterable[NodePeer]) -> list[NodePeer]:
     others = (peer for peer in peers if peer.node_id != node_id)
-    nearest = heapq.nsmallest(NEIGHBOURS, others, key=lambda peer: (peer.node_id < node_id, peer.node_id))
-    return [list(ports(peer)) for peer in nearest]
+    return heapq.nsmallest(NEIGHBOURS, others, key=lambda peer: (peer.node_id < node_id, peer.node_id))
 
 
 class PathWatch:
@@ -124,7 +128,10 @@ class PathProbes:
 
     def __init__(self, overlays: Callable[[], Iterable[Overlay]]) -> None:
         self._overlays = overlays
-        self._echo = TunnelEcho(lambda: next((one.bridge for one in overlays() if one.ingress), ""))
+        self._echo = TunnelEcho(self.ingress_bridge)
+
+    def ingress_bridge(self) -> str:
+        return next((one.bridge for one in self._overlays() if one.ingress), "")
 
     async def _attempt(self, port: Port) -> str:
         if not port.mac:
@@ -147,6 +154,6 @@ class PathProbes:
         try:
             await self._echo.serve()
         except OSError as error:
-            if error.errno not in (errno.EPERM, errno.EACCES, errno.EAFNOSUPPORT):  # no restart helps with these
+            if error.errno not in UNSUPPORTED:
                 raise
             log.warning("this node cannot answer the probes of its tunnels: %s", error)

@@ -120,6 +120,8 @@ class Proxy:
         self._retired: dict[str, Server] = {}  # disabled servers that may still have connections
         self._pems: dict[bytes, str] = {}
         self._closing = False
+        self._is_unfit = False
+        self._is_health_set = False  # HAProxy may have the setting of an earlier `swarmd`
         self._has_login_routes = False
         self._error: SwarmError | None = None
         self._left_out: Sequence[str] = ()
@@ -175,11 +177,23 @@ class Proxy:
             async with self._drained() if failing else contextlib.nullcontext():
                 await self.floating.withdraw(failing)
             self._closing = failing  # not earlier, or keepalived would move the addresses during the drain
+            await self._set_health()
+
+    async def set_unfit(self, is_unfit: bool) -> None:
+        """Fails the health path of an unfit node. Takes no lock, because its holder may wait for a hung disk."""
+        if is_unfit != self._is_unfit or not self._is_health_set:
+            self._is_unfit = is_unfit
+            await self._set_health()
+
+    async def _set_health(self) -> None:
+        self._is_health_set = False
+        try:
             for active in process.find(self._directory.path, process.ACTIVE):
-                try:
-                    await active.ask(_FAIL_HEALTH_CHECKS.format(int(failing)))
-                except Unavailable as error:
-                    log.warning("the proxy's health path cannot be changed: %s", error)
+                await active.ask(_FAIL_HEALTH_CHECKS.format(int(self._closing or self._is_unfit)))
+        except Unavailable as error:
+            log.warning("the proxy's health path cannot be changed: %s", error)
+        else:
+            self._is_health_set = True
 
     async def run(self) -> None:
         """Adopts HAProxy, restarts it and retries what failed. Until the first snapshot, it keeps its configuration."""
@@ -305,7 +319,7 @@ class Proxy:
             self._process = None
             await self._check_ports()
         started = await process.start(self._directory.path, active[-1] if active else None)
-        if self._closing:
+        if self._closing or self._is_unfit:
             await started.ask(_FAIL_HEALTH_CHECKS.format(1))
         if active:
             await self._notify()

@@ -1,6 +1,8 @@
 """Stores the assignments from the managers on disk and applies them.
 
 Networks come first, because tasks wait for them and managers wait for our acknowledgement.
+
+While the disk hangs, only the networks and the proxy follow the assignments, so that they lead to the tasks of other nodes.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from enum import Enum, auto
 from pathlib import Path
 
 from swarm.errors import ResourceExhausted
+from swarm.pulse import Pulse
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
@@ -73,6 +76,9 @@ class Assigned:
         self._acknowledge = acknowledge
         self._file = MirrorFile(path)
         self._writing: asyncio.Task[None] | None = None
+        self._disk_changed = Pulse()  # a write has ended, or the disk began to hang
+        self._is_disk_hung = False
+        self._is_unwritten = False  # the file lacks a set, because the disk hung
         self._source = Source.DISK
         self.refusing = False  # all tasks are stopping, so ignore new assignments: nothing would stop their tasks
 
@@ -118,10 +124,31 @@ class Assigned:
 
     async def _write(self, parts: Sequence[dispatcher.Assignments]) -> None:
         """Writes one set at a time. If a session ends during a write, the first set of the next session waits."""
-        await self.written()
+        if not await self._is_disk_free() or (self._is_unwritten and not parts[0].complete):
+            self._is_unwritten = True
+            return
         entry = self._file.entry(parts, self.mirror)
         self._writing = asyncio.create_task(asyncio.to_thread(self._file.write, entry))
-        await asyncio.shield(self._writing)
+        self._writing.add_done_callback(self._write_ended)
+        self._is_unwritten = not await self._is_disk_free()
+        if not self._is_unwritten:
+            self._writing.result()
+
+    def _write_ended(self, writing: asyncio.Task[None]) -> None:
+        if not writing.cancelled():
+            writing.exception()  # its session may have ended; the next write replaces the whole file
+        self._disk_changed.beat()
+
+    async def _is_disk_free(self) -> bool:
+        """Waits until no write is running. False if the disk hangs."""
+        await self._disk_changed.wait_until(lambda: self._is_disk_hung or self._writing is None or self._writing.done())
+        return not self._is_disk_hung
+
+    def set_disk_hung(self, is_hung: bool) -> bool:
+        """Returns whether the file and the tasks now need a complete set, which a new session brings."""
+        self._is_disk_hung = is_hung
+        self._disk_changed.beat()
+        return self._is_unwritten and not is_hung
 
     async def written(self) -> None:
         """Waits until no write is running."""
@@ -137,7 +164,8 @@ class Assigned:
         self.networks.submit(mirror.revision, mirror.index, lambda: mirror.network_view(self._me()))
         self.interest.update(mirror.large, routed_large_services(mirror))
         self.objects.update(mirror, complete=self._source is not Source.DISK)
-        self._apply_tasks(mirror)
+        if not self._is_unwritten:
+            self._apply_tasks(mirror)
 
     def _networks_applied(self, index: int) -> None:
         if self._source is Source.SESSION:

@@ -21,7 +21,7 @@ from typing import Protocol
 from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.names import AWAITS_CLIENT, STACK_LABEL, task_name
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancelled, carried_through
 from swarm.rpc.retry import Backoff
 from swarm.specs.containers.health import has_check, start_timeout
 from swarm.specs.networking.networks import partner_of
@@ -99,6 +99,7 @@ class TaskWorker:
         self.container = host.engine.add(task_id, Owner.TASK, self, self._placeholders)
         self.is_assigned = True
         self.client = AwaitedClient()  # of a one-off task
+        self._saving = asyncio.Lock()
         self.finished = asyncio.Event()  # the task has a final state, and has released its volumes
         self.drained = asyncio.Event()  # it has no connections left, or has exited
         self.pod = PodReadiness(self._sidecar_problem, self._post)
@@ -250,21 +251,21 @@ class TaskWorker:
             status.cause = types.TASK_CAUSE_HOST_RESTARTED
         if self._upgrade is not None and is_final(status.state):
             if self._upgrade.looks_at_files(status):  # meanwhile it must not outlive its monitor period
-                self._note(next_status(before, examining(before), self._backends.clock.wall(), self.task_id))
+                await self._note(next_status(before, examining(before), self._backends.clock.wall(), self.task_id))
             status.data = await self._upgrade.conclude(status)
         if status.HasField("running_since") and not before.HasField("running_since"):
             self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)
         self.record = replace(self.record, status=status)
+        if not is_final(status.state) and (not before.state or status.container.pid):  # no steps of the start
+            self.container.publish(self._view())
         try:
-            if is_final(status.state):
-                await asyncio.to_thread(self._host.records.write, self.record)  # in a thread, because it syncs the disk
-            elif status.state != before.state or status.health != before.health:
-                self._host.records.write(self.record)
+            if is_final(status.state) or status.state != before.state or status.health != before.health:
+                await self._save()
         except SwarmError as error:
             # Report it anyway. A restarted agent can learn the rest from the container.
             log.error("task %s: %s", self.task_id, error)
-        self._host.sink.status(self.task_id, status, urgent=any(report.urgent for report in reports))
-        if not before.state or status.container.pid or is_final(status.state):  # clients see no steps of the start
+        self._host.sink.status(self.task_id, self.status, urgent=any(report.urgent for report in reports))
+        if is_final(status.state):
             self.container.publish(self._view())
 
     async def _prepare(self) -> None:
@@ -420,20 +421,24 @@ class TaskWorker:
             if self.machine.phase is events.Phase.RUNNING:
                 status = deepcopy(self.status)
                 status.open_ports[:] = ports
-                self._note(status)
+                await self._note(status)
 
     async def _record_anonymous_data(self) -> None:
         async for targets in anonymous_data(self.container, self._backends):
             status = deepcopy(self.status)
             status.anonymous_data[:] = targets
-            self._note(status)
+            await self._note(status)
 
-    def _note(self, status: types.TaskStatus) -> None:
+    async def _note(self, status: types.TaskStatus) -> None:
         """Reports what changes no state, and so bypasses the machine."""
         self.record = replace(self.record, status=status)
-        with suppress(SwarmError):  # the next agent process finds it out again
-            self._host.records.write(self.record)
         self._host.sink.status(self.task_id, status, urgent=False)
+        with suppress(SwarmError):  # the next agent process finds it out again
+            await self._save()
+
+    async def _save(self) -> None:
+        async with self._saving:  # in a thread, because the disk may hang
+            await carried_through(asyncio.to_thread(self._host.records.write, self.record))
 
     async def _drain(self) -> None:
         """Waits until all nodes have removed the task from DNS and virtual IPs, and its open connections have closed."""
@@ -533,7 +538,7 @@ class TaskWorker:
         if not self.task.partner_id and (joined := sidecars.recorded(self.task_id, self._backends.directories)):
             status = deepcopy(self.status)
             status.partner_id = joined.id  # so that the managers can make a pod of the two
-            self._note(status)
+            await self._note(status)
         await sidecars.partner_exited(self.task_id, self._backends.directories)
         if self.task.partner_id:
             self._post(events.DesiredChanged(types.TASK_STATE_SHUTDOWN))

@@ -378,6 +378,7 @@ def _traits(obj: object) -> Sequence[object] | None:
     description = obj.description
     return (
         obj.status.state,
+        obj.status.cause,
         obj.status.epoch,
         obj.spec.availability,
         description.shutting_down,

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.clock import seconds_of, timestamp
+from swarm.task_causes import is_out_of_service
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_ORPHANED, TASK_STATE_SHUTDOWN, Task, TaskStatus
 
 from orchestrator.store import Change, Decision, SetDesiredState, SetTaskStatus, Snapshot
@@ -22,7 +23,7 @@ def orphan_tasks(snapshot: Snapshot, node_id: str, now: float) -> Decision:
     """Orphans the tasks of a node if it was removed or is down for too long. `now` is the wall-clock time."""
     node = snapshot.nodes.get(node_id)
     if node is not None:
-        if node.status.state != NODE_STATE_DOWN:
+        if node.status.state != NODE_STATE_DOWN or is_out_of_service(node):
             return Decision()
         if (at := seconds_of(node.status.since) + ORPHANED_AFTER) > now:
             return Decision(wake_at=at)

@@ -15,7 +15,9 @@ from functools import cached_property
 from swarm.clock import timestamp
 from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.modes import MAX_REPLICAS
+from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.templates import in_slot
+from swarm.task_causes import is_out_of_service
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_STATE_DOWN,
@@ -198,11 +200,17 @@ class ServiceState:
 
     def is_released(self, task: Task) -> bool:
         """Whether a successor may start, because the task has stopped or its node is lost."""
-        return (
-            is_confirmed_stopped(task)
-            or is_ended(task)
-            or self.node_condition(task) in (NodeCondition.LOST, NodeCondition.GONE)
-        )
+        if is_confirmed_stopped(task) or is_ended(task):
+            return True
+        condition = self.node_condition(task)
+        if condition is NodeCondition.LOST and is_out_of_service(self.snapshot.nodes[task.node_id]):
+            return not self._writes_to_shared_storage  # the task still reaches that, and no lease stops it
+        return condition in (NodeCondition.LOST, NodeCondition.GONE)
+
+    @cached_property
+    def _writes_to_shared_storage(self) -> bool:
+        local = set(local_volumes(self.snapshot, self.whole_spec))
+        return any(not mount.read_only and mount.source not in local for mount in volume_mounts(self.whole_spec))
 
     def spec_is_old(self, revision_id: str) -> bool:
         """Whether the tasks of a revision must be replaced by tasks of the service's current revision."""

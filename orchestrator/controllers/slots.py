@@ -41,7 +41,7 @@ from swarm.v1.types_pb2 import (
     UpdateOrder,
 )
 
-from orchestrator.controllers.outages import is_needless, outlasts_outage
+from orchestrator.controllers.outages import is_needless, outlasts_outage, serves_while_unfit
 from orchestrator.controllers.pace import HandoverLimiter, gets_verdict, outlived_at
 from orchestrator.controllers.pods.tasks import has_prepared_sidecars
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
@@ -125,7 +125,7 @@ def is_quiet(view: ServiceView, slot: Slot) -> bool:
 def _still_useful(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
     """Yields the older tasks that can keep serving until the newest is ready. Stops the others."""
     for task in slot.older:
-        if not slot.newest.node_id and outlasts_outage(view, task):
+        if (not slot.newest.node_id and outlasts_outage(view, task)) or serves_while_unfit(view, task):
             yield task
         elif (
             is_ended(task)
@@ -197,6 +197,8 @@ def _replace_lost(view: ServiceView, slot: Slot, newest: Task, older: list[Task]
         plan.wakes.append(view.budget.next_at())
     elif not older and outlasts_outage(view, newest):
         plan.changes += _prepared(view, slot, _revision_for(view, newest), UPDATE_ORDER_STOP_FIRST)
+    elif not older and serves_while_unfit(view, newest):
+        plan.changes += _prepared(view, slot, _revision_for(view, newest), _drain_order(view, newest))
     else:
         plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
 

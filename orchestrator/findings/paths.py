@@ -10,6 +10,7 @@ from swarm.addresses import with_default_port
 from swarm.clock import seconds_of
 from swarm.feature_levels import TUNNEL_ECHO, level_of_node
 from swarm.names import WIREGUARD_PORTS, some_of
+from swarm.task_causes import has_only_lost_tunnels
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -77,6 +78,8 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
     """The closed paths that agents report, with their errors. Leaves out nodes that are down or have just returned."""
 
     def is_settled(node: types.Node) -> bool:
+        if has_only_lost_tunnels(node):  # the paths say which port is closed
+            return True
         return node.status.state == types.NODE_STATE_READY and now - seconds_of(node.status.since) >= SETTLED
 
     # Older nodes do not answer the probes of tunnels, and the reports about them last a few seconds beyond their upgrade.

@@ -31,7 +31,7 @@ def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
     missing = list(missing_proxies(snapshot))
     yield from missing
     alive = [node for node in proxy_nodes(snapshot) if node.status.state != NODE_STATE_DOWN]
-    if missing or (alive and all(map(_cannot_run_proxy, alive))):
+    if missing or (alive and all(map(cannot_run_proxy, alive))):
         yield from unserved_routes(snapshot, "")  # the finding about the nodes has the advice
     yield from _login_findings(snapshot, alive)
 
@@ -72,7 +72,7 @@ def unserved_routes(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
             yield finding("service", service.spec.name, "unreachable", problem, advice, severity=CRITICAL)
 
 
-def _cannot_run_proxy(node: Node) -> bool:
+def cannot_run_proxy(node: Node) -> bool:
     return any(each.problem.startswith(NO_PROXY) for each in node.description.problems)
 
 

@@ -24,6 +24,7 @@ _NODE_ADVICE = {
     "memory-short": "`swarmctl stats` shows what your tasks use. If that is as usual, tell an administrator",
     "clock-differs": "ask an administrator to synchronise the clock of {node}",
     "unstable": "ask an administrator to repair or drain {node}",
+    "unfit": "ask an administrator to repair {node}",
     "down": "ask an administrator to bring {node} back",
 }
 

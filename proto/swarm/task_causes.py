@@ -39,6 +39,11 @@ _OLD_SENTENCES_BY_STATE = {
     state: [(words, cause) for states, words, cause in _OLD_SENTENCES if state in states]
     for state in types.TaskState.values()
 }
+_FAULTS = {
+    types.HostFault.KIND_DISK_HANGS: "its disk hangs ({})",
+    types.HostFault.KIND_DISK_FAILS: "its disk refuses writes ({})",
+    types.HostFault.KIND_TUNNELS: "its tunnels to other nodes carry no TCP",
+}
 _OLD_NODE_SENTENCES = {
     "the node left the swarm": types.NODE_CAUSE_LEFT,
     "its host was shut down": types.NODE_CAUSE_SHUT_DOWN,
@@ -66,3 +71,24 @@ def node_cause_of(status: types.NodeStatus) -> types.NodeCause.ValueType:
 def has_left(node: types.Node) -> bool:
     """Whether the node is down because it left the swarm."""
     return node_cause_of(node.status) == types.NODE_CAUSE_LEFT
+
+
+def is_out_of_service(node: types.Node) -> bool:
+    """Whether the node sends heartbeats, and is down only because it is unfit."""
+    return node.status.cause == types.NODE_CAUSE_UNFIT
+
+
+def has_only_lost_tunnels(node: types.Node) -> bool:
+    """Whether the node counts as down, although its agent works as usual."""
+    return is_out_of_service(node) and node.status.unfit.fault.kind == types.HostFault.KIND_TUNNELS
+
+
+def takes_calls(node: types.Node) -> bool:
+    """Whether calls to its agent are worth a try."""
+    return node.status.state != types.NODE_STATE_DOWN or has_only_lost_tunnels(node)
+
+
+def why_unfit(node: types.Node) -> str:
+    """Empty if the node is fit."""
+    fault = node.status.unfit.fault
+    return _FAULTS.get(fault.kind, "").format(fault.detail)

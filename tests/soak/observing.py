@@ -40,7 +40,7 @@ def view(lab: TestLab, clients: Clients) -> View:
         silent += [f"{stack} at {host}" for host, address in hosts.items() if not clients.reaches(stack, address)]
     running = containers(lab.name)
     others = {host.name for host in lab.layout.hosts} - {each.node for each in running if each.role == "writer"}
-    copied = frozenset().union(*(_copy_on(lab, host) for host in others))
+    copied = frozenset().union(*(copy_on(lab, host) for host in others))
     names = [each.service.spec.name for each in listed.services]
     clones = [name for name in names if name.partition("_")[0] not in (SHOP, BLOG, LEDGER)]
     clones += [
@@ -134,7 +134,7 @@ def _container(lab_name: str, pid: str) -> Container | None:
     return None
 
 
-def _copy_on(lab: TestLab, host: str) -> frozenset[int]:
+def copy_on(lab: TestLab, host: str) -> frozenset[int]:
     try:
         rows = lab.host(host).state_directory / f"volumes/.copies/{VOLUME}/complete/content/rows"
         return numbers_in(rows.read_text(errors="replace"))

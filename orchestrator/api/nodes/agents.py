@@ -16,6 +16,7 @@ from typing import TypeVar
 import grpc
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
 from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.task_causes import takes_calls
 from swarm.v1 import types_pb2
 
 from orchestrator.store.tables import node_name
@@ -68,7 +69,7 @@ async def call_each(
     async def ask_one(node: types_pb2.Node) -> None:
         response: ResponseT | SwarmError = Unavailable("it is down")
         try:
-            if node.status.state != types_pb2.NODE_STATE_DOWN:
+            if takes_calls(node):
                 response = await ask(node)
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from swarm.clock import seconds_of
 from swarm.errors import AlreadyExists, Conflict, FailedPrecondition
 from swarm.specs.scheduling.schedules import show_time
+from swarm.task_causes import is_out_of_service
 from swarm.v1 import types_pb2
 
 from orchestrator.consensus import ConsensusStatus
@@ -61,6 +62,8 @@ def remove_node(
             )
         if any(member.member.node_id == node.id for member in status.members):
             check_quorum_without(node, status, snapshot, doing="removing")
+    elif is_out_of_service(node) and not force:
+        raise FailedPrecondition(f'node "{name}" is only unfit, and may still run tasks; turn it off, or use --force')
     elif node.status.state != types_pb2.NODE_STATE_DOWN and not force:
         raise FailedPrecondition(
             f'node "{name}" is not down; let it leave with `swarmctl swarm leave` on that host (it counts as down a few '

@@ -25,6 +25,7 @@ from swarm.rpc import reads
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.servers import current_peer, first_request
 from swarm.rpc.streams import relayed
+from swarm.task_causes import takes_calls
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
@@ -233,7 +234,7 @@ def running_task(snapshot: Snapshot, reference: str, *, any_state: bool = False)
 
 def _is_up(snapshot: Snapshot, task: types_pb2.Task) -> bool:
     node = snapshot.nodes.get(task.node_id)
-    return node is not None and node.status.state != types_pb2.NODE_STATE_DOWN
+    return node is not None and takes_calls(node)
 
 
 def _runs(task: types_pb2.Task) -> bool:

@@ -17,8 +17,9 @@ from google.protobuf.message import DecodeError
 from swarm.errors import DeadlineExceeded, Unavailable
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.reads import Read, RequestT, ResponseT
+from swarm.task_causes import takes_calls
 from swarm.v1.dispatcher_pb2 import ReadResult
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
+from swarm.v1.types_pb2 import Node
 
 from orchestrator.api.nodes.agents import AgentChannel, Answer, by_name, call_agents, call_each
 from orchestrator.store import Store
@@ -94,7 +95,7 @@ class AgentReader:
                 await asyncio.wait([asking], timeout=DOWN_CHECK_INTERVAL)
                 if asking.done():
                     return asking.result()
-                if (now := self.store.snapshot().nodes.get(node.id)) is None or now.status.state == NODE_STATE_DOWN:
+                if (now := self.store.snapshot().nodes.get(node.id)) is None or not takes_calls(now):
                     raise Unavailable("it is down")
         finally:
             await cancelled(asking)
@@ -115,7 +116,7 @@ class AgentReader:
         found: Callable[[int, list[ResponseT] | DeadlineExceeded], None],
     ) -> None:
         """Like `in_sessions`, but calls `found` with the position of a request and its responses as soon as they are there."""
-        up = [number for number, (node, _) in enumerate(requests) if node.status.state != NODE_STATE_DOWN]
+        up = [number for number, (node, _) in enumerate(requests) if takes_calls(node)]
 
         def take(result: ReadResult) -> None:
             if result.outcome == ReadResult.OUTCOME_TIMED_OUT:

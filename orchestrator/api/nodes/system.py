@@ -19,7 +19,7 @@ from swarm.mesh import SMALLEST_PATH_MTU, TUNNELS, WIREGUARD_OVERHEAD, address_i
 from swarm.names import AGENT_PORT
 from swarm.rpc import reads
 from swarm.rpc.reads import RequestT, ResponseT
-from swarm.task_causes import has_left
+from swarm.task_causes import has_left, has_only_lost_tunnels, takes_calls
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
 from swarm.v1.containers_pb2 import ListContainersRequest
@@ -39,6 +39,7 @@ from orchestrator.api.nodes.parts import Part, Question
 from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.findings.encryption import inability
+from orchestrator.findings.fitness import unfit_finding
 from orchestrator.findings.paths import MESH_PORTS, has_ipv6_tunnel, has_keys, path_findings, tunnel_address
 from orchestrator.queries.lookup import find_node
 from orchestrator.store import Snapshot, Store
@@ -138,7 +139,8 @@ class SystemService(SystemServicer):
         snapshot = self._store.snapshot()
         nodes = _chosen(snapshot, request.nodes)
         chosen = {node.id for node in nodes}
-        ready = sorted(node.id for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY)
+        unfit = (node.id for node in snapshot.nodes if has_only_lost_tunnels(node))
+        ready = sorted((*snapshot.nodes.ids_in(types_pb2.NODE_STATE_READY), *unfit))
         peers = partners(ready, chosen)  # ids are random, so each group has nodes of all racks
         of_network: list[Finding] = []
 
@@ -172,6 +174,9 @@ class SystemService(SystemServicer):
         elif node.behind_nat:
             advice = f"start swarmd there, or let it reach {MESH_PORTS} of the other hosts"
         findings = [Finding(type="swarmd", problem=each, advice=advice) for each in answered.missing]
+        if unfit := unfit_finding(self._store.snapshot(), node):
+            verdict = Finding(type="fitness", problem=unfit.problem, advice=unfit.advice)
+            findings = [verdict, *findings] if takes_calls(node) else [verdict]
         for _, diagnosis in answered.responses:
             findings += [*diagnosis.findings, *clock_findings(diagnosis, asked, self._clock.wall())]
         for finding in findings:

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 from swarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from swarm.specs.syntax.fields import labels
-from swarm.task_causes import has_left
+from swarm.task_causes import has_left, why_unfit
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import ForecastRequest
@@ -68,6 +68,8 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: SwarmList
         fields=lambda node: {"Self": node.id == here},
     )
     if options.is_table:
+        for node in filter(why_unfit, nodes):
+            output.note(f"Node {name_of(node)} is unfit: {why_unfit(node)}; see `swarmctl status`.")
         for hint in left_behind(nodes):
             output.note(hint)
 

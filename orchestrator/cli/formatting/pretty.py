@@ -9,6 +9,7 @@ from swarm.specs.scheduling.modes import canary_percent, is_job
 from swarm.specs.services import SECTIONS
 from swarm.specs.syntax import wording
 from swarm.specs.syntax.setting import Section
+from swarm.task_causes import why_unfit
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -128,7 +129,9 @@ def node_lines(node: types.Node, manager_status: str = "", nodes: Sequence[types
         yield field_line("Joined at", moment(node.meta.created_at))
     yield "Status:"
     yield field_line("State", words.enum_word(types.NodeState.DESCRIPTOR, node.status.state).capitalize(), 1)
-    if node.status.message:
+    if unfit := why_unfit(node):
+        yield field_line("Unfit", unfit, 1)
+    if node.status.message not in ("", unfit):
         yield field_line("Message", node.status.message, 1)
     availability = words.enum_word(types.Availability.DESCRIPTOR, node.spec.availability) or "active"
     yield field_line("Availability", availability.capitalize(), 1)

@@ -10,6 +10,7 @@ primary changes in one of these ways:
   from the swarm, or after the volume's failover time. If the volume has a failover time, the old primary may still run tasks
   with it, and its lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no
   manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired.
+  An unfit primary may still stop its tasks and send the rest. Then the copy takes over at once, as in a move.
   A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator decides.
 * **A conflict.** Newer or diverged contents are known (`scheduler.volumes.contents`). Nothing happens until the
   operator promotes one set of contents.
@@ -31,6 +32,7 @@ from swarm.clock import seconds_of, timestamp
 from swarm.feature_levels import STOP_RULE, has_defaults
 from swarm.leases import TAKEOVER_DELAY
 from swarm.specs.storage.volumes import has_contents, has_lost, has_primary
+from swarm.task_causes import is_out_of_service
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Volume, VolumeCopy, VolumeHome
 
 from orchestrator.controllers.disruption import holding_on
@@ -110,6 +112,8 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
         return None
     node = snapshot.nodes.get(primary.node_id)
     if node is None or has_lost(node, volume):
+        if node is not None and is_out_of_service(node) and not primary.promoted_node_id:
+            return _leave_unfit(snapshot, volume, node, now, waited)
         return _replace_lost(snapshot, volume, node, now, waited)
     conflict = conflict_on(snapshot, volume.spec.name, node)
     primary.conflict = conflict is not None
@@ -151,6 +155,16 @@ def _last_user(snapshot: Snapshot, volume: Volume) -> str:
 
 
 # ------------------------------------------------------------------------------------------------------- lost primaries
+
+
+def _leave_unfit(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: float) -> float | None:
+    copy, primary = successor_copy(snapshot, volume), volume.home
+    if copy is None:  # so the lease continues, and the tasks serve as well as they can
+        return None
+    if primary.HasField("leaving_since") and copy.held.settled == primary.leaving_since:
+        set_primary(snapshot, volume, copy.node.id, now)
+        return None
+    return _replace_lost(snapshot, volume, node, now, waited)
 
 
 def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: float, waited: float) -> float | None:

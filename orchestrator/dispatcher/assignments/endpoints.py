@@ -4,6 +4,7 @@ These are an endpoint for each network of a task, a service's name and virtual I
 An endpoint exists as long as its task has addresses and a node and has not ended. So other nodes can program it before
 the task starts, and keep it while the task drains. Routes and published ports lead to it only while `serving` is set. A
 stopping task does not serve, unless it is the last one of its service and a successor is prepared (`Phase.leaving`).
+Likewise, a task on an unfit node serves only while no other one does.
 
 While no task of a service serves, its names and virtual IP lead to the endpoints that are `starting`. Some programs must reach
 themselves or each other to become healthy.
@@ -21,6 +22,7 @@ from swarm.names import task_name
 from swarm.routing import route_ports
 from swarm.specs.containers.health import has_check
 from swarm.specs.templates import expanded, values_of
+from swarm.task_causes import is_out_of_service
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -44,13 +46,13 @@ class Phase(NamedTuple):
     stopping: bool  # it should stop, and its agent has not reported the end yet
     serving: bool  # names and virtual IPs lead to it
     coming: bool  # it is wanted, but does not serve
-    leaving: bool  # it should stop, but could take connections until it gets its stop signal
+    leaving: bool  # it should stop or its node is unfit, but it could still take connections
 
 
-def phase_of(task: types.Task, *, node_is_live: bool) -> Phase | None:
+def phase_of(task: types.Task, *, node_is_live: bool, node_is_unfit: bool = False) -> Phase | None:
     """The phase of a task that names a node. None if it is not assigned yet."""
     status = task.status
-    return _phase(status.state, status.health, task.desired_state, node_is_live)
+    return _phase(status.state, status.health, task.desired_state, node_is_live, node_is_unfit)
 
 
 @lru_cache(maxsize=1024)
@@ -59,6 +61,7 @@ def _phase(
     health: types.HealthState.ValueType,
     desired: types.TaskState.ValueType,
     node_is_live: bool,
+    node_is_unfit: bool,
 ) -> Phase | None:
     if state < types.TASK_STATE_ASSIGNED:
         return None
@@ -74,7 +77,7 @@ def _phase(
         stopping=stopping,
         serving=serving,
         coming=states.is_live(task) and not serving,
-        leaving=node_is_live and stopping and states.is_healthy(task),
+        leaving=states.is_serving(task) if node_is_unfit else node_is_live and stopping and states.is_healthy(task),
     )
 
 
@@ -163,7 +166,7 @@ def attached_containers(node: types.Node) -> Iterator[tuple[dispatcher.Endpoint,
                 node_id=node.id,
                 address=attachment.address.partition("/")[0],
                 mac=attachment.mac,
-                serving=node.status.state != types.NODE_STATE_DOWN,
+                serving=node.status.state != types.NODE_STATE_DOWN or is_out_of_service(node),
                 hostname=name,
             )
             yield (

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable
 from functools import lru_cache
 from typing import NamedTuple
 
+from swarm.task_causes import is_out_of_service
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.assignments import wire
@@ -63,6 +64,7 @@ class TaskRecords:
         self._tallies: dict[str, _Tally] = {}  # by service
         self._stopping: dict[str, int] = {}  # node → number of stopping tasks
         self._live_nodes: set[str] = set()
+        self._unfit_nodes: set[str] = set()
         self._counted: dict[str, _Tally] = {}  # the tallies that this batch changed
         self._uses: dict[tuple[object, ...], _Uses] = {}  # found in this batch
 
@@ -79,6 +81,8 @@ class TaskRecords:
             node = snapshot.nodes.get(node_id)
             is_live = node is not None and node.status.state != types.NODE_STATE_DOWN
             (self._live_nodes.add if is_live else self._live_nodes.discard)(node_id)
+            is_unfit = node is not None and is_out_of_service(node)
+            (self._unfit_nodes.add if is_unfit else self._unfit_nodes.discard)(node_id)
             if not self._records:
                 continue
             for task in tasks.on_node(node_id):
@@ -108,7 +112,8 @@ class TaskRecords:
     def _apply(self, snapshot: Snapshot, task_id: str, task: types.Task | None, diff: MirrorDiff | None) -> None:
         old = self._records.get(task_id)
         node_id = task.node_id if task is not None else ""
-        phase = phase_of(task, node_is_live=node_id in self._live_nodes) if task is not None and node_id else None
+        is_live, is_unfit = node_id in self._live_nodes, node_id in self._unfit_nodes
+        phase = phase_of(task, node_is_live=is_live, node_is_unfit=is_unfit) if task is not None and node_id else None
         if old is not None and (phase is None or node_id != old.node_id):
             self._remove(task_id, old, diff)
             old = None
@@ -180,7 +185,7 @@ class TaskRecords:
         named = revision is not None and bool(revision.spec.task.container.hostname)
         starting = record.node_id in self._live_nodes and awaits_health(record.phase, revision)
         for endpoint in endpoints_of(task, node, revision, self._ingress_id, serving=serving, starting=starting):
-            endpoint.leaving = serving and record.phase.leaving and endpoint.network_id == self._ingress_id
+            endpoint.leaving = serving and record.phase.stopping and endpoint.network_id == self._ingress_id
             self._contents.put_endpoint(endpoint, record.node_id, named=named)
 
     def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: Phase) -> _Uses:

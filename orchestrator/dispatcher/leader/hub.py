@@ -2,7 +2,7 @@
 
 It decides which session of a node is the active one, which nodes are alive, and which reports are written to the store. It also
 decides up to which index all live nodes have programmed the endpoint table. Pure modules make these decisions
-(`registry`, `liveness`, `statuses`, `nodes`, `watermark`). This module feeds them and carries out the results.
+(`registry`, `liveness`, `fitness`, `statuses`, `nodes`, `watermark`). This module feeds them and carries out the results.
 
 Each term that this manager leads has its own instance. A new leader inherits no knowledge from the previous one: the
 managers announce their sessions to it.
@@ -20,13 +20,15 @@ from weakref import WeakValueDictionary
 from swarm.errors import Conflict, SwarmError
 from swarm.names import NODE_LEFT
 from swarm.rpc.pacing import Pace
+from swarm.task_causes import is_out_of_service
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.dispatcher import Dispatcher
+from orchestrator.dispatcher.leader.fitness import Fitness
 from orchestrator.dispatcher.leader.leases import LeaseGranter, Reply
-from orchestrator.dispatcher.leader.nodes import Cloned, Down, NodeIntent, NodeIntents, Ready
+from orchestrator.dispatcher.leader.nodes import Cloned, Down, Judged, NodeIntent, NodeIntents, Ready
 from orchestrator.dispatcher.leader.registry import Claim, SessionRegistry
 from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.dispatcher.leader.watermark import AcknowledgementTable
@@ -78,6 +80,7 @@ class LeaderSide:
         self._previous_leader = previous_leader
         self._registry = SessionRegistry()
         self._liveness = Liveness(hub.fitting_period(), now)
+        self._fitness = Fitness()
         self._acknowledgements = AcknowledgementTable()
         self._applied_index = hub.mirrors.index
         self._intents = NodeIntents()
@@ -89,6 +92,7 @@ class LeaderSide:
         self._statuses_waiting = asyncio.Event()
         self._intents_waiting = asyncio.Event()
         self._intents_written = asyncio.Event()  # set after the attempt to write those that wait now
+        self._is_writing_nodes = False
         self._descriptions_written = WeakValueDictionary[str, asyncio.Event]()  # by node id
         self._watermark_stale = asyncio.Event()
         self._expect_nodes(now)
@@ -97,8 +101,9 @@ class LeaderSide:
         """Gives the nodes that were alive before this term time to reach the new leader."""
         ready = [node.id for node in self._hub.snapshot.nodes if node.status.state == types.NODE_STATE_READY]
         suspects = {self._previous_leader} - {self._hub.node_id}
-        self._liveness.expect(ready, suspects=suspects)
-        self._down = {node.id for node in self._hub.snapshot.nodes if node.status.state == types.NODE_STATE_DOWN}
+        unfit = [node.id for node in self._hub.snapshot.nodes if is_out_of_service(node)]
+        self._liveness.expect(ready + unfit, suspects=suspects)
+        self._down = set(self._hub.snapshot.nodes.ids_in(types.NODE_STATE_DOWN)).difference(unfit)
         for node_id in ready:
             self._acknowledgements.expect(node_id, self._hub.mirrors.index)
             self._expected[node_id] = now + self._liveness.period
@@ -213,6 +218,7 @@ class LeaderSide:
         if holder is None or holder.via != via or node_id in self._leaving:
             return
         self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
+        self._fitness.heard(node_id, self._hub.clock.monotonic())
         if node_id in self._down:  # the node was only slow
             self._down.discard(node_id)
             self._acknowledgements.expect(node_id, self._hub.mirrors.index)
@@ -289,10 +295,18 @@ class LeaderSide:
             for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
                 del self._expected[node_id]
                 self._acknowledgements.drop(node_id)
+            self._judge(now)
             for relay in self._relays.values():
                 relay.alive(self.period, self._hub.clock.wall())
             self._watermark_stale.set()
             await asyncio.sleep(TICK)
+
+    def _judge(self, now: float) -> None:
+        if not self._is_writing_nodes:  # or the store may still have reports that were withdrawn long ago
+            for node_id, unfit in self._fitness.step(self._hub.store_snapshot(), self._hub.clock.wall(), now).items():
+                self._intend(node_id, Judged(unfit))
+        for node_id in self._fitness.out_of_service():
+            self._acknowledgements.drop(node_id)
 
     def _follow_period(self, now: float) -> None:
         period = self._hub.fitting_period()
@@ -383,6 +397,7 @@ class LeaderSide:
             written, self._intents_written = self._intents_written, asyncio.Event()
             changes = intents.changes(self._hub.store_snapshot(), self._hub.clock.wall())
             next_write_at = now() + min(MAX_NODE_BATCH_DELAY, NODE_BATCH_DELAY * len(changes))
+            self._is_writing_nodes = True
             try:
                 await self._transactions.commit_in_parts(changes)
             except SwarmError as error:
@@ -391,6 +406,7 @@ class LeaderSide:
                 if not isinstance(error, Conflict):  # on a conflict, decide again at once
                     log.warning("cannot write the state of nodes, retrying: %s", error)
                     await asyncio.sleep(COMMIT_RETRY_DELAY)
+            self._is_writing_nodes = False
             written.set()
 
 

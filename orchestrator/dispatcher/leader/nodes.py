@@ -1,4 +1,4 @@
-"""Collects what the dispatcher wants to write about nodes: ready, down, or a cloned state directory.
+"""Collects what the dispatcher wants to write about nodes: ready, down, unfit, or a cloned state directory.
 
 The newest intent for each node wins. It becomes an update only if the store holds something else. Pure.
 """
@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from swarm.clock import timestamp
 from swarm.names import HOST_SHUT_DOWN
+from swarm.task_causes import is_out_of_service, why_unfit
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.identity.membership import use_mesh_address
@@ -40,19 +41,29 @@ class Cloned:
     cause: types.NodeCause.ValueType = types.NODE_CAUSE_UNSPECIFIED
 
 
-NodeIntent = Ready | Down | Cloned
+@dataclass(frozen=True)
+class Judged:
+    """The node is unfit, or fit again (None)."""
+
+    unfit: types.Unfitness | None
+
+
+NodeIntent = Ready | Down | Cloned | Judged
 
 
 class NodeIntents:
-    """Pending changes by node: the newer one of READY and DOWN, and separately the report of a clone."""
+    """Pending changes by node: the newer one of READY and DOWN, and separately the report of a clone and the verdict."""
 
     def __init__(self) -> None:
         self._states: dict[str, Ready | Down] = {}
         self._clones: dict[str, Cloned] = {}
+        self._verdicts: dict[str, Judged] = {}
 
     def put(self, node_id: str, intent: NodeIntent) -> None:
         if isinstance(intent, Cloned):
             self._clones[node_id] = intent
+        elif isinstance(intent, Judged):
+            self._verdicts[node_id] = intent
         else:
             self._states[node_id] = intent
 
@@ -61,17 +72,18 @@ class NodeIntents:
         taken = NodeIntents()
         taken._states, self._states = self._states, {}
         taken._clones, self._clones = self._clones, {}
+        taken._verdicts, self._verdicts = self._verdicts, {}
         return taken
 
     def requeue(self, other: NodeIntents) -> None:
-        """Returns intents that could not be written. Newer intents for the same nodes stay."""
+        """Returns intents that could not be written. Newer ones stay. Verdicts are decided again instead."""
         self._states = {**other._states, **self._states}
         self._clones = {**other._clones, **self._clones}
 
     def changes(self, snapshot: Snapshot, now: float) -> list[Update]:
         """The updates that bring the store in line with the intents. `now` is in seconds since the epoch."""
         changes = []
-        for node_id in sorted({*self._states, *self._clones}):
+        for node_id in sorted({*self._states, *self._clones, *self._verdicts}):
             node = snapshot.nodes.get(node_id)
             if node is not None:
                 wanted = self._wanted(node, now, snapshot.cluster or types.Cluster())
@@ -99,8 +111,22 @@ class NodeIntents:
                     message, cause = HOST_SHUT_DOWN, types.NODE_CAUSE_SHUT_DOWN
                 wanted.status.message = message
                 wanted.status.cause = cause if writes_causes(cluster) else types.NODE_CAUSE_UNSPECIFIED
+        if (judged := self._verdicts.get(node.id)) is not None:
+            wanted.status.ClearField("unfit")
+            if judged.unfit is not None:
+                wanted.status.unfit.CopyFrom(judged.unfit)
+        _follow_verdict(wanted)
         if node.id in self._clones:
             wanted.status.message = self._clones[node.id].message
         if wanted.status.state != node.status.state:
             wanted.status.since.CopyFrom(timestamp(now))
         return wanted
+
+
+def _follow_verdict(node: types.Node) -> None:
+    """An unfit node counts as down unless it is spared. A silent one keeps its verdict for its return."""
+    status = node.status
+    if is_out_of_service(node):
+        status.state, status.cause, status.message = types.NODE_STATE_READY, types.NODE_CAUSE_UNSPECIFIED, ""
+    if status.state == types.NODE_STATE_READY and status.HasField("unfit") and not status.unfit.spared:
+        status.state, status.cause, status.message = types.NODE_STATE_DOWN, types.NODE_CAUSE_UNFIT, why_unfit(node)

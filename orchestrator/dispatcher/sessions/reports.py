@@ -60,6 +60,7 @@ def _words(description: types.NodeDescription) -> Iterator[tuple[str, str]]:
     yield "kernel version", description.kernel
     yield "version", description.engine_version
     yield "repair", description.last_repair.reason
+    yield "fault", description.fault.detail
     for driver in description.volume_drivers:
         yield "volume driver", f"{driver.name} {driver.error}"
     for path in description.closed_paths:

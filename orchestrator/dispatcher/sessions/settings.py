@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from swarm.clock import duration, seconds_of
 from swarm.specs.networking.firewall import firewall_settings
+from swarm.task_causes import is_out_of_service
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.liveness import MINIMUM_PERIOD, heartbeat_period
@@ -67,6 +68,8 @@ class SettingsSource:
             settings.node.ClearField("meta")
             if node.description.shutting_down:  # confirms that the managers will replace its tasks
                 settings.node.description.shutting_down = True
+            if is_out_of_service(node):
+                settings.node.status.cause = node.status.cause
         return settings
 
 

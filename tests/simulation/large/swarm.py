@@ -124,6 +124,7 @@ class Host:
     swarm: Swarm
     name: str
     reachable: bool = True
+    fault: types.HostFault | None = None  # with it, the host only sends heartbeats
     running: set[str] = field(default_factory=set)
     session: asyncio.Task | None = None
 
@@ -142,13 +143,13 @@ class Host:
 
     async def converse(self, hub):
         """Runs in the manager's process, which reads nothing while it is starved of CPU."""
-        description = types.NodeDescription(hostname=self.name, os="linux")
+        description = types.NodeDescription(hostname=self.name, os="linux", fault=self.fault)
         session = hub.begin(self.name, dispatcher.SessionHello(boot_id="boot", description=description))
         beating = asyncio.create_task(self.beat(hub, session))
         try:
             while messages := await session.outbox.next():
                 for message in map(dispatcher.ManagerMessage.FromString, messages):
-                    if self.reachable and message.HasField("assignments"):
+                    if self.reachable and not self.fault and message.HasField("assignments"):
                         await self.obey(hub, session, message.assignments)
         finally:
             beating.cancel()

@@ -6,6 +6,7 @@ import asyncio
 import os
 
 import pytest
+from swarm.task_causes import is_out_of_service
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher import liveness
@@ -117,3 +118,22 @@ def test_the_simulation_finds_a_leader_that_declares_many_silent_nodes_down(simu
     down, tasks = simulate(stalling("m2", 100))
     assert down
     assert tasks > TASKS
+
+
+def test_nothing_waits_for_an_unfit_node_and_a_new_leader_notices_its_death(simulate):
+    async def story(swarm):
+        await swarm.until(swarm.all_run)
+        cluster = copy_of(swarm.store.snapshot().cluster)
+        cluster.feature_level = cluster.spec.defaults_level = 8
+        await swarm.transactions.commit([Update(cluster)])
+        sick = swarm.hosts["n0"]
+        sick.fault, sick.running = types.HostFault(kind=types.HostFault.KIND_DISK_HANGS), set()
+        sick.session.cancel()
+        await swarm.until(lambda: is_out_of_service(swarm.store.snapshot().nodes["n0"]) and swarm.all_run())
+        await asyncio.wait_for(swarm.managers["m1"].hub.until_applied(swarm.store.snapshot().index), 2)
+        sick.cut()
+        await swarm.restart("m1")
+        await swarm.until(lambda: not is_out_of_service(swarm.store.snapshot().nodes["n0"]))
+        assert swarm.nodes(types.NODE_STATE_DOWN) == swarm.ever_down() == {"n0"}
+
+    simulate(story, hosts=6)

@@ -47,7 +47,8 @@ RECOMMENDATIONS = (
     Recommendation(
         "--defaults-level 8",
         ClusterSpec(defaults_level=8),
-        "Releases and updates wait rather than risk data or a service's last task. The guide to upgrading has the list.",
+        "Releases and updates wait rather than risk data or a service's last task, and hosts that half work count as down. "
+        "The guide to upgrading has the list.",
     ),
     Recommendation(
         "--firewall",

@@ -1,0 +1,40 @@
+"""Finds out that no TCP passes between this node and any of its neighbours.
+
+Each round sends one probe, to the neighbour that answered last. Only if that one is silent do all neighbours get probes. One
+answer is enough, so a node reports nothing about the faults of others, and its work does not grow with the swarm. Pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+
+from swarm.v1.types_pb2 import HostFault
+
+ANSWER_ROUNDS = 2  # in which an answer is due, because both ends read only once in a round
+SILENT_ROUNDS = 5  # without any answer, before the fault is reported
+START_ROUNDS = 15  # further ones after a start, for the handshakes of WireGuard
+
+
+class TunnelProbe:
+    """`neighbours` returns their node ids, by the MACs of their bridges."""
+
+    def __init__(self, neighbours: Callable[[], Mapping[bytes, str]]) -> None:
+        self._neighbours = neighbours
+        self._silent_rounds = 0
+        self._partner = b""
+        self.targets: Collection[bytes] = ()  # of this round's probes
+
+    def round(self, answered: Collection[bytes]) -> HostFault | None:
+        """`answered` has the MACs that have answered since the last round."""
+        self._silent_rounds = 0 if answered else self._silent_rounds + 1
+        if self._partner and self._silent_rounds < ANSWER_ROUNDS and len(self.targets) == 1:
+            return None
+        neighbours = self._neighbours()
+        self.targets = neighbours.keys()
+        if answered or not neighbours:
+            self._silent_rounds = 0
+            self._partner = next((mac for mac in neighbours if mac in answered), b"")
+            self.targets = [self._partner] if self._partner else self.targets
+        if self._silent_rounds < SILENT_ROUNDS + (0 if self._partner else START_ROUNDS):
+            return None
+        return HostFault(kind=HostFault.KIND_TUNNELS, silent_node_ids=neighbours.values())

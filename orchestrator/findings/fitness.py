@@ -1,0 +1,51 @@
+"""Nodes that are unfit: the cause, what the swarm has done about it, and the remedy."""
+
+from __future__ import annotations
+
+from swarm.clock import seconds_of
+from swarm.names import VXLAN_PORT
+from swarm.task_causes import is_out_of_service, why_unfit
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, HostFault, Node, Unfitness
+
+from orchestrator.findings.finding import CRITICAL, WARNING, finding
+from orchestrator.findings.paths import MESH_PORTS
+from orchestrator.store import Snapshot
+from orchestrator.store.tables import node_name
+
+UNFIT = "unfit"
+_SPARED = {
+    Unfitness.SPARED_OLD_DEFAULTS: "this swarm has the defaults of an earlier release",
+    Unfitness.SPARED_TOO_MANY: "too few other nodes are fit",
+    Unfitness.SPARED_LAST_PROXY: "it has the last proxy",
+}
+
+
+def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
+    """None if the node is fit, or silent."""
+    if not node.status.HasField("unfit") or not (node.status.state == NODE_STATE_READY or is_out_of_service(node)):
+        return None
+    unfit, name = node.status.unfit, node_name(node)
+    problem, advice = f"is unfit: {why_unfit(node)}", _repair(snapshot, unfit.fault)
+    if unfit.spared:
+        problem += f". It stays in service, because {_SPARED[unfit.spared]}"
+        if unfit.spared == Unfitness.SPARED_OLD_DEFAULTS:
+            advice += ". To take unfit nodes out of service: swarmctl swarm update --defaults-level 8"
+    elif node.description.HasField("fault"):
+        problem += ". It counts as down until that has ended"
+    else:
+        problem = f"works again after it was unfit ({why_unfit(node)}), but still counts as down"
+        advice = "wait: it returns within two minutes"
+    severity = CRITICAL if unfit.spared else WARNING
+    return finding("node", name, UNFIT, problem, advice, severity=severity, since=seconds_of(unfit.since))
+
+
+def _repair(snapshot: Snapshot, fault: HostFault) -> str:
+    if fault.kind != HostFault.KIND_TUNNELS:
+        return "see `dmesg` on that host, repair its disk, and reboot it"
+    ingress, port = snapshot.networks.ingress(), (snapshot.cluster or Cluster()).spec.data_path_port or VXLAN_PORT
+    ports = MESH_PORTS if ingress is not None and ingress.encrypted else f"UDP port {port}"
+    return (
+        f"open {ports} between all hosts, also in the provider's firewall. If `swarmctl doctor` finds no closed port, only "
+        "TCP is lost: check that host's `nft list ruleset bridge`, and try `ethtool -K INTERFACE tx off` there"
+    )

@@ -1,0 +1,87 @@
+"""Which disks count as broken, and what a node still does while its disk hangs."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import itertools
+import os
+import threading
+from contextlib import closing
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from swarm.rpc.cancellation import cancelled
+from swarm.v1.types_pb2 import HostFault
+
+from agent.node.fitness import disks, watch
+from agent.session.mirror_file import MirrorFile
+from tests.support.waiting import eventually, until
+from tests.unit.agent.fakes import assignments, make_revision, make_task
+from tests.unit.agent.node.test_leaving import SlowDisk
+from tests.unit.agent.nodes import Node
+
+
+@pytest.mark.parametrize(
+    ("counts", "rounds"),
+    [
+        (itertools.repeat(7), disks.HUNG_ROUNDS),
+        (itertools.repeat(None), disks.UNCOUNTED_HUNG_ROUNDS),
+        ((number // 10 for number in itertools.count()), None),
+    ],
+)
+def test_a_disk_hangs_only_if_it_completes_no_write_at_all(counts, rounds, tmp_path, monkeypatch) -> None:
+    thawed = threading.Event()
+    monkeypatch.setattr(os, "fdatasync", lambda _: thawed.wait())
+    with closing(disks.DiskProbe(tmp_path, lambda _: next(counts))) as probe:
+        assert not any(probe.round() for _ in range(disks.WRITE_ROUNDS))
+        assert next((number for number in range(1, 1000) if probe.round()), None) == rounds
+        thawed.set()
+        eventually(lambda: not probe.is_writing)
+        assert probe.round() is None and not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("number", [errno.EROFS, errno.EIO, errno.ENOSPC, errno.EMFILE])
+def test_a_shortage_is_no_fault_of_the_disk(number, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(os, "fdatasync", sync := Mock(side_effect=OSError(number, os.strerror(number))))
+    with closing(disks.DiskProbe(tmp_path)) as probe:
+        assert not any(probe.round() for _ in range(disks.WRITE_ROUNDS - 1))
+        probe.round()
+        eventually(lambda: not probe.is_writing)
+        fault = HostFault(kind=HostFault.KIND_DISK_FAILS, detail=f"{tmp_path}: {os.strerror(number)}")
+        assert probe.round() == (fault if number in (errno.EROFS, errno.EIO) else None)
+        sync.side_effect = None
+        eventually(lambda: probe.round() is None)
+
+
+async def test_a_hung_disk_holds_back_the_tasks_but_not_the_session(tmp_path, monkeypatch) -> None:
+    node = Node(tmp_path)
+    member, _ = await node.running()
+    disk = SlowDisk(MirrorFile.write)
+    monkeypatch.setattr(MirrorFile, "write", lambda file, entry: disk(file, entry))  # noqa: PLW0108 – a method
+    receiving = asyncio.create_task(member.assignments(assignments(1, make_revision(), complete=True)))
+    await disk.busy.wait()
+    member.assigned.set_disk_hung(True)
+    await receiving
+    await member.assignments(assignments(2, make_task("t1")))
+    await until(lambda: member.assigned.networks.applied_index == 2)
+    disk.resume.set()
+    assert member.assigned.set_disk_hung(False)
+    await member.assignments(assignments(3, make_task("t2")))
+    assert (len(member.tasks), len(disk.calls)) == (0, 1), "the file would lack the second set"
+    await member.assignments(assignments(4, make_revision(), make_task("t1"), complete=True))
+    await until(lambda: member.tasks.by_state()["running"] == 1)
+    await node.close()
+
+
+async def test_the_verdict_lapses_without_managers(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(watch, "INTERVAL", 0.001)
+    session, proxy = Mock(connected_to="m1"), AsyncMock()
+    fitness = watch.FitnessWatch("n1", session, Mock(), proxy)
+    fitness.take_verdict(is_unfit=True)
+    running = asyncio.create_task(fitness.run(tmp_path, str))
+    await until(lambda: proxy.set_unfit.await_count > watch.LONELY_ROUNDS)
+    proxy.set_unfit.assert_awaited_with(True)
+    session.connected_to = ""
+    await until(lambda: proxy.set_unfit.await_args.args == (False,))
+    await cancelled(running)
