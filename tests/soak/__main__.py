@@ -38,9 +38,7 @@ def soak(
     fault: Annotated[
         list[plan.Kind] | None, typer.Option(metavar="NAME", help="repeatable; only " + ", ".join(plan.Kind))
     ] = None,
-    skip: Annotated[
-        list[str] | None, typer.Option(metavar="NAME", help="leave out an action, a fault, or all `half-working` hosts")
-    ] = None,
+    skip: Annotated[list[str] | None, typer.Option(metavar="NAME", help="leave out an action or a fault")] = None,
     standbys: Annotated[bool, typer.Option("--standbys", help="use postgres-ha instead of one PostgreSQL")] = False,
     untimed: Annotated[bool, typer.Option("--untimed", help="no limits on time, for a busy machine")] = False,
 ) -> None:

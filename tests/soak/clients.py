@@ -102,10 +102,17 @@ class Clients:
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        requests = {BLOG: lambda: self.versions.add(_text(self._blog)), PAGES: partial(version_of, self.shop)}
+        visit = partial(self._probe, BLOG, lambda: self.versions.add(_text(self._blog)))
+        with self.shopping(), _repeating(PAUSE, visit, self._write, self._watch):
+            yield
+
+    @contextlib.contextmanager
+    def shopping(self) -> Iterator[None]:
+        """Only the clients of the production example, and the watcher of `status`."""
+        requests = {PAGES: partial(version_of, self.shop)}
         requests |= {what: partial(self._buy, what) for what in self.confirmed}
         probes = [partial(self._probe, client, request) for client, request in requests.items()]
-        with _repeating(PAUSE, *probes, self._write, self._watch), _repeating(STATUS_PAUSE, self._read_status):
+        with _repeating(PAUSE, *probes), _repeating(STATUS_PAUSE, self._read_status):
             yield
 
     def crowd(self) -> contextlib.AbstractContextManager[None]:

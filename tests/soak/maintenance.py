@@ -16,7 +16,7 @@ def seal(lab: TestLab) -> None:
     """Nothing leaves the lab, also while a host that has just booted has its default route."""
     rule = f'add rule ip {lab.layout.firewall_table} leaving iifname "{lab.layout.uplink}" reject'
     subprocess.run(["nft", rule], check=True, timeout=60)
-    isolate(lab, *HOSTS)
+    isolate(lab, *(host.name for host in lab.layout.hosts))
 
 
 class Maintenance:

@@ -153,12 +153,11 @@ class Round:
 
 def mix(actions: Sequence[Action], kinds: Sequence[Kind], skipped: Sequence[str]) -> tuple[list[Action], list[Kind]]:
     """The chosen actions and faults, or else all, without the skipped ones. Raises ValueError."""
-    if unknown := set(skipped) - {*Action, *Kind, "half-working"}:
+    if unknown := set(skipped) - {*Action, *Kind}:
         raise ValueError(f"{min(unknown)} is neither an action nor a fault; --help lists them")
-    left_out = {*skipped, *(HALF_WORKING if "half-working" in skipped else ())}
     return (
-        [each for each in actions or Action if each not in left_out] or [Action.NONE],
-        [each for each in kinds or Kind if each not in left_out] or [Kind.NONE],
+        [each for each in actions or Action if each not in skipped] or [Action.NONE],
+        [each for each in kinds or Kind if each not in skipped] or [Kind.NONE],
     )
 
 

@@ -31,7 +31,7 @@ def test_only_a_blackout_hits_all_managers_or_kills_the_steady_host():
 
 
 def test_options_choose_the_actions_and_faults():
-    chosen = rounds(1, *plan.mix([Action.PUSH, Action.REVERT], [Kind.CUT, Kind.TUNNEL], ["revert", "half-working"]))
+    chosen = rounds(1, *plan.mix([Action.PUSH, Action.REVERT], [Kind.CUT, Kind.TUNNEL], ["revert", "tunnel"]))
     assert {(each.action, fault.kind) for each in chosen for fault in each.faults} == {(Action.PUSH, Kind.CUT)}
     assert not any(each.faults for each in rounds(1, *plan.mix([], [Kind.NONE], [])))
     with pytest.raises(ValueError, match="fire is neither"):
