@@ -33,6 +33,7 @@ from orchestrator.client.calls import listed, task_pages
 from orchestrator.client.session import Session
 
 T = TypeVar("T")
+Checks = Callable[[system.DiagnoseResponse], Any]  # runs those of `--full`, and returns a JSON document
 
 MAX_NODES = 50  # whose logs a report has
 MAX_PAGES = 10  # of each list
@@ -41,7 +42,9 @@ TIMEOUT = 90.0  # seconds for a call that reaches nodes
 PARALLEL = 8
 
 
-def write_report(client: Session, request: system.DiagnoseRequest, path: Path) -> list[str]:
+def write_report(
+    client: Session, request: system.DiagnoseRequest, path: Path, checks: Checks | None = None
+) -> list[str]:
     """Writes the archive, which only its owner can read. Returns what it lacks. Raises InvalidArgument and NotFound."""
     try:
         if path.exists() and not path.is_file():
@@ -50,7 +53,7 @@ def write_report(client: Session, request: system.DiagnoseRequest, path: Path) -
             unfinished = Path(scratch, "archive")
             with open(unfinished, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as stream:
                 gathering = _Gathering(client)
-                _pack(gathering.files(request), stream)
+                _pack(gathering.files(request, checks), stream)
             unfinished.replace(path)
     except OSError as error:
         raise InvalidArgument(f"--report {path} cannot be written: {error.strerror}; choose another file") from error
@@ -73,7 +76,7 @@ class _Gathering:
         self._files: dict[str, Any] = {"client.txt": f"swarmctl {VERSION}\n{platform.platform()}\n"}
         self.missing: list[str] = []
 
-    def files(self, request: system.DiagnoseRequest) -> dict[str, Any]:
+    def files(self, request: system.DiagnoseRequest, checks: Checks | None) -> dict[str, Any]:
         """The content of each file: text, or a JSON document."""
         client = self._client
         nodes = self._objects("nodes", lambda: self._listed(lambda stub: stub.ListNodes, "nodes"))
@@ -83,8 +86,12 @@ class _Gathering:
             diagnosis = self._objects(
                 "findings", lambda: [client.system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)]
             )
+            if checks and diagnosis:  # before the logs are read, which then cover them
+                self._files["checks.json"] = self._attempt("checks", partial(checks, diagnosis[0]))
             asked = [name for one in diagnosis for name in (*(each.name for each in one.findings), *one.nodes)]
             has_all_logs = bool(asked) and self._of_nodes(list(dict.fromkeys(asked)))
+        if checks and "checks.json" not in self._files:
+            self.missing.append("checks: --full needs the findings of the managers")
         if not has_all_logs and (client.has_daemon or client.is_this_host):
             self._of_this_host(request)
         self._files["missing.log"] = "".join(f"{line}\n" for line in self.missing)

@@ -2,29 +2,84 @@
 
 from __future__ import annotations
 
+import textwrap
 import time
 from collections.abc import Iterable
+from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
+from swarm.errors import InvalidArgument
 from swarm.names import some_of
 from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.cli.commands.system.acceptance.results import Outcome, explanations, rows, totals
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, text_width
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import NodesOrAll, session
 from orchestrator.cli.progress.all_nodes import answers
-from orchestrator.cli.startup.lazy import OPTIONAL_FILE
+from orchestrator.cli.startup.lazy import OPTIONAL_FILE, takes
 from orchestrator.wording import words
 
+if TYPE_CHECKING:
+    from orchestrator.cli.commands.system.acceptance.plan import Options
+
 TIMEOUT = 90.0  # seconds
+STEP_TIMEOUTS = (5, 3600)  # seconds; the least and the most
 COLUMNS = ("NODE", "CHECK", "PROBLEM", "ADVICE")
+_STYLES = {Outcome.PASSED: "green", Outcome.FAILED: "red", Outcome.NOT_CHECKED: "yellow"}
 
 
+def _option(flag: str, metavar: str, text: str, **limits: Any) -> Any:
+    return typer.Option(flag, metavar=metavar, help=text, **limits)
+
+
+@dataclass
+class FullFlags:
+    full: Annotated[bool, typer.Option("--full", help="Also run test containers")] = False
+    port: Annotated[int | None, _option("--port", "PORT", "Port that --full publishes", min=1, max=65535)] = None
+    pull: Annotated[str | None, _option("--pull", "IMAGE", "With --full: try a pull")] = None
+    certificate: Annotated[str | None, _option("--certificate", "DOMAIN", "With --full: try a staging order")] = None
+    backup_to: Annotated[str | None, _option("--backup-to", "TARGET", "With --full: back up and restore")] = None
+    backup_secret: Annotated[str | None, _option("--backup-secret", "SECRET", "Keys for --backup-to")] = None
+    timeout: Annotated[str | None, _option("--timeout", "DURATION", "For each step of --full; default 30s")] = None
+
+    def parsed(self) -> Options | None:
+        """None without --full. Raises InvalidArgument."""
+        if not self.full:
+            for name, value in asdict(self).items():
+                if name != "full" and value is not None:
+                    raise InvalidArgument(f"--{name.replace('_', '-')} works only with --full; add that")
+            return None
+        from swarm.specs.images.references import parse_image_reference
+        from swarm.specs.networking.domains import parse_domain
+        from swarm.specs.storage.backups import check_plan
+        from swarm.specs.syntax.quantities import duration
+        from swarm.v1.types_pb2 import BackupPlan
+
+        from orchestrator.cli.commands.system.acceptance.plan import Options
+
+        seconds = duration(self.timeout or "30s", "--timeout").ToSeconds()
+        if not STEP_TIMEOUTS[0] <= seconds <= STEP_TIMEOUTS[1]:
+            raise InvalidArgument(f"--timeout {self.timeout} is out of range; write 5s to 1h")
+        if self.pull is not None:
+            parse_image_reference(self.pull)
+        backups = None
+        if (self.backup_to, self.backup_secret) != (None, None):
+            if not (self.backup_to and self.backup_secret):
+                raise InvalidArgument("a backup needs both --backup-to and --backup-secret")
+            check_plan(backups := BackupPlan(target=self.backup_to, secret=self.backup_secret))
+        domain = "" if self.certificate is None else parse_domain(self.certificate)
+        return Options(seconds, self.port or 0, self.pull or "", domain, backups)
+
+
+@takes(FullFlags)
 def doctor(
     context: typer.Context,
     nodes: NodesOrAll = None,
@@ -35,19 +90,26 @@ def doctor(
         typer.Option("--report", metavar=OPTIONAL_FILE, help="Write an archive without secrets for a bug report"),
     ] = None,
     form: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="Output format")] = "table",
+    options: FullFlags,
 ) -> None:
-    """Check the hosts for problems: kernel, binaries, cgroups, disk, clock, firewall, the ports and packets between
-    hosts, and networks that were changed externally.
+    """Check the hosts and the network between them.
 
     Exits with code 1 if problems are left. With --report it prints only the name of the archive, and exits with 0.
     """
-    how = ListOptions(format=form)
+    how, full = ListOptions(format=form), options.parsed()
     request = system.DiagnoseRequest(nodes=nodes, fix=fix)
     if report is not None:
         if not how.is_table:
             raise typer.BadParameter("the archive has its own format; leave --format out", param_hint="'--report'")
-        _write_report(context, request, Path(report or time.strftime("swarm-report-%Y%m%d-%H%M%S.tar.gz")))
-        return
+        _write_report(context, request, full, Path(report or time.strftime("swarm-report-%Y%m%d-%H%M%S.tar.gz")))
+    elif full:
+        _run_full(context, request, full, how)
+    else:
+        diagnose(context, request, how)
+
+
+def diagnose(context: typer.Context, request: system.DiagnoseRequest, how: ListOptions) -> None:
+    """Prints the findings. Raises typer.Exit if there are problems."""
     in_parts = (lambda stub: stub.StreamDiagnosis) if how.is_live else None
     parts = answers(session(context).system(), lambda stub: stub.Diagnose, in_parts, request, TIMEOUT)
     if how.is_table:
@@ -60,6 +122,33 @@ def doctor(
             identity=lambda finding: finding.type, document=as_json,
         )  # fmt: skip
     if _problems(response):
+        raise typer.Exit(EXIT_PROBLEMS)
+
+
+def _run_full(context: typer.Context, request: system.DiagnoseRequest, options: Options, how: ListOptions) -> None:
+    from orchestrator.cli.commands.system.acceptance.run import make_plan, run_checks
+
+    client = session(context)
+    plan = make_plan(client, request.nodes, options)
+    with output.live_line() as say:
+        say("Checking the hosts…")
+        diagnosis = client.system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)
+        results, notes = run_checks(client, plan, diagnosis, say)
+    if how.is_table:
+        cells = [(check, Cell(outcome, _STYLES[outcome]), nodes) for check, outcome, nodes in rows(results)]
+        output.table(("CHECK", "RESULT", "NODES"), cells)
+        lines = [line for finding in explanations(results) for line in finding_lines(finding, text_width())]
+        for line in ["", *lines, *([""] if lines else []), totals(results)]:
+            output.line(line)
+    else:
+        output.print_list(
+            how, (*COLUMNS, "OUTCOME"), results,
+            row=lambda each: (each.node, each.check, each.problem, each.advice, each.outcome),
+            identity=lambda each: each.check, document=asdict,
+        )  # fmt: skip
+    for line in textwrap.wrap(" ".join(notes), text_width(), break_on_hyphens=False):
+        output.note(line)
+    if any(each.outcome != Outcome.PASSED for each in results):
         raise typer.Exit(EXIT_PROBLEMS)
 
 
@@ -88,10 +177,21 @@ def _problems(response: system.DiagnoseResponse) -> int:
     return sum(not finding.note for finding in response.findings)
 
 
-def _write_report(context: typer.Context, request: system.DiagnoseRequest, path: Path) -> None:
+def _write_report(context: typer.Context, request: system.DiagnoseRequest, full: Options | None, path: Path) -> None:
     from orchestrator.cli.report.archive import write_report
 
-    for line in write_report(session(context), request, path):
+    client = session(context)
+
+    def checks(options: Options, diagnosis: system.DiagnoseResponse) -> dict[str, Any]:
+        from orchestrator.cli.commands.system.acceptance.run import make_plan, run_checks
+
+        with output.live_line() as say:
+            results, notes = run_checks(client, make_plan(client, request.nodes, options), diagnosis, say)
+        for line in (totals(results), *notes):
+            output.note(line)
+        return {"results": list(map(asdict, results)), "notes": notes}
+
+    for line in write_report(client, request, path, partial(checks, full) if full else None):
         output.note(f"Left out: {line}")
     output.line(str(path))
 

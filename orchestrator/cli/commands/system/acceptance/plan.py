@@ -1,0 +1,120 @@
+"""Decides which checks run on which nodes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import chain, zip_longest
+
+from swarm.feature_levels import BUSYBOX_IMAGES
+from swarm.specs.https.proxies import is_proxy_node, public_addresses
+from swarm.v1.routes_pb2 import ProxySpec
+from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, AVAILABILITY_PAUSE, NODE_STATE_READY, BackupPlan, Node
+
+from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, Outcome, Problem
+from orchestrator.wording.objects import name_of
+
+SAMPLE = 10  # nodes
+_ON_EACH_NODE = (
+    Check.START, Check.EXEC, Check.LOGS, Check.SECRET, Check.SECURITY, Check.LIMITS, Check.DISK, Check.DNS,
+    Check.VIRTUAL_IP,
+)  # fmt: skip
+
+
+@dataclass(frozen=True)
+class Options:
+    timeout: float  # seconds for each step
+    port: int = 0  # 0: the swarm chooses
+    image: str = ""  # to pull
+    domain: str = ""  # to order a certificate for
+    backups: BackupPlan | None = None
+
+
+@dataclass(frozen=True)
+class Plan:
+    options: Options
+    all_nodes: Sequence[Node]
+    nodes: Sequence[Node]
+    proxy: ProxySpec
+
+    @property
+    def entrances(self) -> list[Node]:
+        """The nodes to which clients can connect."""
+        return [node for node in self.nodes if address_of(node)]
+
+    @property
+    def proxies(self) -> list[Node]:
+        return [node for node in self.entrances if is_proxy_node(self.proxy, node)]
+
+    def label(self, node: Node) -> str:
+        """Hosts may have the same name, and must not share their results."""
+        is_unique = sum(name_of(each) == name_of(node) for each in self.nodes) <= 1
+        return name_of(node) if is_unique else node.id
+
+    def checks(self) -> Iterator[tuple[Check, str]]:
+        """All that must pass, each with its node."""
+        has_several = len(self.nodes) > 1
+        places = {
+            **dict.fromkeys(_ON_EACH_NODE, self.nodes),
+            Check.TCP: self.nodes if has_several else (),
+            Check.PORT: self.entrances,
+            Check.ROUTE: self.proxies,
+            Check.PULL: self.nodes if self.options.image else (),
+        }
+        for check, nodes in places.items():
+            yield from ((check, self.label(node)) for node in nodes)
+        once = {
+            Check.UPDATE: self.entrances,
+            Check.COPY: has_several,
+            Check.MOVE: has_several,
+            Check.CERTIFICATE: self.options.domain,
+            Check.BACKUP: self.options.backups,
+        }
+        yield from ((check, SWARM) for check, applies in once.items() if applies)
+
+    def omissions(self) -> Iterator[str]:
+        """Sentences on what a run with this plan does not prove."""
+        if len(self.nodes) < len(self.all_nodes):
+            names = ", ".join(map(self.label, self.nodes))
+            yield f"The sample has {len(self.nodes)} of {len(self.all_nodes)} nodes: {names}. Name others to try them."
+        if len(self.nodes) == 1:
+            yield "Traffic between hosts, copies and moves need a second node."
+        if len(self.entrances) < len(self.nodes):
+            yield "Nodes behind NAT get no requests from this machine."
+        if not self.proxies:
+            yield "Routes need a proxy node."
+        asked = {
+            "--pull": self.options.image,
+            "--certificate": self.options.domain,
+            "--backup-to": self.options.backups,
+        }
+        if flags := [flag for flag, value in asked.items() if not value]:
+            yield f"Only on request: {', '.join(flags)}."
+
+
+def sample(nodes: Sequence[Node], proxy: ProxySpec) -> list[Node]:
+    """Takes nodes of each kind in turn, beginning with proxies, and last those that cannot run tasks."""
+    kinds: dict[tuple[object, ...], list[Node]] = {}
+    for node in sorted(nodes, key=lambda each: (not is_proxy_node(proxy, each), name_of(each))):
+        host, zone = node.description, node.spec.labels.get("zone")
+        kind = is_proxy_node(proxy, node), host.architecture, host.kernel, zone, node.behind_nat
+        kinds.setdefault(kind, []).append(node)
+    in_turn = [node for node in chain(*zip_longest(*kinds.values())) if node is not None]
+    return sorted(sorted(in_turn, key=lambda node: obstacle(node) is not None)[:SAMPLE], key=name_of)
+
+
+def obstacle(node: Node) -> Problem | None:
+    """Why the node cannot run the containers."""
+    if node.status.state != NODE_STATE_READY:
+        return Problem("the node is down", "start its host and swarmd, or remove the node", Outcome.NOT_CHECKED)
+    if node.spec.availability in (AVAILABILITY_DRAIN, AVAILABILITY_PAUSE):
+        advice = f"name only other nodes, or: swarmctl node update --availability active {name_of(node)}"
+        return Problem("the node is drained or paused", advice, Outcome.NOT_CHECKED)
+    if node.description.feature_level < BUSYBOX_IMAGES:
+        return Problem("its swarmd is too old for these checks", "swarmctl swarm upgrade", Outcome.NOT_CHECKED)
+    return None
+
+
+def address_of(node: Node) -> str:
+    """Where clients reach the node. Empty if they cannot."""
+    return next(iter(public_addresses(node)), "" if node.behind_nat else node.description.address)

@@ -1,0 +1,97 @@
+"""The checks, their outcomes, and how they are shown. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+
+from swarm.names import some_of
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.wording.words import plural
+
+
+class Check(StrEnum):
+    HOST = "host"  # all that `doctor` checks without --full
+    START = "start"
+    EXEC = "exec"
+    LOGS = "logs"
+    SECRET = "secret"
+    SECURITY = "security"
+    LIMITS = "limits"
+    DISK = "disk"
+    DNS = "dns"
+    TCP = "tcp"
+    VIRTUAL_IP = "virtual-ip"
+    PORT = "published-port"
+    ROUTE = "route"
+    UPDATE = "update"
+    COPY = "volume-copy"
+    MOVE = "volume-move"
+    PULL = "pull"
+    CERTIFICATE = "certificate"
+    BACKUP = "backup"
+    CLEAN_UP = "clean-up"
+
+
+class Outcome(StrEnum):
+    PASSED = "passed"
+    FAILED = "failed"
+    NOT_CHECKED = "not checked"
+
+
+SWARM = ""  # in place of a node, for the checks that run once
+
+
+@dataclass(frozen=True)
+class Result:
+    check: Check
+    node: str
+    outcome: Outcome
+    problem: str = ""  # empty if it passed, or if the result of another check explains it
+    advice: str = ""
+
+
+class Problem(Exception):
+    """Ends a check."""
+
+    def __init__(self, problem: str, advice: str = "", outcome: Outcome = Outcome.FAILED) -> None:
+        super().__init__(problem)
+        self.advice, self.outcome = advice, outcome
+
+
+def completed(results: Sequence[Result], planned: Iterable[tuple[Check, str]]) -> list[Result]:
+    """Adds the planned checks that never ran, and sorts all."""
+    missing = set(planned) - {(each.check, each.node) for each in results}
+    skipped = [Result(check, node, Outcome.NOT_CHECKED) for check, node in missing]
+    return sorted([*results, *skipped], key=lambda each: (list(Check).index(each.check), each.node))
+
+
+def rows(results: Sequence[Result]) -> Iterator[tuple[str, Outcome, str]]:
+    """For each check: its worst outcome, and where that applies."""
+    for check in dict.fromkeys(each.check for each in results):
+        nodes: dict[Outcome, list[str]] = {}
+        for outcome in (Outcome.FAILED, Outcome.NOT_CHECKED, Outcome.PASSED):
+            if names := {each.node for each in results if (each.check, each.outcome) == (check, outcome)}:
+                nodes[outcome] = sorted(names)
+        worst, *others = nodes
+        counts = ", ".join(f"{len(nodes[outcome])} {outcome}" for outcome in others)
+        yield check, worst, some_of(nodes[worst], 5) + (f" ({counts})" if counts else "")
+
+
+def explanations(results: Iterable[Result]) -> Iterator[Finding]:
+    """Nodes with the same problem share one."""
+    nodes: dict[tuple[Check, Outcome, str, str], list[str]] = {}
+    for each in results:
+        if each.problem:
+            nodes.setdefault((each.check, each.outcome, each.problem, each.advice), []).append(each.node)
+    for (check, outcome, problem, advice), names in nodes.items():
+        where = f" on {some_of(names)}" if any(names) else ""
+        yield Finding(problem=f"{check} {outcome}{where}: {problem}", advice=advice, note=outcome != Outcome.FAILED)
+
+
+def totals(results: Sequence[Result]) -> str:
+    outcomes = [outcome for _, outcome, _ in rows(results)]
+    counts = ", ".join(f"{outcomes.count(each)} {each}" for each in Outcome if each in outcomes)
+    return f"{plural(len(outcomes), 'check')}: {counts}"

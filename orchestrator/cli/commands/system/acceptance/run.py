@@ -1,0 +1,118 @@
+"""Runs the checks in their order. A check runs only if those that it needs have passed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from swarm.errors import FailedPrecondition, SwarmError
+from swarm.feature_levels import CLONES, FINISH_UPGRADE
+from swarm.v1.system_pb2 import DiagnoseResponse
+from swarm.v1.types_pb2 import NODE_STATE_READY
+
+from orchestrator.cli.commands.system.acceptance import hosts, overlay, serving, volumes
+from orchestrator.cli.commands.system.acceptance.plan import Options, Plan, sample
+from orchestrator.cli.commands.system.acceptance.results import Check, Outcome, Result, completed
+from orchestrator.cli.commands.system.acceptance.trial import LIFETIME, Trial
+from orchestrator.cli.images.publishing import cluster_of
+from orchestrator.client.calls import listed
+from orchestrator.client.objects import get_node, get_object
+from orchestrator.client.session import Session
+from orchestrator.wording.words import about
+
+AT_ONCE = 0.001  # seconds; a stack cannot expire in 0
+Say = Callable[[str], None]
+
+
+class Verdict(NamedTuple):
+    results: list[Result]
+    notes: list[str]
+
+
+def make_plan(client: Session, references: Sequence[str], options: Options) -> Plan:
+    """Changes nothing. Raises SwarmError."""
+    managers = client.control()
+    cluster = cluster_of(managers)
+    if cluster.feature_level < CLONES:
+        raise FailedPrecondition(f"the managers are too old for --full; {FINISH_UPGRADE}")
+    if options.backups:
+        get_object(managers, "secret", options.backups.secret)
+    nodes = [node for page in listed(managers, lambda stub: stub.ListNodes) for node in page.nodes]
+    named = {get_node(managers, reference).id for reference in references}
+    chosen = [node for node in nodes if node.id in named] if named else sample(nodes, cluster.spec.proxy)
+    return Plan(options, nodes, chosen, cluster.spec.proxy)
+
+
+def run_checks(client: Session, plan: Plan, diagnosis: DiagnoseResponse, say: Say) -> Verdict:
+    """`say` gets the progress."""
+    trial = Trial(client.async_managers(), plan)
+    trial.results += _of_hosts(diagnosis)
+    asyncio.run(_run(trial, say))
+    notes = list(plan.omissions())
+    if any(each.check == Check.BACKUP for each in trial.results):
+        notes.append(f"restic deletes no repository, so delete volumes/{trial.name}_{volumes.BACKED_UP} at the target.")
+    return Verdict(completed(trial.results, plan.checks()), notes)
+
+
+def _of_hosts(diagnosis: DiagnoseResponse) -> Iterator[Result]:
+    problems = [each for each in diagnosis.findings if not each.note]
+    for each in problems:
+        yield Result(Check.HOST, each.name, Outcome.FAILED, each.problem, each.advice)
+    for name in set(diagnosis.nodes) - {each.name for each in problems}:
+        yield Result(Check.HOST, name, Outcome.PASSED)
+
+
+async def _run(trial: Trial, say: Say) -> None:
+    async def clean_up() -> None:
+        await trial.reserve(expires=AT_ONCE)
+        await trial.until(trial.removed, 2)
+
+    try:
+        await trial.reserve()
+    except SwarmError as error:
+        problem = f"the managers did not take the test stack: {error}"
+        for node in trial.plan.nodes:
+            trial.results.append(Result(Check.START, trial.plan.label(node), Outcome.NOT_CHECKED, problem))
+    else:
+        try:
+            await _check_all(trial, say)
+        except BaseException:  # also Ctrl-C
+            with suppress(SwarmError):
+                await trial.reserve(expires=AT_ONCE)
+            raise
+        say("Cleaning up…")
+        advice = f"the managers remove it within {about(LIFETIME * trial.timeout)}, or when all its nodes respond again"
+        await trial.check(Check.CLEAN_UP, None, clean_up(), advice)
+    finally:
+        await trial.managers.close()
+
+
+async def _check_all(trial: Trial, say: Say) -> None:
+    plan, options = trial.plan, trial.plan.options
+    say(f"Running containers in the stack {trial.name}…")
+    started = await asyncio.gather(*(hosts.check_node(trial, node) for node in plan.nodes))
+    say("Sending traffic between them…")
+    probes = await overlay.check_overlay(trial, [probe for probe in started if probe])
+    # The rest runs on the healthiest nodes, so that one fault does not fail everything.
+    failures = [each.node for each in trial.results if each.outcome == Outcome.FAILED]
+    nodes = sorted((probe.node for probe in probes), key=lambda node: failures.count(plan.label(node)))
+    say("Trying ports, routes, an update and volumes…")
+    checks: list[Awaitable[object]] = []
+    if nodes:
+        checks.append(serving.Site(trial, nodes[0]).check())
+    if len(nodes) > 1:
+        checks.append(volumes.check_copy_and_move(trial, nodes[0], nodes[1]))
+    if nodes and options.backups:
+        steps = volumes.Data(trial, volumes.BACKED_UP, nodes[0]).back_up_and_restore(options.backups)
+        checks.append(trial.check(Check.BACKUP, None, steps, "check --backup-to, and the keys in --backup-secret"))
+    for node in plan.nodes:
+        if options.image and node.status.state == NODE_STATE_READY:
+            advice = "check the image's name, `swarmctl login`, and the host's DNS and outgoing firewall"
+            checks.append(trial.check(Check.PULL, node, hosts.pull(trial, node), advice))
+    await asyncio.gather(*checks)
+    if nodes and options.domain:
+        say("Ordering a certificate…")
+        advice = "point the domain to the proxy nodes, and open their TCP port 80"
+        await trial.check(Check.CERTIFICATE, None, serving.order_certificate(trial), advice)

@@ -1,0 +1,141 @@
+"""The checks that send requests from the user's machine: a published port, a route, and an update under requests."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from ipaddress import ip_address
+from typing import Any
+
+from swarm.addresses import join_address
+from swarm.errors import SwarmError
+from swarm.http.client import HttpError, fetch
+from swarm.specs.https.proxies import ADDRESS_LABEL, THROWAWAY_ENDING
+from swarm.subnets import is_public
+from swarm.v1 import control_pb2 as control
+from swarm.v1.types_pb2 import NODE_STATE_READY, Node
+
+from orchestrator.cli.commands.system.acceptance.plan import address_of
+from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, Outcome, Problem, Result
+from orchestrator.cli.commands.system.acceptance.trial import TRANSFER, Trial
+from orchestrator.stacks.states import has_outcome, has_served
+
+PAUSE = 0.05  # seconds between two rounds of requests
+_ADVICE = {
+    Check.PORT: "if `tcp` passed, open this port in the provider's firewall, or name an open one with --port",
+    Check.ROUTE: "if `tcp` passed, open TCP port 443 in the provider's firewall, and stop other programs that use it",
+}
+_PRIVATE = (
+    ". If this machine cannot reach private addresses, run the command on a manager, or: "
+    f"swarmctl node update --label-add {ADDRESS_LABEL}=PUBLIC-IP NODE"
+)
+
+
+@dataclass(frozen=True)
+class Entrance:
+    node: Node
+    port: int
+    tls: ssl.SSLContext | None = None
+
+
+class Site:
+    """A web server on one node. It responds with the name of the stack and its version."""
+
+    def __init__(self, trial: Trial, node: Node) -> None:
+        self._trial, self._node = trial, node
+        self._domain = trial.name + THROWAWAY_ENDING
+        self._keys: dict[str, Any] = {}  # of the Compose service, as far as the managers have accepted them
+
+    async def check(self) -> None:
+        trial, plan = self._trial, self._trial.plan
+        working = await self._check_entrances(Check.PORT, plan.entrances)
+        if plan.proxies or plan.options.domain:  # proxies run only while there is a route
+            working += await self._check_entrances(Check.ROUTE, plan.proxies)
+        if working:
+            advice = "look for overloaded hosts and lost packets with `swarmctl status`, and repeat"
+            await trial.check(Check.UPDATE, None, self._update(working), advice)
+
+    async def _deploy(self, version: int, added: dict[str, Any]) -> None:
+        """Returns when the release has served."""
+        trial = self._trial
+        script = f"mkdir /www; echo {trial.name} {version} >/www/index.html; httpd -h /www"
+        service = trial.service(self._node, script, **self._keys, **added)
+        service["deploy"]["update_config"]["order"] = "start-first"
+        number = await trial.deploy({"web": service})
+        self._keys |= added
+        async for release in trial.stream(
+            lambda stub: stub.WatchRelease, control.WatchReleaseRequest(stack=trial.name, number=number), 2
+        ):
+            if has_outcome(release) and not has_served(release):
+                raise Problem(f"the web server on {trial.plan.label(self._node)} did not start: {release.error}")
+
+    async def _open(self, check: Check) -> tuple[int, ssl.SSLContext | None]:
+        trial = self._trial
+        if check == Check.PORT:
+            port = trial.plan.options.port
+            await self._deploy(1, {"ports": [f"{port}:80" if port else "80"]})
+            return (await trial.stored("web")).published_ports[0].published_port, None
+        await self._deploy(1, {"x-domains": [f"{self._domain},port=80"]})
+        authority = await trial.call(lambda stub: stub.GetSiteAuthority, control.GetSiteAuthorityRequest())
+        return 443, ssl.create_default_context(cadata=authority.certificate_pem.decode())
+
+    async def _check_entrances(self, check: Check, nodes: Sequence[Node]) -> list[Entrance]:
+        """Returns those that work."""
+        trial = self._trial
+        try:
+            port, tls = await self._open(check)
+        except (Problem, SwarmError) as error:
+            names = [trial.plan.label(node) for node in nodes] or [SWARM]
+            trial.results += [Result(check, name, Outcome.NOT_CHECKED, str(error)) for name in names]
+            return []
+
+        async def works(entrance: Entrance) -> bool:
+            advice = _ADVICE[check] + ("" if is_public(ip_address(address_of(entrance.node))) else _PRIVATE)
+            return await trial.check(check, entrance.node, trial.until(partial(self._get, entrance), 1 / 3), advice)
+
+        entrances = [Entrance(node, port, tls) for node in nodes if node.status.state == NODE_STATE_READY]
+        passed = await asyncio.gather(*map(works, entrances))
+        return [entrance for entrance, has_passed in zip(entrances, passed, strict=True) if has_passed]
+
+    async def _get(self, entrance: Entrance) -> str:
+        """The version that responds. Raises Problem."""
+        url = f"{'https' if entrance.tls else 'http'}://{join_address(address_of(entrance.node), entrance.port)}/"
+        try:
+            async with asyncio.timeout(self._trial.timeout / 6):
+                response = await fetch(
+                    "GET", url, {"Host": self._domain}, max_body=1 << 20, tls=entrance.tls, tls_name=self._domain
+                )
+        except (HttpError, TimeoutError) as error:
+            raise Problem(f"this machine gets no response from {url}: {str(error) or 'timed out'}") from error
+        name, _, version = response.body.decode(errors="replace").strip().partition(" ")
+        if name != self._trial.name:
+            raise Problem(f"{url} responds with {response.status}, but not from the service")
+        return version
+
+    async def _update(self, entrances: Sequence[Entrance]) -> None:
+        async def version_at(entrance: Entrance) -> str:
+            try:
+                return await self._get(entrance)
+            except Problem as problem:
+                raise Problem(f"a request to {self._trial.plan.label(entrance.node)} was lost; {problem}") from problem
+
+        update = asyncio.create_task(self._deploy(2, {}))
+        try:
+            while not update.done():
+                await asyncio.gather(asyncio.sleep(PAUSE), *map(version_at, entrances))
+            await update
+        finally:
+            update.cancel()
+        for entrance in entrances:
+            if await version_at(entrance) != "2":
+                raise Problem(f"{self._trial.plan.label(entrance.node)} still serves the old version")
+
+
+async def order_certificate(trial: Trial) -> None:
+    request = control.TestSiteCertificateRequest(domain=trial.plan.options.domain)
+    found = await trial.call(lambda stub: stub.TestSiteCertificate, request, TRANSFER)
+    if found.problem:
+        raise Problem(f"{request.domain}: {found.problem}", found.advice)
