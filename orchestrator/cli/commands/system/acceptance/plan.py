@@ -9,7 +9,14 @@ from itertools import chain, zip_longest
 from swarm.feature_levels import BUSYBOX_IMAGES
 from swarm.specs.https.proxies import is_proxy_node, public_addresses
 from swarm.v1.routes_pb2 import ProxySpec
-from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, AVAILABILITY_PAUSE, NODE_STATE_READY, BackupPlan, Node
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    AVAILABILITY_PAUSE,
+    NODE_CAUSE_UNFIT,
+    NODE_STATE_READY,
+    BackupPlan,
+    Node,
+)
 
 from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, Outcome, Problem
 from orchestrator.wording.objects import name_of
@@ -105,6 +112,8 @@ def sample(nodes: Sequence[Node], proxy: ProxySpec) -> list[Node]:
 
 def obstacle(node: Node) -> Problem | None:
     """Why the node cannot run the containers."""
+    if node.status.cause == NODE_CAUSE_UNFIT:
+        return Problem(f"the node is unfit: {node.status.message}", "`swarmctl status` has the remedy")
     if node.status.state != NODE_STATE_READY:
         return Problem("the node is down", "start its host and swarmd, or remove the node", Outcome.NOT_CHECKED)
     if node.spec.availability in (AVAILABILITY_DRAIN, AVAILABILITY_PAUSE):

@@ -1,0 +1,88 @@
+"""What `doctor --full` plans, and how it shows results. `tests/cluster/test_doctor.py` has the checks themselves."""
+
+from __future__ import annotations
+
+import pytest
+from swarm.errors import InvalidArgument
+from swarm.v1 import types_pb2 as types
+from swarm.v1.routes_pb2 import ProxySpec
+
+from orchestrator.cli.commands.system.acceptance.plan import SAMPLE, Options, Plan, address_of, obstacle, sample
+from orchestrator.cli.commands.system.acceptance.results import Check, Outcome, Result, completed, rows, totals
+from orchestrator.cli.commands.system.doctor import FullFlags
+
+
+def nodes(count: int) -> list[types.Node]:
+    return [
+        types.Node(
+            id=f"id{number}",
+            description={"hostname": f"n{number:02}", "address": "10.0.0.1", "feature_level": 8},
+            status={"state": types.NODE_STATE_READY},
+        )
+        for number in range(count)
+    ]
+
+
+def test_a_check_that_never_ran_on_one_node_has_not_passed() -> None:
+    twins = nodes(2)
+    twins[1].description.hostname = "n00"
+    plan = Plan(Options(30), twins, twins, ProxySpec())
+    results = completed([Result(Check.START, plan.label(twins[0]), Outcome.PASSED)], plan.checks())
+    assert next(rows(results)) == ("start", "not checked", "id1 (1 passed)")
+    assert totals(results) == "14 checks: 14 not checked"
+
+
+def test_a_sample_has_each_kind_of_node_and_is_stated() -> None:
+    many = nodes(40)
+    many[39].description.architecture, many[38].spec.labels["zone"], many[37].spec.labels["edge"] = "arm64", "b", "1"
+    many[0].status.state = types.NODE_STATE_DOWN
+    proxy = ProxySpec(constraints=["node.labels.edge==1"])
+    chosen = sample(many, proxy)
+    assert len(chosen) == SAMPLE and chosen[-3:] == many[-3:] and many[0] not in chosen
+    assert "10 of 40 nodes: n01" in next(Plan(Options(30), many, chosen, proxy).omissions())
+    assert sample(many[:3], proxy) == many[:3]
+
+
+def test_one_node_can_pass_and_the_rest_is_named() -> None:
+    plan = Plan(Options(30), nodes(1), nodes(1), ProxySpec())
+    assert not {check for check, _ in plan.checks()} & {Check.TCP, Check.COPY, Check.MOVE}
+    assert "need a second node" in next(plan.omissions())
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        (types.Node(status={"state": types.NODE_STATE_DOWN}), "down"),
+        (types.Node(status={"state": types.NODE_STATE_DOWN, "cause": types.NODE_CAUSE_UNFIT}), "unfit"),
+        (types.Node(spec={"availability": types.AVAILABILITY_PAUSE}), "paused"),
+        (types.Node(description={"feature_level": 7}), "too old"),
+    ],
+)
+def test_nodes_that_cannot_take_part(change: types.Node, reason: str) -> None:
+    (node,) = nodes(1)
+    node.MergeFrom(change)
+    assert reason in str(obstacle(node))
+
+
+def test_clients_call_the_public_address() -> None:
+    (node,) = nodes(1)
+    node.behind_nat = True
+    assert address_of(node) == ""
+    node.spec.labels["proxy.address"] = "192.0.2.7"
+    assert address_of(node) == "192.0.2.7"
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        FullFlags(pull="web"),
+        FullFlags(full=True, pull=""),
+        FullFlags(full=True, timeout="0s"),
+        FullFlags(full=True, certificate="not a domain"),
+        FullFlags(full=True, backup_to="/backups"),
+        FullFlags(full=True, backup_to="none", backup_secret="vault"),
+    ],
+)
+def test_flags_that_would_have_no_effect_are_refused(flags: FullFlags) -> None:
+    with pytest.raises(InvalidArgument):
+        flags.parsed()
