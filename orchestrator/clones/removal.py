@@ -8,20 +8,21 @@ from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, ResourceExhausted, SwarmError
 from swarm.feature_levels import YIELDING_CLONES, has_defaults
 from swarm.ids import IdSource
-from swarm.names import DISK_FILLING, DISK_FULL, STACK_LABEL
+from swarm.names import DISK_FILLING, DISK_FULL, STACK_LABEL, is_superseded_volume
+from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, VolumeSpec
 
 from orchestrator.clones.images import unpublished
 from orchestrator.queries.clones import is_filled
-from orchestrator.releases.contents import present_of
+from orchestrator.releases.contents import present_of, services_of
 from orchestrator.releases.draft import Draft, TransactionFull
 from orchestrator.releases.history import forget_releases
 from orchestrator.stacks.execution import service_removals
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import removals
 from orchestrator.stacks.states import has_outcome
-from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_ended
 from orchestrator.store.tables import node_name, reported_volumes
 
@@ -71,6 +72,8 @@ def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSou
     if not stack.removing:
         marked = copy_of(stack)
         marked.removing = True
+        if features.level_of(snapshot.cluster) >= YIELDING_CLONES:
+            marked.volumes.extend(_volume_names(snapshot, stack))
         return [Update(marked), *forget_releases(snapshot, name)]
     draft = Draft(snapshot, stacks.Release(), now, ids)
     with suppress(TransactionFull):
@@ -86,9 +89,26 @@ def has_only_volumes(snapshot: Snapshot, stack: stacks.Stack) -> bool:
 
 
 def owns_volume(stack: stacks.Stack, spec: VolumeSpec) -> bool:
-    """Only a clone keeps other stacks from taking names that begin with its own."""
+    """Only a clone keeps other stacks from taking names that begin with its own.
+
+    Copies, moved volumes and superseded contents have no labels on their nodes."""
     name = stack.spec.name
-    return spec.name.startswith(f"{name}_") and (stack.HasField("copy") or spec.labels.get(STACK_LABEL) == name)
+    if not spec.name.startswith(f"{name}_"):
+        return False
+    if stack.HasField("copy"):
+        return True
+    if STACK_LABEL in spec.labels:
+        return spec.labels[STACK_LABEL] == name
+    return (spec.name.rpartition(".")[0] if is_superseded_volume(spec.name) else spec.name) in stack.volumes
+
+
+def _volume_names(snapshot: Snapshot, stack: stacks.Stack) -> list[str]:
+    specs = [each.spec for each in snapshot.table(kinds.VOLUME)]
+    for service in services_of(snapshot, stack.spec.name):
+        specs += [
+            VolumeSpec(name=each.source, labels=each.volume.spec.labels) for each in volume_mounts(service.spec.task)
+        ]
+    return sorted({spec.name for spec in specs if owns_volume(stack, spec)})
 
 
 def absent_holders(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:

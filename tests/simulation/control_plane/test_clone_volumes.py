@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import Node, VolumeSpec
 
 from orchestrator.cli.commands.stack.files import reported_problems, stack_of_text, user_files
 from orchestrator.clones.keeping import OnProgress
-from orchestrator.clones.removal import owns_volume
+from orchestrator.clones.removal import next_changes, owns_volume
 from orchestrator.objects.volumes import tasks_using
 from orchestrator.queries.clones import stack_named
 from orchestrator.releases.contents import services_of
@@ -186,3 +186,12 @@ def test_a_stack_with_a_long_name_expires_with_the_volume_of_its_path(tmp_path: 
     assert [owns_volume(stack_named(world.snapshot, name), each) for each in volumes] == [True, True]
     world.run(60)
     assert not services_of(world.snapshot, name) and not stack_named(world.snapshot, name).id
+
+
+def test_an_expired_stack_knows_its_volumes_without_their_labels() -> None:
+    world = CloneWorld(1)
+    world.submit(stack_of_text(MEMBERS % ("pr", 1, "pr_data")), "pr", expires=duration(60))
+    world.run(10)
+    marked = world.snapshot.with_changes(next_changes(world.snapshot, stack_named(world.snapshot, "pr"), 0, str))
+    names = ["pr_data", "pr_data.before-2026-01-02T030405", "pr_data.old", "pr_other_data"]
+    assert [name for name in names if owns_volume(stack_named(marked, "pr"), VolumeSpec(name=name))] == names[:2]
