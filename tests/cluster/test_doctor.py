@@ -77,7 +77,8 @@ class Swarm:
         lists = [lab.swarmctl(kind, "ls") for kind in ("stack", "service", "network", "secret", "volume", "route")]
         lists += [lab.swarmctl("image", "ls", node=name) for name in HOSTS]
         lists += [str(path) for path in lab.layout.state_directory.glob("*/volumes*/**/*doctor*")]
-        assert not [text for text in lists if "doctor" in text] and not lab.containers()
+        left = "\n".join(text for text in lists if "doctor" in text)
+        assert not left and not lab.containers(), left
         return True
 
 

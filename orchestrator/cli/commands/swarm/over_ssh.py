@@ -18,10 +18,11 @@ from swarm.names import SOCKET_GROUP, VXLAN_PORT
 from swarm.specs.networking.firewall import parse_source
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.system_pb2 import DiagnoseRequest
 
 from orchestrator.cli.commands.contexts import warn_of_overrides
 from orchestrator.cli.commands.swarm.init_flags import Availability, DryRun, InitFlags, PackageFiles
-from orchestrator.cli.commands.system.doctor import doctor
+from orchestrator.cli.commands.system.doctor import diagnose
 from orchestrator.cli.flags.swarm_settings import ClusterFlags, DataPath, change_cluster, show_unlock_key
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, session
@@ -410,7 +411,8 @@ def _examine(context: typer.Context, nodes: list[str]) -> None:
     """Runs `doctor`. The hosts are members whatever it finds, so its findings do not change the exit code."""
     output.note("Running `swarmctl doctor`…")
     try:
-        doctor(context, nodes)
+        diagnose(context, DiagnoseRequest(nodes=nodes), output.ListOptions())
     except typer.Exit:
         output.line()
         output.line("The swarm runs. Fix these problems, and check again with `swarmctl doctor`.")
+    output.line("Try the swarm with real containers: swarmctl doctor --full")

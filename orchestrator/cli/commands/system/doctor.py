@@ -129,7 +129,7 @@ def _run_full(context: typer.Context, request: system.DiagnoseRequest, options: 
     from orchestrator.cli.commands.system.acceptance.run import make_plan, run_checks
 
     client = session(context)
-    plan = make_plan(client, request.nodes, options)
+    plan = make_plan(client, request.nodes, options, context.find_root().obj.context_name)
     with output.live_line() as say:
         say("Checking the hosts…")
         diagnosis = client.system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)
@@ -185,8 +185,9 @@ def _write_report(context: typer.Context, request: system.DiagnoseRequest, full:
     def checks(options: Options, diagnosis: system.DiagnoseResponse) -> dict[str, Any]:
         from orchestrator.cli.commands.system.acceptance.run import make_plan, run_checks
 
+        plan = make_plan(client, request.nodes, options, context.find_root().obj.context_name)
         with output.live_line() as say:
-            results, notes = run_checks(client, make_plan(client, request.nodes, options), diagnosis, say)
+            results, notes = run_checks(client, plan, diagnosis, say)
         for line in (totals(results), *notes):
             output.note(line)
         return {"results": list(map(asdict, results)), "notes": notes}

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 
 from swarm.feature_levels import BUSYBOX_IMAGES
@@ -43,11 +43,18 @@ class Plan:
     all_nodes: Sequence[Node]
     nodes: Sequence[Node]
     proxy: ProxySpec
+    ssh_hosts: Mapping[str, str] = field(default_factory=dict)  # by node id
+
+    def address_of(self, node: Node) -> str:
+        """Where this machine reaches the node, which may advertise a private address. Empty if clients cannot."""
+        if public := public_addresses(node):
+            return public[0]
+        return "" if node.behind_nat else self.ssh_hosts.get(node.id) or node.description.address
 
     @property
     def entrances(self) -> list[Node]:
         """The nodes to which clients can connect."""
-        return [node for node in self.nodes if address_of(node)]
+        return [node for node in self.nodes if self.address_of(node)]
 
     @property
     def proxies(self) -> list[Node]:
@@ -122,8 +129,3 @@ def obstacle(node: Node) -> Problem | None:
     if node.description.feature_level < BUSYBOX_IMAGES:
         return Problem("its swarmd is too old for these checks", "swarmctl swarm upgrade", Outcome.NOT_CHECKED)
     return None
-
-
-def address_of(node: Node) -> str:
-    """Where clients reach the node. Empty if they cannot."""
-    return next(iter(public_addresses(node)), "" if node.behind_nat else node.description.address)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from swarm.errors import FailedPrecondition, SwarmError
-from swarm.feature_levels import CLONES, FINISH_UPGRADE
+from swarm.feature_levels import BUSYBOX_IMAGES, FINISH_UPGRADE
 from swarm.v1.system_pb2 import DiagnoseResponse
 from swarm.v1.types_pb2 import NODE_STATE_READY
 
@@ -17,6 +17,7 @@ from orchestrator.cli.commands.system.acceptance.plan import Options, Plan, samp
 from orchestrator.cli.commands.system.acceptance.results import Check, Outcome, Result, completed
 from orchestrator.cli.commands.system.acceptance.trial import LIFETIME, Trial
 from orchestrator.cli.images.publishing import cluster_of
+from orchestrator.client import contexts, ssh
 from orchestrator.client.calls import listed
 from orchestrator.client.objects import get_node, get_object
 from orchestrator.client.session import Session
@@ -31,18 +32,20 @@ class Verdict(NamedTuple):
     notes: list[str]
 
 
-def make_plan(client: Session, references: Sequence[str], options: Options) -> Plan:
+def make_plan(client: Session, references: Sequence[str], options: Options, context_name: str) -> Plan:
     """Changes nothing. Raises SwarmError."""
     managers = client.control()
     cluster = cluster_of(managers)
-    if cluster.feature_level < CLONES:
+    if cluster.feature_level < BUSYBOX_IMAGES:
         raise FailedPrecondition(f"the managers are too old for --full; {FINISH_UPGRADE}")
     if options.backups:
         get_object(managers, "secret", options.backups.secret)
     nodes = [node for page in listed(managers, lambda stub: stub.ListNodes) for node in page.nodes]
     named = {get_node(managers, reference).id for reference in references}
     chosen = [node for node in nodes if node.id in named] if named else sample(nodes, cluster.spec.proxy)
-    return Plan(options, nodes, chosen, cluster.spec.proxy)
+    known = contexts.read(context_name).nodes
+    ssh_hosts = {node.id: ssh.parse(f"ssh://{known[node.id]}").hostname() for node in chosen if node.id in known}
+    return Plan(options, nodes, chosen, cluster.spec.proxy, ssh_hosts)
 
 
 def run_checks(client: Session, plan: Plan, diagnosis: DiagnoseResponse, say: Say) -> Verdict:
@@ -52,7 +55,7 @@ def run_checks(client: Session, plan: Plan, diagnosis: DiagnoseResponse, say: Sa
     asyncio.run(_run(trial, say))
     notes = list(plan.omissions())
     if any(each.check == Check.BACKUP for each in trial.results):
-        notes.append(f"restic deletes no repository, so delete volumes/{trial.name}_{volumes.BACKED_UP} at the target.")
+        notes.append(f"If the backup target has volumes/{trial.name}_{volumes.BACKED_UP}, delete it; restic cannot.")
     return Verdict(completed(trial.results, plan.checks()), notes)
 
 

@@ -7,18 +7,15 @@ import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from ipaddress import ip_address
 from typing import Any
 
 from swarm.addresses import join_address
 from swarm.errors import SwarmError
 from swarm.http.client import HttpError, fetch
-from swarm.specs.https.proxies import ADDRESS_LABEL, THROWAWAY_ENDING
-from swarm.subnets import is_public
+from swarm.specs.https.proxies import ADDRESS_LABEL, THROWAWAY_ENDING, public_addresses
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node
 
-from orchestrator.cli.commands.system.acceptance.plan import address_of
 from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, Outcome, Problem, Result
 from orchestrator.cli.commands.system.acceptance.trial import TRANSFER, Trial
 from orchestrator.stacks.states import has_outcome, has_served
@@ -29,7 +26,7 @@ _ADVICE = {
     Check.ROUTE: "if `tcp` passed, open TCP port 443 in the provider's firewall, and stop other programs that use it",
 }
 _PRIVATE = (
-    ". If this machine cannot reach private addresses, run the command on a manager, or: "
+    ". If this machine cannot reach that address at all, run the command on a manager, or: "
     f"swarmctl node update --label-add {ADDRESS_LABEL}=PUBLIC-IP NODE"
 )
 
@@ -93,7 +90,7 @@ class Site:
             return []
 
         async def works(entrance: Entrance) -> bool:
-            advice = _ADVICE[check] + ("" if is_public(ip_address(address_of(entrance.node))) else _PRIVATE)
+            advice = _ADVICE[check] + ("" if public_addresses(entrance.node) else _PRIVATE)
             return await trial.check(check, entrance.node, trial.until(partial(self._get, entrance), 1 / 3), advice)
 
         entrances = [Entrance(node, port, tls) for node in nodes if node.status.state == NODE_STATE_READY]
@@ -102,17 +99,18 @@ class Site:
 
     async def _get(self, entrance: Entrance) -> str:
         """The version that responds. Raises Problem."""
-        url = f"{'https' if entrance.tls else 'http'}://{join_address(address_of(entrance.node), entrance.port)}/"
+        address = join_address(self._trial.plan.address_of(entrance.node), entrance.port)
+        url = f"{'https' if entrance.tls else 'http'}://{address}/"
         try:
             async with asyncio.timeout(self._trial.timeout / 6):
                 response = await fetch(
                     "GET", url, {"Host": self._domain}, max_body=1 << 20, tls=entrance.tls, tls_name=self._domain
                 )
         except (HttpError, TimeoutError) as error:
-            raise Problem(f"this machine gets no response from {url}: {str(error) or 'timed out'}") from error
+            raise Problem(f"this machine gets no response from {address}: {str(error) or 'timed out'}") from error
         name, _, version = response.body.decode(errors="replace").strip().partition(" ")
         if name != self._trial.name:
-            raise Problem(f"{url} responds with {response.status}, but not from the service")
+            raise Problem(f"{address} responds with {response.status}, but not from the service")
         return version
 
     async def _update(self, entrances: Sequence[Entrance]) -> None:

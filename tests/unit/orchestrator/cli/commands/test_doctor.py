@@ -7,7 +7,7 @@ from swarm.errors import InvalidArgument
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
-from orchestrator.cli.commands.system.acceptance.plan import SAMPLE, Options, Plan, address_of, obstacle, sample
+from orchestrator.cli.commands.system.acceptance.plan import SAMPLE, Options, Plan, obstacle, sample
 from orchestrator.cli.commands.system.acceptance.results import Check, Outcome, Result, completed, rows, totals
 from orchestrator.cli.commands.system.doctor import FullFlags
 
@@ -66,10 +66,12 @@ def test_nodes_that_cannot_take_part(change: types.Node, reason: str) -> None:
 
 def test_clients_call_the_public_address() -> None:
     (node,) = nodes(1)
+    plan = Plan(Options(30), [node], [node], ProxySpec(), {node.id: "a.example.com"})
+    assert plan.address_of(node) == "a.example.com"
     node.behind_nat = True
-    assert address_of(node) == ""
+    assert plan.address_of(node) == ""
     node.spec.labels["proxy.address"] = "192.0.2.7"
-    assert address_of(node) == "192.0.2.7"
+    assert plan.address_of(node) == "192.0.2.7"
 
 
 @pytest.mark.parametrize(
