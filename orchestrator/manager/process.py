@@ -93,6 +93,7 @@ from orchestrator.queries.standby import may_serve_original
 from orchestrator.raft import RaftConfig, RaftNode
 from orchestrator.raft.admission import supported_level
 from orchestrator.raft.config import CompactionPolicy
+from orchestrator.sources.caches import SourceCaches
 from orchestrator.sources.follower import SourceFollower
 from orchestrator.sources.workers import ConfinedWorkers
 from orchestrator.store import Store, Transactions, collector, features
@@ -163,12 +164,13 @@ class Manager:
             now=self._clock.wall(),
         )
         self._control = self._make_control()
+        caches = SourceCaches(self.store, paths.manager)
         self._sources = SourceFollower(
             self.store,
             self._transactions,
             self._clock,
             id_source(),
-            ConfinedWorkers(self.store, self._clock, (options.advertise, options.cluster_port)),
+            ConfinedWorkers(self.store, self._clock, (options.advertise, options.cluster_port), caches),
             paths.manager,
         )
         self._leader_work = LeaderWork(
@@ -179,6 +181,7 @@ class Manager:
                 "releases": partial(self._control.releases.run, supervisor),
                 "release history": self._control.releases.reap,
                 "sources": partial(self._sources.run, supervisor),
+                "caches of sources": caches.run,
                 "clones of stacks": partial(
                     CloneKeeper(self._control.releases, Agents(self._channels.to_agent)).run, supervisor
                 ),

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import socket
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
 
 from swarm.errors import FailedPrecondition, PermissionDenied, SwarmError
-from swarm.feature_levels import has_defaults
+from swarm.feature_levels import WHOLE_CHECKOUTS, has_defaults
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.teams.egress import is_open
 from swarm.specs.teams.limits import task_limits
@@ -36,23 +37,39 @@ class Polled(NamedTuple):
     refusal: str = ""  # why this commit can never be checked out; `tree` is then the commit
 
 
-async def poll(snapshot: Snapshot, source: Source, known_commit: str, archive: int) -> Polled:
-    """Writes the files of a new commit to the descriptor `archive`. Failures are in the result."""
+async def poll(snapshot: Snapshot, source: Source, known_commit: str, archive: int, cache: int) -> Polled:
+    """Writes the files of a new commit to the descriptor `archive`. Failures are in the result.
+
+    A poll empties the descriptor `cache` if that may be why it failed. It is then repeated."""
+    files, had_cache = {"archive": archive, "cache": cache}, os.fstat(cache).st_size > 0
+    polled = await _poll_once(snapshot, source, known_commit, files)
+    if (polled.error or polled.refusal) and had_cache and not os.fstat(cache).st_size:
+        os.ftruncate(archive, 0)
+        os.lseek(archive, 0, os.SEEK_SET)
+        return await _poll_once(snapshot, source, known_commit, files)
+    return polled
+
+
+async def _poll_once(snapshot: Snapshot, source: Source, known_commit: str, files: dict[str, int]) -> Polled:
     spec, server = source.spec, server_of(source.spec.url)
     job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}
     job |= {"known_hosts": spec.known_hosts or source.status.known_hosts, "known_commit": known_commit}
-    job["is_whole"] = has_defaults(snapshot.cluster, 8)  # a submodule that the stack never used may refuse a commit
+    job["is_whole"] = has_defaults(snapshot.cluster, WHOLE_CHECKOUTS)  # an unused submodule may refuse a commit
+    cached_bytes = os.fstat(files["cache"]).st_size
     try:
         team = team_of(snapshot, source)
         addresses = await _resolved(team, server.host)
         sandbox = Sandbox(server.host, server.port, _required(snapshot, team, addresses, server.port))
         if is_ssh(spec.url):  # Git LFS uses HTTPS even then
             sandbox.other_ports = {HTTPS_PORT: _allowed(snapshot, team, addresses, HTTPS_PORT)}
-        code = await sandbox.run(f"{__package__}.confined.fetching", job, archive, FETCH_TIMEOUT)
+        code = await sandbox.run(f"{__package__}.confined.fetching", job, files, FETCH_TIMEOUT)
     except SwarmError as error:
+        if os.fstat(files["cache"]).st_size != cached_bytes:  # the process was killed before it finished the file
+            os.ftruncate(files["cache"], 0)
         return Polled(error=str(error))
     last_line = sandbox.output.decode(errors="replace").strip().rpartition("\n")[2]
     if code != 0:
+        os.ftruncate(files["cache"], 0)
         return Polled(error=last_line.removeprefix("Error: ") or "the process that fetches it was killed")
     polled = Polled(**json.loads(last_line))
     if polled.error and sandbox.connection_error:

@@ -39,7 +39,7 @@ _SYSTEM = (
 )  # fmt: skip
 _HOST_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _UNSHARE = ("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation=slave")
-_ARCHIVE = 3  # the runtime passes descriptors on from this number
+_FIRST_FILE = 3  # the runtime passes descriptors on from this number
 _KILLED = 128 + signal.SIGKILL  # the exit code
 _PACKAGES = [Path(path) for package in (swarm, orchestrator) for path in package.__path__]
 
@@ -56,19 +56,20 @@ class Sandbox:
     skipped: int = 0  # bytes before `output`
     connection_error: str = ""
 
-    async def run(self, module: str, job: Mapping[str, object], descriptor: int, timeout: float) -> int:
-        """The module gets `job` as JSON on its input, in which "archive" is its number for `descriptor`. Returns its exit code.
+    async def run(self, module: str, job: Mapping[str, object], files: Mapping[str, int], timeout: float) -> int:
+        """The module gets `job` as JSON on its input, with its own numbers for the descriptors `files`. Returns its exit code.
 
         Raises DeadlineExceeded, ResourceExhausted."""
+        numbers = {name: number for number, name in enumerate(files, _FIRST_FILE)}
         ours, theirs = socket.socketpair()
         with ours:
             with theirs:
                 ours.sendall(self._settings(module))  # far less than the socket's buffer
-                process = await self._start(theirs.fileno(), descriptor)
+                process = await self._start(theirs.fileno(), *files.values())
             relaying = asyncio.create_task(self._relay_all(ours))
             try:
                 async with asyncio.timeout(timeout):
-                    code = await self._communicate(process, json.dumps({**job, "archive": _ARCHIVE}).encode())
+                    code = await self._communicate(process, json.dumps({**job, **numbers}).encode())
             except TimeoutError:
                 raise DeadlineExceeded(f"it did not finish within {timeout / 60:g} minutes") from None
             finally:
@@ -99,18 +100,18 @@ class Sandbox:
         )
         return json.dumps(launch_settings(container, self.host, self._ports)).encode() + b"\n"
 
-    async def _start(self, channel: int, descriptor: int) -> asyncio.subprocess.Process:
+    async def _start(self, *descriptors: int) -> asyncio.subprocess.Process:
         launching = Path(__file__).with_name("confined") / "launching.py"
         try:
             return await asyncio.create_subprocess_exec(
                 *_UNSHARE,
-                *python("-I", "-S", str(launching), str(channel), str(descriptor)),
+                *python("-I", "-S", str(launching), *map(str, descriptors)),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.STDOUT,
                 env={"PATH": _HOST_PATH},
                 cwd="/",
-                pass_fds=(channel, descriptor),
+                pass_fds=descriptors,
                 start_new_session=True,
             )
         except OSError as error:

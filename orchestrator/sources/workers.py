@@ -18,6 +18,7 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 
 from orchestrator.identity.authority import Subject
 from orchestrator.identity.signing import sign
+from orchestrator.sources.caches import SourceCaches
 from orchestrator.sources.repository import Polled, poll
 from orchestrator.sources.sandbox import Sandbox
 from orchestrator.store import Store
@@ -45,9 +46,11 @@ class ConfinedWorkers:
     store: Store
     clock: Clock
     cluster_port: tuple[str, int]
+    caches: SourceCaches
 
     async def poll(self, source: Source, known_commit: str, archive: int) -> Polled:
-        return await poll(self.store.snapshot(), source, known_commit, archive)
+        with self.caches.lent(source.id) as cache:
+            return await poll(self.store.snapshot(), source, known_commit, archive, cache)
 
     async def deploy(self, source: Source, deployment_id: str, archive: int, on_log: OnLog) -> tuple[int, str]:
         address, port = self.cluster_port
@@ -59,7 +62,9 @@ class ConfinedWorkers:
             "variables": dict(source.spec.variables),
         }
         os.lseek(archive, 0, os.SEEK_SET)
-        process = asyncio.create_task(sandbox.run("orchestrator.cli.unattended", job, archive, DEPLOY_TIMEOUT))
+        process = asyncio.create_task(
+            sandbox.run("orchestrator.cli.unattended", job, {"archive": archive}, DEPLOY_TIMEOUT)
+        )
         try:
             is_done = False
             while not is_done:

@@ -2,30 +2,48 @@
 
 from __future__ import annotations
 
+import hashlib
+import os
 import shutil
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 from orchestrator.sources.confined import lfs
+from orchestrator.sources.confined.cache import Cache
 from orchestrator.sources.confined.programs import Credentials, Failed, Refused, run
 from orchestrator.sources.confined.remotes import Remote, shown_server
 
 MAX_NESTING = 8  # of submodules
 _SHA1_DIGITS = 40
+_WHOLE_HISTORY = 2**31 - 1  # as a depth, by the manual of git-fetch
 _SKIP = "set `update = none` for it in .gitmodules if the stack does not need it"
 
 
 class Checkout:
-    """Of one repository, into `directory`. The methods raise Failed and Refused."""
+    """Of one repository, into `directory`. The methods raise Failed and Refused.
 
-    def __init__(self, remote: Remote, credentials: Credentials, commit: str, directory: Path) -> None:
+    If `is_partial`, Git fetches only the files that it needs, if the server allows that."""
+
+    def __init__(
+        self,
+        remote: Remote,
+        credentials: Credentials,
+        cache: Cache,
+        commit: str,
+        directory: Path,
+        *,
+        is_partial: bool = False,
+    ) -> None:
         self.commit = commit
         self._remote, self._credentials, self._directory = remote, credentials, directory
-        self._git_directory = tempfile.mkdtemp(dir="/tmp")
+        self._git_directory = Path(tempfile.mkdtemp(dir="/tmp"))
+        self._cache, self._is_partial = cache, is_partial
         hashes = "sha1" if len(commit) == _SHA1_DIGITS else "sha256"
-        run("git", "init", "--quiet", "--bare", f"--object-format={hashes}", self._git_directory)
+        run("git", "init", "--quiet", "--bare", f"--object-format={hashes}", str(self._git_directory))
         self._git("remote", "add", "--", "origin", remote.url)
+        self._key = hashlib.sha256(os.fsencode(f"{remote.url} {hashes} {is_partial}")).hexdigest()
+        cache.restore_repository(self._key, self._git_directory)
 
     def _git(self, *arguments: str) -> str:
         return run("git", "-C", str(self._directory), f"--git-dir={self._git_directory}", "--work-tree=.", *arguments)
@@ -33,9 +51,13 @@ class Checkout:
     def _fetch(self, *arguments: str) -> None:
         self._git("fetch", "--quiet", "--no-tags", "--no-recurse-submodules", *arguments)
 
-    def fetch(self, ref: str, *, is_partial: bool) -> str:
-        """Returns the subject. If `is_partial`, Git fetches only the files that it needs, if the server allows that."""
-        self._fetch("--depth=1", *(["--filter=blob:none"] if is_partial else []), "origin", ref)
+    def fetch(self, ref: str) -> str:
+        """Returns the subject."""
+        try:
+            self._fetch("--depth=1", *(["--filter=blob:none"] if self._is_partial else []), "origin", ref)
+        except Failed:
+            self._cache.is_discarded = True  # the server has just listed `ref`, so it may object to a cached commit
+            raise
         self.commit, _, subject = self._git("log", "-1", "--format=%H %s", "FETCH_HEAD", "--").partition(" ")
         return subject
 
@@ -43,7 +65,8 @@ class Checkout:
         try:
             self._fetch("--depth=1", "origin", self.commit)
         except Failed:  # some servers hand out only branches and tags
-            self._fetch("origin", "refs/heads/*:refs/remotes/origin/*", "refs/tags/*:refs/tags/*")
+            refs = ("refs/heads/*:refs/remotes/origin/*", "refs/tags/*:refs/tags/*")
+            self._fetch(f"--depth={_WHOLE_HISTORY}", "origin", *refs)
             if not self._git("rev-list", "-1", "--ignore-missing", self.commit, "--"):
                 raise Failed(f"the server lacks its commit {self.commit[:7]}; push that") from None
 
@@ -51,6 +74,7 @@ class Checkout:
         """Writes this directory of the commit, with submodules and LFS files if `is_whole`. Returns the id of its tree."""
         tree = self._tree(path)
         self._git("read-tree", "--reset", "-u", tree)
+        self._cache.add_repository(self._key, self._git_directory, self.commit)
         if not is_whole:
             return tree
         pointers, submodules = list(lfs.pointers(self._directory)), list(self._submodules(tree, path))
@@ -62,7 +86,7 @@ class Checkout:
             if not lfs.is_excluded(name, settings.get("lfs.fetchexclude", "")):
                 wanted.append(pointer)
         if wanted:
-            lfs.Downloads(self._remote, self._credentials, settings.get("lfs.url", "")).replace(wanted)
+            lfs.Downloads(self._remote, self._credentials, settings.get("lfs.url", "")).replace(wanted, self._cache)
         for directory, remote, commit in submodules:
             self._write_submodule(directory, remote, commit, nesting + 1)
         return tree
@@ -73,7 +97,7 @@ class Checkout:
         if directory.resolve() != directory.absolute():  # it could overwrite the settings of Git
             raise Refused(f'the submodule "{directory}" is behind a symbolic link; remove one of them')
         try:
-            checkout = Checkout(remote, self._credentials, commit, directory)
+            checkout = Checkout(remote, self._credentials, self._cache, commit, directory)
             checkout._fetch_commit()
         except Failed as error:
             raise Failed(f'the submodule "{directory}": {error}') from None

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from orchestrator.sources.confined.programs import KNOWN_HOSTS, Credentials, Failed, Refused, configure, run
+from orchestrator.sources.confined.programs import KNOWN_HOSTS, Credentials, Failed, Refused, TooLarge, configure, run
 from orchestrator.sources.confined.remotes import parsed
 
 _MAX_TEXTS = {"subject": 300, "error": 800, "refusal": 800}  # characters that a server or a commit chooses
@@ -35,17 +35,20 @@ def _fetch(job: dict[str, Any], credentials: Credentials) -> dict[str, str]:
     ref, head = _head(job["url"], job["branch"])
     if head == job["known_commit"]:
         return {"commit": head}
-    from orchestrator.sources.confined.checkouts import Checkout  # most polls do not need it
+    from orchestrator.sources.confined.cache import opened  # most polls need neither
+    from orchestrator.sources.confined.checkouts import Checkout
 
     if (remote := parsed(job["url"])) is None:
         raise Failed("its URL names no server")
-    checkout, subject = Checkout(remote, credentials, head, Path()), ""
-    try:
-        subject = checkout.fetch(ref, is_partial=bool(job["path"]))
-        result = {"tree": checkout.write(job["path"], is_whole=job["is_whole"])}
-        run("tar", "--create", ".", output=job["archive"])
-    except Refused as refusal:
-        result = {"tree": checkout.commit, "refusal": str(refusal)}
+    with opened(job["cache"]) as cache:
+        checkout, subject = Checkout(remote, credentials, cache, head, Path(), is_partial=bool(job["path"])), ""
+        try:
+            subject = checkout.fetch(ref)
+            result = {"tree": checkout.write(job["path"], is_whole=job["is_whole"])}
+            run("tar", "--create", ".", output=job["archive"])
+        except Refused as refusal:
+            cache.is_discarded |= isinstance(refusal, TooLarge)  # earlier commits take room too
+            result = {"tree": checkout.commit, "refusal": str(refusal)}
     return result | {"commit": checkout.commit, "subject": subject}
 
 

@@ -1,4 +1,4 @@
-"""`python launching.py CHANNEL ARCHIVE` runs the container of a sandbox with crun or runc. Both arguments are descriptors.
+"""`python launching.py CHANNEL FILE…` runs the container of a sandbox with crun or runc. All arguments are descriptors.
 
 `unshare` starts it as the first process of new PID, mount and network namespaces. So the container's processes and files
 vanish with it, however it exits. The container shares its network, which has only listening sockets.
@@ -66,18 +66,21 @@ def _runtime(names: list[str]) -> str:
     return runtime
 
 
-def main(channel: int, archive: int) -> int:
+def main(channel: int, *files: int) -> int:
     if os.getpid() != 1:
         raise OSError("this program needs namespaces of its own")
-    caller = socket.socket(fileno=fcntl.fcntl(channel, fcntl.F_DUPFD_CLOEXEC, _PRESERVED + 1))
-    os.dup2(archive, _PRESERVED)
+    preserved = range(_PRESERVED, _PRESERVED + len(files))
+    caller = socket.socket(fileno=fcntl.fcntl(channel, fcntl.F_DUPFD_CLOEXEC, preserved.stop))
+    copies = [fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, preserved.stop) for file in files]  # the numbers may overlap
+    for copy, number in zip(copies, preserved, strict=True):
+        os.dup2(copy, number)
     os.umask(0o022)
     settings = json.loads(caller.makefile().readline())
     _hand_over_listeners(settings["address"], settings["ports"], caller)
     _write_bundle(settings)
     runtime = _runtime(settings["runtimes"])
-    command = (runtime, "run", "--preserve-fds=1", "--no-new-keyring", "sandbox")
-    container = subprocess.Popen(command, cwd=_BUNDLE, pass_fds=[_PRESERVED])
+    command = (runtime, "run", f"--preserve-fds={len(files)}", "--no-new-keyring", "sandbox")
+    container = subprocess.Popen(command, cwd=_BUNDLE, pass_fds=preserved)
     exited = os.pidfd_open(container.pid)
     select.select([caller.fileno(), exited], [], [])
     while container.poll() is None:  # the runtime cannot kill a container that it is still creating

@@ -21,6 +21,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 from urllib.parse import urljoin
 
+from orchestrator.sources.confined.cache import Cache
 from orchestrator.sources.confined.programs import Credentials, Failed, Refused, TooLarge, free_bytes, run
 from orchestrator.sources.confined.remotes import HTTPS_PORT, Remote, parsed, shown_server
 
@@ -43,8 +44,7 @@ def pointers(directory: Path) -> Iterator[Pointer]:
     """It follows no links."""
     for parent, _, names in os.walk(directory):
         for name in sorted(names):
-            file = Path(parent, name)
-            if file.is_symlink() or file.stat().st_size > MAX_POINTER:
+            if os.lstat(f"{parent}/{name}").st_size > MAX_POINTER or (file := Path(parent, name)).is_symlink():
                 continue
             if found := _POINTER.fullmatch(file.read_bytes()):
                 yield Pointer(file, found[1].decode(), int(found[2]))
@@ -70,17 +70,19 @@ class Downloads:
         self._tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as Git does
         self._tls.load_verify_locations(credentials.ca_file)
 
-    def replace(self, wanted: Sequence[Pointer]) -> None:
+    def replace(self, wanted: Sequence[Pointer], cache: Cache) -> None:
         """Raises Failed, Refused."""
         if sum(each.size for each in wanted) > free_bytes():
             raise TooLarge
-        for start in range(0, len(wanted), MAX_BATCH):
-            batch = wanted[start : start + MAX_BATCH]
+        missing = [each for each in wanted if not cache.restore(f"lfs/{each.oid}", each.file)]
+        for start in range(0, len(missing), MAX_BATCH):
+            batch = missing[start : start + MAX_BATCH]
             with _naming(batch[0]):
                 answers = self._ask(batch)
             for pointer in batch:
                 with _naming(pointer):
                     self._download(pointer, answers[pointer.oid])
+                cache.add(f"lfs/{pointer.oid}", pointer.file)
 
     def _endpoint(self) -> dict[str, Any]:
         remote = self._remote

@@ -2,7 +2,7 @@
 
 USER = 65533  # not `nobody`, or the console's process could look into the sandbox
 
-MAX_FILE_BYTES = 512 << 20  # of all files together; they are in memory
+MAX_FILE_BYTES = 768 << 20  # of all files together; they are in memory
 MAX_FILES = 200_000
 MAX_DATA_BYTES = 1 << 30  # of each process
 MAX_MEMORY_BYTES = MAX_FILE_BYTES + MAX_DATA_BYTES  # of all processes and files together

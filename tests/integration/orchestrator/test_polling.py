@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import random
 import subprocess
@@ -32,14 +33,14 @@ def server() -> Iterator[Gitea]:
 
 
 async def polled(
-    repository: Repository, known: str = "", defaults: int = 8, **fields: Any
+    repository: Repository, known: str = "", defaults: int = 8, cache: int = 0, **fields: Any
 ) -> tuple[Polled, dict[str, bytes]]:
     """Also returns the files whose names have no leading dot."""
     login = {"username": USER, "password": PASSWORD, "ca_pem": repository.server.ca_file.read_text()}
     source, files = Source(spec=SourceSpec(name="shop", **{"url": repository.https_url, **login, **fields})), {}
     snapshot = Store().snapshot().with_changes([Create(Cluster(id="c", spec={"defaults_level": defaults}))])
-    with tempfile.TemporaryFile() as archive:
-        result = await poll(snapshot, source, known, archive.fileno())
+    with tempfile.TemporaryFile() as archive, tempfile.TemporaryFile() as empty:
+        result = await poll(snapshot, source, known, archive.fileno(), cache or empty.fileno())
         if result.tree and not result.refusal:
             archive.seek(0)
             with tarfile.open(fileobj=archive) as tar:
@@ -115,9 +116,67 @@ async def test_a_commit_past_the_size_limit_is_refused(server: Gitea, monkeypatc
     ):
         commit = site.push(files | {"deploy/a": "a"})
         result, _ = await polled(site)
-        assert result.commit == commit and "size limit of 512 MiB" in result.refusal, result
+        assert result.commit == commit and "size limit of 768 MiB" in result.refusal, result
         assert (await polled(site, path="deploy"))[1] == {"a": b"a"}
         site.git("rm", "-r", "big")
+
+
+@pytest.fixture
+def cache() -> Iterator[int]:
+    with tempfile.TemporaryFile() as file:
+        yield file.fileno()
+
+
+def noise(seed: int, size: int = 400_000) -> str:
+    """It compresses to about a half."""
+    return random.Random(seed).randbytes(size // 2).hex()
+
+
+@pytest.mark.parametrize("path", ["", "www"])
+async def test_only_what_is_new_is_fetched(
+    server: Gitea, cache: int, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    write, relayed = asyncio.StreamWriter.write, []
+
+    def counting(writer: asyncio.StreamWriter, data: bytes) -> None:
+        relayed.append(len(data))
+        write(writer, data)
+
+    async def fetched_bytes() -> int:
+        expected = await polled(site, path=path)
+        relayed.clear()
+        assert await polled(site, path=path, cache=cache) == expected and expected[1]
+        print("BYTES", sum(relayed))
+        return sum(relayed)
+
+    monkeypatch.setattr(asyncio.StreamWriter, "write", counting)
+    site, theme = server.repository(f"cached{path}"), server.repository(f"cached-theme{path}")
+    site.add_submodule("www/theme", theme.https_url, theme.push({"large": noise(0)}))
+    site.push({"www/large": noise(1), "www/video": site.upload(noise(2).encode()), "other": noise(3)})
+    assert await fetched_bytes() == pytest.approx(880_000 if path else 1_110_000, abs=60_000)
+    site.push({"www/line": "never polled"})
+    site.add_submodule("www/theme", theme.https_url, theme.push({"line": "new"}))
+    site.push({"www/line": "new", "other": noise(4 if path else 3)})
+    assert await fetched_bytes() < 50_000
+    site.git("reset", "--soft", "HEAD~2")
+    site.push({"www/line": "forced"})
+    assert await fetched_bytes() < 50_000
+    assert (await polled(site, cache=cache))[1]["other"] == (site.directory / "other").read_bytes()
+
+
+async def test_a_full_or_damaged_cache_costs_no_commit(
+    server: Gitea, cache: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "MAX_FILE_BYTES", 2 << 20)
+    site = server.repository("growing")
+    for seed in range(6):
+        data = noise(seed, 900_000)
+        site.push({"large": data if seed < 3 else site.upload(data.encode())})
+        result, files = await polled(site, cache=cache)
+        assert files == {"large": data.encode()} and os.fstat(cache).st_size <= 2 << 20, result
+    assert os.fstat(cache).st_size > 900_000
+    os.pwrite(cache, b"damage", 500_000)
+    assert await polled(site, cache=cache) == (result, files)
 
 
 async def test_branches_and_tags_have_their_usual_names(server: Gitea) -> None:

@@ -89,7 +89,9 @@ async def test_a_process_has_only_our_code_and_one_port() -> None:
             ports = [server.sockets[0].getsockname()[1], other.getsockname()[1]]
             paths = [private.name, __file__, "/proc", "/sys", "/run", "/var/lib", "/etc/shadow", sys.executable]
             box = Sandbox("git.test", ports[0], ["127.0.0.1"])
-            assert await box.run("probe", {"paths": paths, "ports": ports}, private.fileno(), TIMEOUT) == 0, box.output
+            assert (
+                await box.run("probe", {"paths": paths, "ports": ports}, {"archive": private.fileno()}, TIMEOUT) == 0
+            ), box.output
     assert json.loads(box.output) == {
         "ids": [65533, 65533, 1],
         "variables": ["HOME", "PATH", "PYTHONPATH"],
@@ -108,13 +110,13 @@ async def test_a_process_has_only_our_code_and_one_port() -> None:
 async def test_no_process_outlasts_a_cancellation_or_the_deadline() -> None:
     held, inherited = os.pipe()
     box = Sandbox("git.test", 1, [])
-    running = asyncio.create_task(box.run("probe", {"hangs": True}, inherited, TIMEOUT))
+    running = asyncio.create_task(box.run("probe", {"hangs": True}, {"archive": inherited}, TIMEOUT))
     await until(lambda: b"detached" in box.output)
     running.cancel()
     await asyncio.wait([running])
     for timeout in (0.001, 0.5):
         with pytest.raises(DeadlineExceeded):
-            await Sandbox("git.test", 1, []).run("probe", {"hangs": True}, inherited, timeout)
+            await Sandbox("git.test", 1, []).run("probe", {"hangs": True}, {"archive": inherited}, timeout)
     await check_all_exit(held, inherited)
 
 
@@ -140,6 +142,6 @@ async def test_no_process_outlasts_the_manager() -> None:
 async def test_the_memory_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_MEMORY_BYTES", 64 << 20)
     with tempfile.TemporaryFile() as archive:
-        assert await Sandbox("git.test", 1, []).run("probe", {"hoards": 8}, archive.fileno(), TIMEOUT) == 0
+        assert await Sandbox("git.test", 1, []).run("probe", {"hoards": 8}, {"archive": archive.fileno()}, TIMEOUT) == 0
         with pytest.raises(ResourceExhausted, match="the limit is 64 MiB"):
-            await Sandbox("git.test", 1, []).run("probe", {"hoards": 96}, archive.fileno(), TIMEOUT)
+            await Sandbox("git.test", 1, []).run("probe", {"hoards": 96}, {"archive": archive.fileno()}, TIMEOUT)
