@@ -1,4 +1,4 @@
-"""`./dev bench [--vs-docker] [--runs N] [--sizes 1,10,30,100]`: rounds of the scenarios, alternating between the subjects.
+"""`./dev bench [--vs-docker] [--vs-nomad] [--runs N] [--sizes 1,10,30]`: the scenarios, alternating between the subjects.
 
 `./dev bench --raft [--runs N]` measures the replicated log alone: see `tests.bench.raft`.
 `./dev bench --failover [--trials N]` measures how long a lost leader costs writes: see `tests.bench.failover`.
@@ -6,7 +6,9 @@
 `./dev bench --scale --vs-release COMMIT` compares one size with a release: see `tests.bench.scale.comparison`.
 `./dev bench --scale --join [--hosts N]` measures how long hosts take to join: see `tests.bench.scale.joins`.
 `./dev bench --images [--megabytes N]` measures how fast an image spreads: see `tests.bench.images`.
-`./dev bench --loop [--vs-docker]` measures how soon a changed line is served: see `tests.bench.loop`.
+`./dev bench --loop [--git] [--vs-docker]` measures how soon a changed line is served: see `tests.bench.loop`.
+`./dev bench --production` measures a rehearsed push beside a plain one: see `tests.bench.production`.
+`./dev bench --idle` measures the CPU time, wake-ups and memory of the idle quickstart: see `tests.bench.idle`.
 `./dev bench --teams` measures a member's list beside an administrator's: see `tests.bench.teams`.
 `./dev bench --webhook` measures what a push adds to a direct deployment: see `tests.bench.webhooks`.
 `./dev bench --rehearsal` measures how long a rehearsal pauses production's writes: see `tests.bench.rehearsal`.
@@ -26,6 +28,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import product
 from pathlib import Path
+from typing import Any
 
 from tests.bench import (
     availability,
@@ -35,8 +38,11 @@ from tests.bench import (
     engine,
     failover,
     https,
+    idle,
     images,
     loop,
+    nomad,
+    production,
     raft,
     rehearsal,
     stack,
@@ -56,21 +62,26 @@ from tests.support.releases import RELEASES
 
 NETWORK = "benchnet"
 REST = 1.0  # seconds before each scenario: daemons still tidy up when the last container is gone
+SETTLING = 15.0  # seconds until a new service is idle; Nomad watches its tasks for 10 s
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="./dev bench", description=__doc__)
     parser.add_argument("--vs-docker", action="store_true", help="a real Docker Swarm beside ours, round by round")
+    parser.add_argument("--vs-nomad", action="store_true", help="a real Nomad too, in the scenarios of services")
     parser.add_argument("--vs-release", choices=RELEASES.values(), help="an earlier release too, round by round")
     parser.add_argument("--overlay", action="store_true", help="only create 10 tasks on an overlay, and update them")
     parser.add_argument("--streams", action="store_true", help="only `docker cp` and `docker run -i`, on one host")
     parser.add_argument("--loop", action="store_true", help="only from a changed line until it is served, over ssh")
     parser.add_argument("--layout", choices=loop.LAYOUTS, help="with --loop: only `COPY . .`, or only two layers")
+    parser.add_argument("--git", action="store_true", help="with --loop: also from fresh checkouts, and by pushes")
+    parser.add_argument("--production", action="store_true", help="only pushes of the production example")
+    parser.add_argument("--idle", action="store_true", help="only what the daemons of the idle quickstart cost")
     parser.add_argument("--engine", action="store_true", help="only `docker run` and `docker cp`, on one host")
     parser.add_argument("--builds", action="store_true", help="only builds; with --vs-docker beside Docker 26")
     parser.add_argument("--same-client", action="store_true", help="only create services, with `docker` for both")
     parser.add_argument("--runs", type=int, default=5)
-    parser.add_argument("--sizes", default="1,10,30,100", help="replicas for the create scenario")
+    parser.add_argument("--sizes", help="replicas for the create scenario (1,10,30, and 100 without --vs-nomad)")
     parser.add_argument(
         "--raft", action="store_true", help="only the replicated log of three managers, against its targets"
     )
@@ -91,7 +102,9 @@ def main() -> None:
     parser.add_argument("--gigabytes", type=int, default=10, help="with --volumes")
     parser.add_argument("--files", type=int, help="with --volumes (300,000) or --loop (30,000)")
     parser.add_argument("--images", action="store_true", help="only a large image, from peers and from a registry")
-    parser.add_argument("--megabytes", type=int, help="with --images (500), --rehearsal (1000) or --loop (300)")
+    parser.add_argument(
+        "--megabytes", type=int, help="with --images (500), --rehearsal (1000), --production (100) or --loop (300)"
+    )
     parser.add_argument("--https", action="store_true", help="only the proxy, beside HAProxy and Traefik")
     parser.add_argument("--uploads", action="store_true", help="only the first part of --https: a distant upload")
     parser.add_argument("--teams", action="store_true", help="only a member's list of 500 services")
@@ -101,11 +114,23 @@ def main() -> None:
     parser.add_argument("--database", action="store_true", help="only PostgreSQL with standbys, whose hosts lose power")
     parser.add_argument("--autoscaling", action="store_true", help="only how soon replicas follow a tripled load")
     options = parser.parse_args()
+    if options.vs_nomad and (
+        options.engine or options.streams or options.same_client or options.loop or options.builds
+    ):
+        parser.error("Nomad has neither Docker's API nor builds; leave out --vs-nomad")
+    options.sizes = options.sizes or (
+        "1,10,30" if options.vs_nomad else "1,10,30,100"
+    )  # Nomad's tasks need much memory
     if options.loop:
         loop.main(
             [options.layout] if options.layout else list(loop.LAYOUTS), hosts=options.hosts or 3, runs=options.runs,
             files=options.files or 30_000, megabytes=options.megabytes or 300, vs_docker=options.vs_docker,
+            with_git=options.git,
         )  # fmt: skip
+    elif options.production:
+        production.main(options.megabytes or 100, options.runs)
+    elif options.idle:
+        idle.main(options.runs)
     elif options.address and options.database:
         database.on_servers()
     elif options.address:
@@ -175,13 +200,16 @@ def compare(options: argparse.Namespace) -> None:
         subjects.append(Released(options.vs_release, hosts, managers, same_client=options.same_client))
     if options.vs_docker:
         subjects.append(DockerSwarm(hosts, managers))
+    engines = list(subjects)
+    if options.vs_nomad:
+        subjects.append(nomad.Nomad(hosts, managers))
     times: dict[tuple[str, str], list[float]] = defaultdict(list)
     memory: dict[str, tuple[dict[str, int], list[int]]] = {}
     api_memory: list[int] = []
     misses: list[str] = []
 
-    def rounds(scenarios: Sequence[Callable[[Subject], Figures]]) -> None:
-        for number, scenario, subject in product(range(1, options.runs + 1), scenarios, subjects):
+    def rounds(scenarios: Sequence[Callable[[Any], Figures]], among: Sequence[Subject] = subjects) -> None:
+        for number, scenario, subject in product(range(1, options.runs + 1), scenarios, among):
             time.sleep(REST)
             try:
                 for figure, seconds in scenario(subject).items():
@@ -206,14 +234,16 @@ def compare(options: argparse.Namespace) -> None:
             rounds(plan(sizes, NETWORK))
             for subject in subjects:
                 subject.create("memory", 10)
-                time.sleep(5)
-                memory[subject.name] = (subject.memory(), subject.monitor_memory())
+                time.sleep(SETTLING)
+                memory[subject.name] = (idle.memory(subject.daemons()), subject.monitor_memory())
+                for figure, value in idle.measure(subject.daemons()).items():
+                    times[figure, subject.name].append(value)
                 subject.remove("memory")
         unused = ours.api_memory()
         if options.streams:
             rounds([engine.streams])
         elif (options.vs_docker or options.engine) and not (options.same_client or options.overlay):
-            rounds([engine.runs, engine.streams])
+            rounds([engine.runs, engine.streams], engines)
     finally:
         for subject in subjects:
             subject.down()
@@ -222,6 +252,8 @@ def compare(options: argparse.Namespace) -> None:
         shown = ", ".join(f"{host} {kib / 1024:.0f}" for host, kib in daemons.items())
         each = f"{statistics.mean(monitors) / 1024:.1f}" if monitors else "–"
         print(f"resident MiB of {name}: {shown}; each container's monitor {each}")
+    if options.vs_nomad:
+        print(nomad.DIFFERENCES)
     for line in misses:
         print(f"missed: {line}")
     if any(api_memory):

@@ -22,11 +22,12 @@ from pathlib import Path
 from typing import Any
 
 from tests.bench.subject import resident, wait
+from tests.bench.switch import Switch
 
 DOCKER = "/usr/bin/docker"
 IMAGE = "web:1"
 REGISTRY = "198.51.100.1:5000"
-PREFIX = f"bdk{os.getpid()}"  # of namespaces and links; other tests may run on this machine
+PREFIX = f"bdk{os.getpid()}"  # of namespaces; other tests may run on this machine
 
 
 class _UnixConnection(http.client.HTTPConnection):
@@ -48,6 +49,7 @@ class DockerSwarm:
         """`path` is the PATH of another version's daemons."""
         self._environment = {**os.environ, "PATH": path} if path else None
         self._hosts, self._managers = hosts, managers
+        self._switch = Switch(PREFIX, hosts)
         self._directory = Path(tempfile.mkdtemp(prefix="bdk-", dir="/tmp"))
         self._daemons: dict[int, subprocess.Popen[bytes]] = {}
         self._cut: set[int] = set()
@@ -55,29 +57,19 @@ class DockerSwarm:
     # -------------------------------------------------------------------------------------------------- the hosts
 
     def up(self) -> None:
-        switch = f"{PREFIX}sw"
-        _run("ip", "netns", "add", switch)
-        _run("ip", "-n", switch, "link", "add", "br0", "type", "bridge")
-        _run("ip", "-n", switch, "link", "set", "br0", "up")
+        self._switch.up()
         rootfs = self._directory / "image" / "bin"
         rootfs.mkdir(parents=True)
         shutil.copy("/bin/busybox", rootfs / "busybox")
         for program in ("sh", "sleep", "httpd", "wget"):
             (rootfs / program).symlink_to("busybox")
         for i in range(1, self._hosts + 1):
-            namespace, directory = f"{PREFIX}{i}", self._directory / str(i)
+            directory = self._directory / str(i)
             (directory / "exec").mkdir(parents=True)
             _run("mount", "-t", "tmpfs", "tmpfs", str(directory / "exec"))  # as /run is, and as the other subject's
-            _run("ip", "netns", "add", namespace)
-            _run("ip", "link", "add", f"{PREFIX}u{i}", "type", "veth", "peer", "name", "eth0", "netns", namespace)
-            _run("ip", "link", "set", f"{PREFIX}u{i}", "netns", switch)
-            _run("ip", "-n", switch, "link", "set", f"{PREFIX}u{i}", "master", "br0", "up")
-            _run("ip", "-n", namespace, "addr", "add", f"198.51.100.{i}/24", "dev", "eth0")
-            _run("ip", "-n", namespace, "link", "set", "eth0", "up")
-            _run("ip", "-n", namespace, "link", "set", "lo", "up")
             with (directory / "log").open("wb") as log:
                 self._daemons[i] = subprocess.Popen(
-                    ["nsenter", f"--net=/run/netns/{namespace}", "unshare", "-m", "dockerd",
+                    [*self._switch.inside(i), "unshare", "-m", "dockerd",
                      "--data-root", str(self.data_root(i)), "--exec-root", str(directory / "exec"),
                      "--insecure-registry", REGISTRY,
                      "--pidfile", str(directory / "pid"), "-H", f"unix://{directory}/docker.sock"],
@@ -104,11 +96,7 @@ class DockerSwarm:
         for daemon in self._daemons.values():
             with contextlib.suppress(subprocess.TimeoutExpired):
                 daemon.wait(20)
-        for name in [f"{PREFIX}{i}" for i in range(1, self._hosts + 1)] + [f"{PREFIX}sw"]:
-            for pid in _output("ip", "netns", "pids", name).split():
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(int(pid), 9)
-            subprocess.run(["ip", "netns", "del", name], capture_output=True, check=False)
+        self._switch.down()
         time.sleep(0.5)
         mounts = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
         for mount in sorted((m for m in mounts if m.startswith(str(self._directory))), key=len, reverse=True):
@@ -131,7 +119,7 @@ class DockerSwarm:
         """Runs REGISTRY on the first host."""
         storage, file = {"rootdirectory": str(self._directory / "registry")}, self._directory / "registry.yml"
         file.write_text(json.dumps({"version": "0.1", "storage": {"filesystem": storage}, "http": {"addr": REGISTRY}}))
-        inside = ("nsenter", f"--net=/run/netns/{PREFIX}1")
+        inside = self._switch.inside(1)
         command = [*inside, "docker-registry", "serve", file]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
             try:
@@ -142,7 +130,7 @@ class DockerSwarm:
 
     def namespaces(self) -> dict[str, str]:
         """The address of each host, by its network namespace."""
-        return {f"{PREFIX}{i}": f"198.51.100.{i}" for i in range(1, self._hosts + 1)}
+        return {self._switch.namespace(i): self._switch.address(i) for i in self._switch.hosts}
 
     def data_root(self, i: int) -> Path:
         return self._directory / str(i) / "data"
@@ -217,7 +205,7 @@ class DockerSwarm:
         return bool(found.get("UpdateStatus", {}).get("State") == "completed")
 
     def cut_worker(self) -> str:
-        self._link(self._hosts, up=False)
+        self._switch.link(self._hosts, up=False)
         return str(self._hosts)
 
     def running_elsewhere(self, service: str, worker: str) -> int:
@@ -231,15 +219,12 @@ class DockerSwarm:
             if node.get("ManagerStatus", {}).get("Leader")
         )
         self._cut.add(int(leader))
-        self._link(int(leader), up=False)
+        self._switch.link(int(leader), up=False)
         return str(leader)
 
     def heal(self, host: str) -> None:
-        self._link(int(host), up=True)
+        self._switch.link(int(host), up=True)
         self._cut.discard(int(host))
-
-    def _link(self, i: int, *, up: bool) -> None:
-        _run("ip", "-n", f"{PREFIX}sw", "link", "set", f"{PREFIX}u{i}", "up" if up else "down")
 
     def write(self, name: str) -> bool:
         return self._try(self._manager(), "network", "create", "-d", "overlay", name).returncode == 0
@@ -252,22 +237,22 @@ class DockerSwarm:
             for node in nodes
         )
 
-    def memory(self) -> dict[str, int]:
+    def daemons(self) -> dict[str, list[int]]:
         found = {}
         for i in range(1, self._hosts + 1):
             daemon = int((self._directory / str(i) / "pid").read_text())
             children = [int(pid) for pid in _output("pgrep", "-P", str(daemon)).split()]
             containerd = [pid for pid in children if Path(f"/proc/{pid}/comm").read_text().strip() == "containerd"]
-            found[str(i)] = resident(daemon) + sum(resident(pid) for pid in containerd)
+            found[str(i)] = [daemon, *containerd]
         return found
 
     def monitor_memory(self) -> list[int]:
         found = []
         for i in range(1, self._hosts + 1):
-            for pid in _output("ip", "netns", "pids", f"{PREFIX}{i}").split():
+            for pid in self._switch.processes(i):
                 with contextlib.suppress(OSError):
                     if Path(f"/proc/{pid}/comm").read_text().startswith("containerd-shim"):
-                        found.append(resident(int(pid)))
+                        found.append(resident(pid))
         return found
 
 

@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import IO
 
 from tests.bench.docker_swarm import DOCKER
-from tests.bench.subject import TIMEOUT, Missed, Subject
+from tests.bench.subject import TIMEOUT, Engine, Missed
 
 IN_A_ROW, AT_ONCE = 10, 50
 MEGABYTES = 500
 
 
-def _docker(subject: Subject, *words: str, stdin: IO[bytes] | int = subprocess.DEVNULL) -> str:
+def _docker(subject: Engine, *words: str, stdin: IO[bytes] | int = subprocess.DEVNULL) -> str:
     command = [DOCKER, "--host", subject.docker_host(), *words]
     try:
         done = subprocess.run(command, stdin=stdin, capture_output=True, text=True, timeout=TIMEOUT, check=False)
@@ -27,7 +27,7 @@ def _docker(subject: Subject, *words: str, stdin: IO[bytes] | int = subprocess.D
     return done.stdout.strip()
 
 
-def runs(subject: Subject) -> dict[str, float]:
+def runs(subject: Engine) -> dict[str, float]:
     """`docker run --rm` of a command that does nothing."""
 
     def run(_: int) -> None:
@@ -43,7 +43,7 @@ def runs(subject: Subject) -> dict[str, float]:
     return {"run --rm": (between - start) / IN_A_ROW, f"run --rm, {AT_ONCE} at once": time.monotonic() - between}
 
 
-def streams(subject: Subject) -> dict[str, float]:
+def streams(subject: Engine) -> dict[str, float]:
     """A large file through standard input, and with `docker cp` into a container and back."""
     figures = {}
 

@@ -3,6 +3,9 @@
 Both swarms build on their manager, and replace the task of each host at once. Docker 26 runs `build`, `push` to a registry
 on that manager, and `stack deploy`. Its ssh shares one login too. CPU time and written bytes are those of the whole machine,
 so it must be idle.
+
+With `--git`, both also deploy from a new clone, as in CI; cloning is not measured. Our swarm then follows a Gitea on this
+machine, and the time of a push runs from its webhook. Docker has nothing like that, so that row repeats its fresh checkouts.
 """
 
 from __future__ import annotations
@@ -16,10 +19,11 @@ import subprocess
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from pyroute2 import netns
@@ -28,8 +32,13 @@ from tests.bench.docker_swarm import REGISTRY, DockerSwarm
 from tests.bench.reporting import report, say
 from tests.bench.scenarios import Figures
 from tests.bench.subject import wait
+from tests.cluster.test_following import CONSOLE, wait_for
+from tests.cluster.test_own_images import isolate
 from tests.support import docker26
-from tests.support.lab import SWARMCTL, temporary_lab
+from tests.support.gitea import PASSWORD, Repository, gitea
+from tests.support.https.site import Site
+from tests.support.https.visitor import enable_console
+from tests.support.lab import SWARMCTL, TestLab, temporary_lab
 from tests.support.openssh import far_away, openssh
 from tests.support.slow_link import SlowLink
 
@@ -47,9 +56,12 @@ services:
       update_config: {{parallelism: 0, order: stop-first, monitor: 1s}}
 """
 PORT = 8080
+PAGE = "src/index.html"
 TIMEOUT = 1800.0
 REST = 2.0  # seconds for an update to end after the last host serves it
 LONG_ROUND_TRIP = 0.5  # seconds
+
+Values = dict[tuple[str, str], list[float]]  # by figure and swarm
 
 
 class Host:
@@ -98,8 +110,8 @@ class Swarm:
 
 
 @contextmanager
-def _ours(count: int) -> Iterator[Swarm]:
-    with temporary_lab(1, count - 1, with_registry=False) as lab, openssh() as login, far_away(login) as link:
+def _ours(lab: TestLab) -> Iterator[Swarm]:
+    with openssh() as login, far_away(login) as link:
         manager, hosts = lab.host("m1"), [Host(host.namespace, host.address) for host in lab.layout.hosts]
         environment = login.environment | {"SWARM_HOST": f"ssh://far{manager.run_directory}"}
         deployment = ["stack deploy --detach -c swarmctl.yaml shop"]
@@ -124,24 +136,90 @@ def _docker(count: int) -> Iterator[Swarm]:
         yield Swarm("docker", image, program, deployment, environment, link, hosts, swarm.data_root(1))
 
 
-def main(layouts: Sequence[str], *, hosts: int, files: int, megabytes: int, runs: int, vs_docker: bool) -> None:
+def main(
+    layouts: Sequence[str], *, hosts: int, files: int, megabytes: int, runs: int, vs_docker: bool, with_git: bool
+) -> None:
     with ExitStack() as stack:
         project = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="swarm-bench-")))
-        swarms = [stack.enter_context(start(hosts)) for start in (_ours, *([_docker] if vs_docker else []))]
+        lab = stack.enter_context(temporary_lab(1, hosts - 1, with_registry=False))
+        isolate(lab, *(host.name for host in lab.layout.hosts))
+        swarms = [stack.enter_context(_ours(lab))]
+        if vs_docker:
+            swarms.append(stack.enter_context(_docker(hosts)))
+        if with_git:
+            repository = stack.enter_context(_repository(lab))
+            project = repository.directory
         _write_project(project, swarms, files, megabytes)
         for layout in layouts:
             (project / "Dockerfile").write_text(DOCKERFILE.format(copies=LAYOUTS[layout]))
-            values: dict[tuple[str, str], list[float]] = defaultdict(list)
+            values: Values = defaultdict(list)
             for number in range(runs + 1):
+                (project / PAGE).write_text(line := f"{layout} {number}")
                 for swarm in swarms:
-                    figures = _release(swarm, project, f"{layout} {number}")
-                    say(f"{layout} {number} {swarm.name:9}" + "".join(f"{value:9.2f}" for value in figures.values()))
-                    for figure, value in figures.items():
-                        values[f"{'one line' if number else 'first'}: {figure}", swarm.name].append(value)
+                    figures = _release(swarm, line, partial(swarm.run, project, *swarm.deployment))
+                    _note(values, "one line" if number else "first", swarm, figures)
+            if with_git:
+                lines = [f"{layout} commit {number}" for number in range(2 * runs)]
+                _from_checkouts(swarms, repository, lines[:runs], values)
+                _by_pushes(lab, swarms[0], repository, lines[runs:], values)
+                values["push: seconds", "docker"] = values["checkout: seconds", "docker"]
             report([swarm.name for swarm in swarms], values, title=layout)
+            if with_git:
+                _compare_with_working_copy(values, swarms[0])
         ours = swarms[0]
         for what, line in {"a list": "service ls", "an unchanged deployment": ours.deployment[0]}.items():
             print(f"round trips of {what}: {_round_trips(ours, project, line, runs):.1f}", flush=True)
+
+
+@contextmanager
+def _repository(lab: TestLab) -> Iterator[Repository]:
+    enable_console(lab, CONSOLE)  # it takes the webhooks
+    with gitea(lab.layout.gateway) as server:
+        repository = server.repository("shop")
+        repository.git("config", "gc.auto", "0")  # it would run during a measurement
+        repository.git("config", "pack.window", "0")  # random files have no deltas
+        (repository.directory / ".dockerignore").write_text(".git\n")
+        yield repository
+
+
+def _from_checkouts(swarms: Sequence[Swarm], repository: Repository, lines: Sequence[str], values: Values) -> None:
+    for line in lines:
+        repository.push({PAGE: line})
+        with tempfile.TemporaryDirectory(prefix="swarm-bench-") as checkout:
+            repository.git("clone", "--shared", ".", checkout)
+            for swarm in swarms:
+                figures = _release(swarm, line, partial(swarm.run, Path(checkout), *swarm.deployment))
+                _note(values, "checkout", swarm, figures)
+
+
+def _by_pushes(lab: TestLab, swarm: Swarm, repository: Repository, lines: Sequence[str], values: Values) -> None:
+    flags = (*repository.https_flags, "--interval=1h", f"--compose-file={swarm.name}.yaml")
+    followed = lab.run("stack", "follow", repository.https_url, *flags, stdin=PASSWORD, timeout=TIMEOUT)
+    assert followed.returncode == 0, followed
+    path = lab.swarmctl("source", "webhook", "shop").strip().removeprefix(f"https://{CONSOLE}")
+
+    def call_webhook() -> None:
+        assert Site(CONSOLE, lab.host("m1").address).request(path, b"").status == 202
+
+    for line in lines:
+        commit = repository.push({PAGE: line})
+        time.sleep(REST)  # Gitea still works on the push
+        _note(values, "push", swarm, _release(swarm, line, call_webhook))
+        wait_for(lab, "shop", commit, "served")
+    lab.swarmctl("source", "rm", "shop")
+
+
+def _compare_with_working_copy(values: Values, swarm: Swarm) -> None:
+    usual = statistics.median(values["one line: seconds", swarm.name])
+    for way in ("checkout", "push"):
+        ratio = statistics.median(values[f"{way}: seconds", swarm.name]) / usual
+        print(f"a {way} takes {ratio:.1f} times as long as a working copy", flush=True)
+
+
+def _note(values: Values, way: str, swarm: Swarm, figures: Figures) -> None:
+    say(f"{way:9}{swarm.name:9}" + "".join(f"{value:9.2f}" for value in figures.values()))
+    for figure, value in figures.items():
+        values[f"{way}: {figure}", swarm.name].append(value)
 
 
 def _write_project(project: Path, swarms: Sequence[Swarm], files: int, megabytes: int) -> None:
@@ -157,12 +235,13 @@ def _write_project(project: Path, swarms: Sequence[Swarm], files: int, megabytes
         (project / f"{swarm.name}.yaml").write_text(COMPOSE.format(image=swarm.image, port=PORT))
 
 
-def _release(swarm: Swarm, project: Path, line: str) -> Figures:
-    (project / "src/index.html").write_text(line)
+def _release(swarm: Swarm, line: str, deploy: Callable[[], object]) -> Figures:
     os.sync()  # one swarm must not pay for the other's writes
     disk, before = _megabytes_in(swarm.store), _counters(swarm)
-    seconds = swarm.run(project, *swarm.deployment)
-    seconds += wait(lambda: all(host.page() == line for host in swarm.hosts), f"{swarm.name}: served", TIMEOUT)
+    began = time.monotonic()
+    deploy()
+    wait(lambda: all(host.page() == line for host in swarm.hosts), f"{swarm.name}: served", TIMEOUT)
+    seconds = time.monotonic() - began
     time.sleep(REST)
     used = {figure: value - before[figure] for figure, value in _counters(swarm).items()}
     return {"seconds": seconds, **used, "MB of builder's disk": _megabytes_in(swarm.store) - disk}
@@ -174,6 +253,7 @@ def _counters(swarm: Swarm) -> Figures:
     return {
         "CPU seconds": (user + nice + system + sum(interrupts)) / os.sysconf("SC_CLK_TCK"),
         "MB over ssh": swarm.link.carried / 1e6,
+        "MB to the manager": swarm.hosts[0].received_bytes() / 1e6,
         "MB to each worker": statistics.mean([host.received_bytes() for host in swarm.hosts[1:]] or [0]) / 1e6,
         "MB written": int(memory["nr_dirtied"]) * os.sysconf("SC_PAGE_SIZE") / 1e6,
     }

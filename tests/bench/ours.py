@@ -170,12 +170,8 @@ class Ours:
             )
         return False
 
-    def memory(self) -> dict[str, int]:
-        found = {}
-        for host in self.lab.layout.hosts:
-            daemons = [pid for pid in hosts.processes(host).all if "python" in _program(pid)]
-            found[host.name] = sum(resident(pid) for pid in daemons)
-        return found
+    def daemons(self) -> dict[str, list[int]]:
+        return daemons_of(self.lab)
 
     def monitor_memory(self) -> list[int]:
         return [resident(pid) for pid in self._monitors()]
@@ -219,6 +215,12 @@ class _ReleasedLab(TestLab):
 
     def swarmctl(self, *arguments: str, node: str = "", timeout: float = 90) -> str:
         return self._program.swarmctl(self.name, *(("--node", node) if node else ()), *arguments, timeout=timeout)
+
+
+def daemons_of(lab: TestLab) -> dict[str, list[int]]:
+    return {
+        host.name: [pid for pid in hosts.processes(host).all if "python" in _program(pid)] for host in lab.layout.hosts
+    }
 
 
 def _program(pid: int) -> str:

@@ -53,6 +53,11 @@ while True:
 """
 
 
+def ballast(megabytes: int) -> str:
+    """A query for rows of this size. Eight of them fill a page."""
+    return f"SELECT repeat(md5(n::text), 30) FROM generate_series(1, {megabytes * 10**6 // 1024}) n"
+
+
 def main(megabytes: int) -> None:
     archive = base_image()
     with tempfile.TemporaryDirectory() as directory, temporary_lab(1, 0, with_registry=False) as lab:
@@ -61,9 +66,8 @@ def main(megabytes: int) -> None:
         deploy = ("stack", "deploy", "--quiet", "-c", f"{directory}/compose.yaml", "shop")
         lab.swarmctl("image", "import", "--quiet", str(archive), "examples", timeout=180)
         lab.swarmctl(*deploy, timeout=300)
-        # Eight of these rows fill a page. Without a log, the table is nearly all that the volume has.
-        rows = f"SELECT repeat(md5(n::text), 30) FROM generate_series(1, {megabytes * 10**6 // 1024}) n"
-        for query in (f"CREATE UNLOGGED TABLE ballast AS {rows}", "CHECKPOINT"):
+        # Without a log, the table is nearly all that the volume has.
+        for query in (f"CREATE UNLOGGED TABLE ballast AS {ballast(megabytes)}", "CHECKPOINT"):
             lab.swarmctl("exec", "shop_db", "psql", "-c", query, timeout=900)
         os.sync()
         time.sleep(QUIET)

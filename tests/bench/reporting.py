@@ -11,9 +11,9 @@ def say(line: str) -> None:
 
 
 def report(names: list[str], times: dict[tuple[str, str], list[float]], title: str = "seconds") -> None:
-    """One line for each figure: median (minimum–maximum) of each subject, and the ratio of the last to the first."""
+    """One line for each figure: median (minimum–maximum) of each subject, and the ratio of each other to the first."""
     header = f"{title + ': median (min–max)':34}" + "".join(f"{name:>26}" for name in names)
-    print(header + ("      ratio" if len(names) > 1 else ""))
+    print(header + "      ratio" * (len(names) - 1))
     for figure in dict.fromkeys(figure for figure, _ in times):
         cells, medians = "", []
         for name in names:
@@ -22,6 +22,7 @@ def report(names: list[str], times: dict[tuple[str, str], list[float]], title: s
                 medians.append(statistics.median(values))
                 cells += f"{medians[-1]:12.2f} ({min(values):.2f}–{max(values):.2f})".rjust(26)
             else:
-                cells += "missed".rjust(26)
-        ratio = f"{medians[-1] / medians[0]:10.1f}×" if len(medians) > 1 and medians[0] else ""
+                medians.append(0)
+                cells += "–".rjust(26)
+        ratio = "".join(f"{each / medians[0]:10.1f}×" if each and medians[0] else " " * 11 for each in medians[1:])
         print(f"{figure:34}{cells}{ratio}", flush=True)

@@ -18,13 +18,17 @@ class Missed(Exception):
     """A wait timed out. It is reported as a miss, not hidden."""
 
 
-class Subject(Protocol):
+class Engine(Protocol):
     name: str
     image: str  # with busybox
 
     def docker_host(self) -> str:
         """The last host, for `docker --host`."""
         ...
+
+
+class Subject(Protocol):
+    name: str
 
     def up(self) -> None: ...
 
@@ -57,15 +61,15 @@ class Subject(Protocol):
     def heal(self, host: str) -> None: ...
 
     def write(self, name: str) -> bool:
-        """Tries to create a network through a manager that was not cut off; whether it was accepted."""
+        """Tries to create an object through a manager that was not cut off; whether it was accepted."""
         ...
 
     def healthy(self) -> bool:
         """All hosts ready and all managers reachable."""
         ...
 
-    def memory(self) -> dict[str, int]:
-        """Resident KiB of the daemons of each host (monitors of containers left out)."""
+    def daemons(self) -> dict[str, list[int]]:
+        """The processes of each host, without containers and their monitors."""
         ...
 
     def monitor_memory(self) -> list[int]:

@@ -55,8 +55,9 @@ PINNED = {
     "oidc": ("npm", "nodejs==22.22.3 --before=2026-12-28 oidc-provider@9.16.1"),
     "mysql80": ("conda-forge", "mysql-server==8.0.33 mysql-client==8.0.33"),
     "mysql84": ("conda-forge", "mysql-server==8.4.2"),
+    "nomad": ("conda-forge", "nomad==1.11.3"),
 }
-ON_DEMAND = ("mysql80", "mysql84")  # large, and only one test needs them, so that test fetches them
+ON_DEMAND = ("mysql80", "mysql84", "nomad")  # large, so the one test or benchmark that needs them fetches them
 
 
 def directory(group: str) -> Path:
