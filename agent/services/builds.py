@@ -66,7 +66,7 @@ class Builds:
                     await take_dockerfile(root, options)
                 await apply_ignore_file(root, options.file if name == MAIN_CONTEXT else "")
                 unpacked[name] = root
-            client = RemoteClient(conversation, options.contexts, unpacked, self.images.builder.contexts, self.uploads)
+            client = RemoteClient(conversation, options, unpacked, self.images.builder.contexts, self.uploads)
             async with aclosing(self.build(options, client)) as outputs:
                 async for output in outputs:
                     if output.HasField("result"):

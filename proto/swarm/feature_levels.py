@@ -40,6 +40,8 @@ PODS = 7  # `Task.partner_id`, `Task.sidecars`, `Task.pod_id`, `ServiceSpec.orde
 AUTOSCALING = 7  # `ServiceSpec.autoscale`
 DEPLOYMENT_HINTS = 7  # `retries_steps` and `for_deployment`: older managers refuse unknown fields from members
 STOP_RULE = 8  # as a default: updates and drains stop no serving task while other replicas are down
+IGNORED_FILE_TIMES = 8  # as a default: `BuildOptions.ignore_times`
+WHOLE_CHECKOUTS = 8  # as a default: sources fetch submodules and the files of Git LFS
 DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.

@@ -49,6 +49,7 @@ DOCKERFILES = [
 ]
 ROUNDS = 10
 Files = dict[str, tuple[object, ...]]
+TIME = 5  # its position in these tuples
 
 
 @pytest.fixture(autouse=True)
@@ -129,6 +130,27 @@ async def test_a_deployment_writes_only_changes_and_a_saved_image_has_no_old_fil
     await other.load(archive)
     assert await files_of(other) == await files_of(node.images)
     assert len((await other.storage.intact_layers()).complete()) == 1
+
+
+def check_out(project: Path, seconds: int) -> None:
+    """Gives everything a new time, as a fresh checkout does."""
+    for path in project.rglob("*"):
+        os.utime(path, (seconds, seconds), follow_symlinks=False)
+
+
+@pytest.mark.parametrize("text", [WHOLE, f"{WHOLE}FROM scratch\nCOPY --from=0 /app /app\n"], ids=["context", "stage"])
+async def test_a_fresh_checkout_writes_only_changed_files_and_they_get_new_times(node: Node, text: str) -> None:
+    project, sizes = write_project(node.context), []
+    for seconds, content in enumerate(["one", "two", "one"], 1):
+        (project / "d").write_text(content)
+        (project / "version").write_text(str(seconds))
+        check_out(project, seconds)
+        await deploy(node, text, ignore_times=True)
+        files = await files_of(node.images)
+        assert (files["app/d"][TIME], files["app/large"][TIME]) == (seconds, 1)
+        sizes.append(bytes_in(node.directory / "state"))
+        node.restart()
+    assert sizes[-1] - sizes[0] < 50_000
 
 
 async def test_an_image_that_is_built_on_a_patched_one_is_saved_without_old_files(node: Node) -> None:
@@ -318,26 +340,41 @@ async def pulled_by_docker(images: BuildahImages, docker: tuple[docker26.Client,
     return described(client.run("export", client("create", "--network=none", name, "none")).stdout)
 
 
-@pytest.mark.parametrize("seed", range(2))
+def with_kept_times(clean: Files, before: Files, found: Files) -> Files:
+    """The files of a clean build. Those that are the same as `before` may have kept their time."""
+    wanted = dict(clean)
+    for name, old in before.items():
+        if name in clean and found.get(name) == old:
+            wanted[name] = (*clean[name][:TIME], old[TIME], *clean[name][TIME + 1 :])
+    return wanted
+
+
+@pytest.mark.parametrize(("history", "ignore_times"), [(0, False), (1, False), (0, True), (1, True)])
 async def test_each_image_equals_a_clean_build_after_any_changes_and_power_cuts(
-    swarm: Hosts, base: Path, docker: tuple[docker26.Client, str], seed: int
+    swarm: Hosts, base: Path, docker: tuple[docker26.Client, str], history: int, ignore_times: bool
 ) -> None:
-    chance, clean = random.Random(seed), Node(base)
+    chance, clean = random.Random(history), Node(base)
     project, patched = write_project(clean.context), 0
-    clean.write(DOCKERFILES[seed % 2], "")
+    clean.write(DOCKERFILES[history % 2], "")
+    options = {"tags": [TAG], "patch_layers": True, "ignore_times": ignore_times}
+    before: Files = {}
     for number in range(ROUNDS):
         for _ in range(chance.randint(1, 5)):
             change(project, chance)
         (project / "version").unlink(missing_ok=True)
         (project / "version").write_text(str(number))  # a change of times alone would be a cached build
+        if ignore_times:
+            check_out(project, 100 + number)
         await build_with(clean.images, clean.context, tags=[TAG], no_cache=True)
         wanted, cut = await files_of(clean.images), chance.choice(["during", "after", "after a sync", "", "", ""])
         if cut == "during":
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(chance.uniform(0, 0.1)):
-                    await build_with(swarm.builder, clean.context, tags=[TAG], patch_layers=True)
+                    await build_with(swarm.builder, clean.context, **options)
             await swarm.boot()
-        built = await build_with(swarm.builder, clean.context, tags=[TAG], patch_layers=True)
+        built = await build_with(swarm.builder, clean.context, **options)
+        if ignore_times:
+            wanted = before = with_kept_times(wanted, before, await files_of(swarm.builder))
         assert await swarm.received(built.image_id) == wanted, f"round {number}"
         if cut != "after":
             await swarm.builder.builder.tidy()

@@ -69,9 +69,10 @@ class Builder:
 
     @cached_property
     def _solver(self) -> Solver:
-        from agent.images.build.solving import Solver  # most hosts never build
+        from agent.images.build.execution import SourceDigests  # most hosts never build
+        from agent.images.build.solving import Solver
 
-        return Solver(self._store, self.cache, self._containers, self._networks)
+        return Solver(self._store, self.cache, self._containers, self._networks, SourceDigests(self.contexts.digests))
 
     async def recover(self) -> None:
         """Cleans up at once if an earlier daemon was killed during a build. Otherwise the store opens at its first use."""

@@ -6,6 +6,7 @@
     ID/synced       the size of the files. It is written after they have reached the disk
     ID/layer        the digest of the step's layer, once an image has needed it
     ID/listing      the copied files, if the entry is in a series (`patching`)
+    ID/patched      the names that its patches have written or removed
 
 Builds do not wait for the disk. So an entry counts only if it is synced, or if the host has not restarted since it was
 written. `tidy` syncs new entries, and keeps the cache within its size.
@@ -64,6 +65,10 @@ class Entry:
     @property
     def listing(self) -> Path:
         return self.directory / "listing"
+
+    @property
+    def patched_names(self) -> Path:
+        return self.directory / "patched"
 
     @property
     def is_lent(self) -> bool:

@@ -34,8 +34,8 @@ _LONGEST_DESCRIPTION = 200
 class SourceDigests:
     """The digests of what steps read, for all builds. Snapshots never change, so each is read only once."""
 
-    def __init__(self) -> None:
-        self.files = Digests()
+    def __init__(self, files: Digests) -> None:
+        self.files = files
         self._known: dict[str, str] = {}
 
     async def of_copy(self, sources: Sources, copy: graph.Copy) -> str:
@@ -87,6 +87,7 @@ class Execution:
         scope: str,
         repositories: Collection[str] = (),
         may_patch: bool = False,
+        ignore_times: bool = False,
     ) -> None:
         self._cache = cache
         self._digests = digests
@@ -98,6 +99,7 @@ class Execution:
         self._scope = scope
         self._repositories = repositories
         self._may_patch = may_patch
+        self._ignore_times = ignore_times
         self._slots = asyncio.Semaphore(MAX_PARALLEL)
         self._group: asyncio.TaskGroup
         self._tasks: dict[graph.Tree, asyncio.Task[None]] = {}
@@ -180,7 +182,7 @@ class Execution:
         listing = None
         if series is not None and isinstance(copy := step.operation, graph.Copy):
             async with self._sources.mounted(copy.sources[0].tree) as source:
-                listing = await self._digests.files.listing(copy, source)
+                listing = await self._digests.files.listing(copy, source, ignore_times=self._ignore_times)
                 if listing and (entries := await series.patched(copy, source, listing, parent)):
                     self.taken += entries
                     return entries

@@ -72,13 +72,15 @@ class Series:
         before = await asyncio.to_thread(patches.read_listing, base.listing)
         if before is None:
             return None
-        patch = await asyncio.to_thread(patches.patch_between, before, listing, base.patched_bytes)
+        patched = await asyncio.to_thread(patches.read_names, base.patched_names)
+        patch = await asyncio.to_thread(patches.patch_between, before, listing, base.patched_bytes, patched)
         if patch is None:
             return None
         async with self.workspace.writing(parent.directories) as below:
             place = await copying.place_of_patch(copy, patch, below)
         if place is None:
             return None
+        await asyncio.to_thread(patches.add_names, {*patch.removed, *patch.written} - patched, base.patched_names)
         async with (
             self.cache.new(STEP, self._patch_key(base), base.description) as entry,
             self.workspace.writing((base.files, *parent.directories), entry.files) as root,

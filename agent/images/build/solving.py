@@ -45,7 +45,7 @@ class Solver:
     cache: BuildCache
     containers: StepContainers
     networks: BuildNetworks
-    digests: SourceDigests = field(default_factory=SourceDigests)
+    digests: SourceDigests
     variants: dict[tuple[str, str, str], str] = field(default_factory=dict)
 
     async def solve(
@@ -99,6 +99,7 @@ class Solver:
             scope=options.limits.cache,
             repositories={name.name for name in names},
             may_patch=options.patch_layers and not options.push and workspace.is_layered,
+            ignore_times=options.ignore_times,
         )
         # A step is useless without its parent, so the parent counts as used later.
         resources.callback(lambda: self.cache.release(reversed(execution.taken)))

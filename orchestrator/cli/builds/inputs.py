@@ -7,7 +7,7 @@ import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
@@ -16,6 +16,7 @@ from swarm.builds.patterns import Ignored, ignore_file_names, read_ignore_file
 from swarm.builds.urls import is_url
 from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarm.escaping import as_text
+from swarm.feature_levels import IGNORED_FILE_TIMES, has_defaults
 from swarm.v1.builds_pb2 import BuildOptions
 
 from orchestrator.cli.formatting import output
@@ -24,7 +25,7 @@ from orchestrator.client.builds.directories import Directory
 from orchestrator.client.builds.solving import Offer
 
 if TYPE_CHECKING:
-    from swarm.v1.types_pb2 import LoginSpec
+    from swarm.v1.types_pb2 import Cluster, LoginSpec
 
 STDIN = "-"
 IMAGE = "docker-image://"
@@ -50,6 +51,12 @@ class ImageBuild:
     secrets: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     ssh: Mapping[str, Sequence[str]] = field(default_factory=dict)  # by id: a socket, keys, or none for SSH_AUTH_SOCK
     output: Export | None = None
+    project: str = ""  # the stack or image whose checkouts share the node's copy of the context, whatever their times
+
+    def of_project(self, name: str, cluster: Cluster) -> ImageBuild:
+        """Lets the build reuse the files of earlier checkouts, if the swarm has that default."""
+        is_shared = has_defaults(cluster, IGNORED_FILE_TIMES) and not self.options.no_cache
+        return replace(self, project=name) if is_shared else self
 
 
 @contextmanager
@@ -57,7 +64,7 @@ def prepared(build: ImageBuild) -> Iterator[tuple[BuildOptions, Offer]]:
     """Reads the Dockerfile and the ignore files, and finds the SSH agents. Raises SwarmError."""
     options = BuildOptions()
     options.CopyFrom(build.options)
-    options.file = as_text(build.file)
+    options.file, options.ignore_times = as_text(build.file), bool(build.project)
     directories: dict[str, Directory | None] = {}
     archive: Iterator[bytes] = iter(())
     text, dockerfile = build.text, ""
@@ -84,7 +91,7 @@ def prepared(build: ImageBuild) -> Iterator[tuple[BuildOptions, Offer]]:
     local = {name: source for name, source in build.contexts.items() if name not in options.contexts}
     directories |= {name: context_directory(_existing(source), "") for name, source in local.items()}
     for name, directory in directories.items():
-        options.contexts[name] = f"client:{_key(directory, dockerfile)}"
+        options.contexts[name] = f"client:{_key(directory, dockerfile, build.project)}"
     for name, secret in build.secrets.items():
         if len(secret) > MAX_SECRET_BYTES:
             raise InvalidArgument(f"the secret {name!r} is larger than {MAX_SECRET_BYTES >> 10} KiB")
@@ -146,12 +153,23 @@ def context_directory(root: Path, dockerfile: str) -> Directory:
     return Directory(root, Ignored([]))
 
 
-def _key(directory: Directory | None, dockerfile: str) -> str:
+def _key(directory: Directory | None, dockerfile: str, project: str) -> str:
     """Each Dockerfile of a directory gets its own copy on the node, because it uses other files.
 
     Copies share files if their keys are equal up to the last colon."""
-    dockerfile = dockerfile.replace(":", "_")
-    return as_text(f"{os.uname().nodename}:{directory.root.resolve()}:{dockerfile}") if directory else "empty"
+    if directory is None:
+        return "empty"
+    owner, root = os.uname().nodename, directory.root.resolve()
+    if project:  # each job of a CI system may have another host name and directory
+        owner, root = f"project {project}", _in_checkout(root)
+        dockerfile = dockerfile and str(_in_checkout(Path(dockerfile)))
+    return as_text(f"{owner}:{root}:{dockerfile.replace(':', '_')}")
+
+
+def _in_checkout(path: Path) -> Path:
+    """Relative to the top of its outermost Git checkout, if it is in one."""
+    tops = [each for each in (path, *path.parents) if os.path.lexists(each / ".git")]
+    return path.relative_to(tops[-1]) if tops else path
 
 
 def _login(registry: str) -> LoginSpec | None:

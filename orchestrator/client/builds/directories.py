@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import stat
 import struct
@@ -74,14 +75,17 @@ def list_messages(directories: Iterable[Sequence[FileEntry]], known: Set[int]) -
         yield files
 
 
-def read_files(root: Path, listed: Sequence[FileEntry], positions: Iterable[int]) -> Iterator[FileContents]:
+def read_files(
+    root: Path, listed: Sequence[FileEntry], positions: Iterable[int], *, only_digests: bool = False
+) -> Iterator[FileContents]:
     """The contents of listed files, many small ones in each message. Raises InvalidArgument for other positions."""
     prefix = os.fsencode(root) + b"/"
     contents, size = FileContents(), 0
     for position in positions:
         if position >= len(listed) or not stat.S_ISREG(listed[position].mode):
             raise InvalidArgument("the node asked for a file that is not in the build context")
-        for part in _parts(prefix + listed[position].path, position, listed[position].stamp):
+        parts = _parts(prefix + listed[position].path, position, listed[position].stamp)
+        for part in [_digest_of(parts)] if only_digests else parts:
             contents.parts.append(part)
             size += len(part.data) + _OVERHEAD
             if size >= MESSAGE_BYTES:
@@ -89,6 +93,14 @@ def read_files(root: Path, listed: Sequence[FileEntry], positions: Iterable[int]
                 contents, size = FileContents(), 0
     if size:
         yield contents
+
+
+def _digest_of(parts: Iterable[FileContents.Part]) -> FileContents.Part:
+    """Takes all parts of one file."""
+    digest = hashlib.sha256()
+    for part in parts:
+        digest.update(part.data)
+    return part if part.gone else FileContents.Part(file=part.file, digest=digest.digest(), changed=part.changed)
 
 
 def _parts(path: bytes, position: int, listed_stamp: bytes) -> Iterator[FileContents.Part]:

@@ -172,12 +172,14 @@ class _Responder:
         yield BuildInput(end=True)
         listed = [entry for entries in directories for entry in entries]
         count = size = 0
-        for wanted in iter(channel.inbox.get, None):
-            for contents in read_files(directory.root, listed, wanted.read_files.files):
+        for message in iter(channel.inbox.get, None):
+            wanted = message.read_files
+            for contents in read_files(directory.root, listed, wanted.files, only_digests=wanted.only_digests):
                 size += sum(len(part.data) for part in contents.parts)
                 yield BuildInput(contents=contents)
-            count += len(wanted.read_files.files)
-            channel.transferred = Transferred(request.context, count, size)
+            if not wanted.only_digests:
+                count += len(wanted.files)
+                channel.transferred = Transferred(request.context, count, size)
             yield BuildInput(end=True)
 
 

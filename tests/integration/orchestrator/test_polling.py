@@ -146,7 +146,6 @@ async def test_only_what_is_new_is_fetched(
         expected = await polled(site, path=path)
         relayed.clear()
         assert await polled(site, path=path, cache=cache) == expected and expected[1]
-        print("BYTES", sum(relayed))
         return sum(relayed)
 
     monkeypatch.setattr(asyncio.StreamWriter, "write", counting)

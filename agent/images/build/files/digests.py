@@ -62,7 +62,16 @@ class Digests:
 
         return await _digest(records, [root])
 
-    async def listing(self, operation: Copy, root: Path) -> patches.Listing | None:
+    async def of_files(self, root: Path, names: Iterable[str]) -> dict[str, str]:
+        """The SHA-256 of each regular file, followed by its capabilities. Raises OSError."""
+
+        def work(checkpoint: Checkpoint) -> dict[str, str]:
+            paths = {name: f"{root}/{name}" for name in names}
+            return {name: self._content(path, name, os.lstat(path), checkpoint) for name, path in paths.items()}
+
+        return await in_thread(work)
+
+    async def listing(self, operation: Copy, root: Path, *, ignore_times: bool = False) -> patches.Listing | None:
         """What a copy with one source reads. None if its result cannot have or be a patch. Raises SwarmError."""
 
         def work(checkpoint: Checkpoint) -> patches.Listing | None:
@@ -75,7 +84,7 @@ class Digests:
                 if len(found) == patches.MAX_FILES or "/.wh." in f"/{name}" or stat.S_ISSOCK(status.st_mode):
                     return None
                 size = status.st_size if stat.S_ISREG(status.st_mode) else 0
-                details = f"{status.st_uid} {status.st_gid} {status.st_mtime_ns} {content}"
+                details = f"{status.st_uid} {status.st_gid} {'-' if ignore_times else status.st_mtime_ns} {content}"
                 found[name] = patches.File(status.st_mode, size, first, details)
             return found if patches.size_of(found.values()) >= patches.MIN_BYTES else None
 

@@ -1,14 +1,18 @@
-"""Decides what a patch contains. Pure, except for the file of a listing.
+"""Decides what a patch contains. Pure, except for the files of a base.
 
 A *patch* is a small layer on top of an earlier result of the same COPY, its *base*. Together they show the files that the
-COPY would write now, with their times. A patch has all changes since its base, so a step never has more than two layers.
+COPY would write now. A patch has all changes since its base, so a step never has more than two layers.
+
+If the listings have no times, an unchanged file keeps the time that it has in the base. A file whose change was undone must
+not return to that time, or `make` and HTTP caches would miss the change. So it stays in all later patches.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import stat
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,7 +25,7 @@ class File(NamedTuple):
     mode: int
     size: int  # 0 unless it is a regular file
     first_name: str  # of its hard links, if that is another one
-    details: str  # its owner, time and content
+    details: str  # its owner, its content, and its time if that counts
 
 
 Listing = dict[str, File]  # by their paths in the copied directory, parents first
@@ -38,8 +42,9 @@ def size_of(files: Iterable[File]) -> int:
     return sum(file.size + _BYTES_PER_FILE for file in files)
 
 
-def patch_between(base: Listing, wanted: Listing, spent: int) -> Patch | None:
-    """Returns None if the step should write a whole layer. `spent` is the size of the earlier patches of this base.
+def patch_between(base: Listing, wanted: Listing, spent: int, patched: Set[str] = frozenset()) -> Patch | None:
+    """Returns None if the step should write a whole layer. The earlier patches of this base have the size `spent`,
+    and wrote or removed the names `patched`.
 
     Each patch repeats the changes of the one before. So a new base pays when they add up to half of its size."""
     removed = [
@@ -47,7 +52,7 @@ def patch_between(base: Listing, wanted: Listing, spent: int) -> Patch | None:
         for name, file in reversed(base.items())
         if name not in wanted or stat.S_ISDIR(file.mode) != stat.S_ISDIR(wanted[name].mode)
     ]
-    changed = {name for name, file in wanted.items() if base.get(name) != file}.union(removed)
+    changed = {name for name, file in wanted.items() if base.get(name) != file or name in patched}.union(removed)
     if not changed.isdisjoint(_hard_links(base) | _hard_links(wanted)):  # a link cannot lead into another layer
         return None
     needed = _with_parents(changed)  # their times must be set again
@@ -70,6 +75,17 @@ def _with_parents(names: Iterable[str]) -> set[str]:
             found.add(path)
             path = path.rpartition("/")[0]
     return found
+
+
+def add_names(names: Iterable[str], path: Path) -> None:
+    """Blocks. Raises OSError."""
+    with path.open("ab") as file:
+        file.write(os.fsencode("".join(f"\0{name}" for name in names)))
+
+
+def read_names(path: Path) -> set[str]:
+    """Blocks. Raises OSError."""
+    return set(os.fsdecode(path.read_bytes()).split("\0")) if path.exists() else set()
 
 
 def write_listing(listing: Listing, path: Path) -> None:

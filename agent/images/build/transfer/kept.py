@@ -14,8 +14,9 @@ import hashlib
 import itertools
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
+from functools import cached_property
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.rpc.cancellation import carried_through
 
@@ -23,6 +24,9 @@ from agent.host.boot import kernel_boot_id
 from agent.host.disk import disk_error, remove_tree
 from agent.images.build.transfer.listing import LIMITS, Limits
 from agent.images.build.transfer.mirror import LIST, Mirror, size_and_last_use
+
+if TYPE_CHECKING:
+    from agent.images.build.files.digests import Digests
 
 MAX_COPIES = 32
 MAX_BYTES = 8 << 30  # of all copies
@@ -64,6 +68,13 @@ class KeptContexts:
         self._max_copies, self._max_bytes = max_copies, max_bytes
         self._in_use: set[str] = set()
         self._updates: dict[Mirror, asyncio.Event] = {}  # the running ones, oldest first
+
+    @cached_property
+    def digests(self) -> Digests:
+        """Steps use it too, so a file is hashed only once."""
+        from agent.images.build.files.digests import Digests  # most hosts never build
+
+        return Digests()
 
     @asynccontextmanager
     async def reserve(self, key: str) -> AsyncIterator[Mirror]:

@@ -6,6 +6,9 @@ failed update or a power cut, and nothing needs an fsync.
 
 Unchanged files are not touched, so their remembered hashes stay valid. A changed file is replaced and never rewritten, so
 copies can share files through hard links.
+
+A fresh checkout has new times and stamps. With `ignore_times`, a file with the listed size and mode is *similar*. It stays,
+with its earlier time, if the client's file has the same digest.
 """
 
 # Paths are bytes here, and pathlib is too slow for so many.
@@ -15,7 +18,7 @@ from __future__ import annotations
 import os
 import shutil
 import stat
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -29,11 +32,14 @@ LIST = "list"  # a line `BOOT-ID BYTES`, then a FileList. Its time says when the
 
 
 class Mirror:
-    """One update: `begin`, `write` for the contents of the `wanted` files, `finish`. They raise OSError and SwarmError."""
+    """One update: `begin`, `write` for the contents of the `wanted` files, `finish`. They raise OSError and SwarmError.
+
+    If files are `similar`, call `keep_equal` with their digests and then `remove_unequal`, before `write`."""
 
     def __init__(self, directory: Path, boot_id: str, limits: Limits) -> None:
         self.root = directory / "files"
         self.wanted: set[int] = set()  # positions in the list
+        self.similar: dict[int, str] = {}  # the paths of some of them
         self.wanted_bytes = self.received_bytes = 0
         self.has_changed = False
         self._list, self._boot_id, self._limits = directory / LIST, boot_id.encode(), limits
@@ -46,7 +52,7 @@ class Mirror:
         """Collects the argument of `begin`."""
         return IncomingList(self._stored() or b"", self._limits)
 
-    def begin(self, listing: bytes, siblings: Iterable[Path] = ()) -> None:
+    def begin(self, listing: bytes, siblings: Iterable[Path] = (), *, ignore_times: bool = False) -> None:
         """Takes a serialized FileList, and makes everything except the files that the copies `siblings` lack too."""
         stored = self._stored()
         if listing == stored:
@@ -65,19 +71,51 @@ class Mirror:
                 shutil.rmtree(self.root)
             self.root.mkdir(parents=True)
             self.root.chmod(0o755)
+        added = {entries[position].path: position for position in found.added} if ignore_times else {}
         for entry in found.removed:
+            if entry.path in added and self._is_similar(entries[added[entry.path]]):
+                self.similar[added[entry.path]] = os.fsdecode(entry.path)
+                continue
             with suppress(FileNotFoundError):  # the client lost it during the last transfer
                 (os.rmdir if stat.S_ISDIR(entry.mode) else os.unlink)(self._prefix + entry.path)
         self._add(entries, found.added)
         for sibling in siblings:
             if any(entries[position].stamp for position in self.wanted):
                 self._link_from(sibling, entries)
-        self.wanted_bytes = sum(entries[position].size for position in self.wanted)
+        self._check_room()
+
+    def _check_room(self) -> None:
+        self.wanted_bytes = sum(self._files.entries[position].size for position in self.wanted.difference(self.similar))
         check_room(self.root, self.wanted_bytes)
+
+    def _is_similar(self, entry: FileEntry) -> bool:
+        try:
+            status = os.lstat(self._prefix + entry.path)
+        except FileNotFoundError:
+            return False
+        return stat.S_ISREG(entry.mode) and (status.st_mode, status.st_size) == (entry.mode, entry.size)
+
+    def keep_equal(self, digests: FileContents, own: Mapping[str, str]) -> None:
+        """`own` has the hexadecimal digests of the similar files, by their paths."""
+        for part in digests.parts:
+            if part.file not in self.similar:
+                raise InvalidArgument("the client sent a digest of the build context that the node did not ask for")
+            if part.digest.hex() == own[self.similar[part.file]]:
+                del self.similar[part.file]
+                self.wanted.remove(part.file)
+                entry = self._files.entries[part.file]
+                if not entry.stamp or part.changed:
+                    forget_content(entry)
+
+    def remove_unequal(self) -> None:
+        for path in self.similar.values():
+            os.unlink(self.root / path)
+        self.similar.clear()
+        self._check_room()
 
     def _link_from(self, sibling: Path, entries: Sequence[FileEntry]) -> None:
         """The sibling may be updated or removed meanwhile. Both delete its list first, and then the links are undone."""
-        missing = {entries[position].path: position for position in self.wanted}
+        missing = {entries[position].path: position for position in self.wanted.difference(self.similar)}
         prefix, linked = os.fsencode(sibling / self.root.name) + b"/", []
         with suppress(FileNotFoundError), (sibling / LIST).open("rb") as file:
             for entry in FileList.FromString(self._listing_in(file.read()) or b"").entries:

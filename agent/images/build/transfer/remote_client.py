@@ -12,7 +12,7 @@ from swarm.builds.limits import MAX_SECRET_BYTES
 from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable
 from swarm.rpc.cancellation import carried_through
 from swarm.specs.images.registries import registry_name
-from swarm.v1.builds_pb2 import BuildOutput, ListFiles, ReadFiles
+from swarm.v1.builds_pb2 import BuildOptions, BuildOutput, ListFiles, ReadFiles
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import disk_error, scratch
@@ -24,17 +24,18 @@ from agent.images.build.transfer.mirror import Mirror
 
 
 class RemoteClient:
-    """`contexts` is that of `BuildOptions`. `unpacked` has the directories of those that came as archives."""
+    """`unpacked` has the directories of the contexts that came as archives."""
 
     def __init__(
         self,
         conversation: Conversation,
-        contexts: Mapping[str, str],
+        options: BuildOptions,
         unpacked: Mapping[str, Path],
         kept: KeptContexts,
         temporary: Path,
     ) -> None:
-        self._conversation, self._contexts, self._unpacked = conversation, contexts, unpacked
+        self._conversation, self._contexts, self._unpacked = conversation, options.contexts, unpacked
+        self._ignore_times = options.ignore_times
         self._kept, self._temporary = kept, temporary
         self._logins: dict[str, LoginSpec | None] = {}
 
@@ -65,10 +66,25 @@ class RemoteClient:
         async for files in channel.ask(BuildOutput(list_files=request, accepts_frames=True), "files"):
             incoming.add(files)
         async with self._kept.updating(mirror) as siblings:
-            await carried_through(asyncio.to_thread(mirror.begin, bytes(incoming.listing), siblings))
-            if mirror.wanted:
-                await _receive(mirror, channel, on_transfer)
+            listing = bytes(incoming.listing)
+            await carried_through(asyncio.to_thread(mirror.begin, listing, siblings, ignore_times=self._ignore_times))
+            try:
+                if mirror.similar:
+                    await self._compare(mirror, channel)
+                if mirror.wanted:
+                    await _receive(mirror, channel, on_transfer)
+            except (asyncio.CancelledError, DeadlineExceeded, Unavailable):
+                with suppress(OSError):  # then the copy is removed
+                    await carried_through(asyncio.to_thread(mirror.finish_early))
+                raise
             await carried_through(asyncio.to_thread(mirror.finish))
+
+    async def _compare(self, mirror: Mirror, channel: Channel) -> None:
+        await channel.send(BuildOutput(read_files=ReadFiles(files=mirror.similar, only_digests=True)))
+        own = await self._kept.digests.of_files(mirror.root, mirror.similar.values())  # while the client hashes too
+        while (contents := await channel.receive("contents")) is not None:
+            await carried_through(asyncio.to_thread(mirror.keep_equal, contents, own))
+        await carried_through(asyncio.to_thread(mirror.remove_unequal))
 
     async def secret(self, secret_id: str) -> bytes | None:
         found: bytes | None = None
@@ -102,12 +118,7 @@ class RemoteClient:
 
 async def _receive(mirror: Mirror, channel: Channel, on_transfer: OnTransfer | None) -> None:
     reading = BuildOutput(read_files=ReadFiles(files=sorted(mirror.wanted)))
-    try:
-        async for contents in channel.ask(reading, "contents"):
-            await carried_through(asyncio.to_thread(mirror.write, contents))
-            if on_transfer is not None:
-                await on_transfer(mirror.received_bytes, mirror.wanted_bytes)
-    except (asyncio.CancelledError, DeadlineExceeded, Unavailable):
-        with suppress(OSError):  # then the copy is removed
-            await carried_through(asyncio.to_thread(mirror.finish_early))
-        raise
+    async for contents in channel.ask(reading, "contents"):
+        await carried_through(asyncio.to_thread(mirror.write, contents))
+        if on_transfer is not None:
+            await on_transfer(mirror.received_bytes, mirror.wanted_bytes)

@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 from swarm.builds.limits import MAX_DOCKERFILE_BYTES
 from swarm.errors import InvalidArgument
+from swarm.specs.images.references import parse_image_reference
 from swarm.specs.syntax.fields import environment, labels
 from swarm.specs.syntax.quantities import byte_count
 from swarm.v1.builds_pb2 import BuildOptions
@@ -105,6 +106,7 @@ def build(
         cluster = reachable_cluster(client)
         wanted.options.push, publishes = bool(cluster.spec.default_registry), takes_images(cluster)
         wanted.options.patch_layers = takes_patches(cluster, options.tag)
+        wanted = wanted.of_project(parse_image_reference(options.tag[0]).path, cluster)
     progress = "quiet" if options.quiet else options.progress
     if parts := plan_parts(client, wanted, publish=publishes):
         joined = build_parts(client, wanted, parts, progress)

@@ -54,7 +54,7 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
             )
         output.line(f"Building {build.image}")
         wanted, names, progress = (
-            image_build(build, push=push),
+            image_build(build, push=push).of_project(stack.name, cluster),
             (build.image, *build.tags),
             "quiet" if quiet else "auto",
         )

@@ -24,6 +24,8 @@ import pytest
 from swarm.errors import FailedPrecondition, Unavailable
 from swarm.v1 import node_pb2 as node
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput, BuildResult, StepProgress
+from swarm.v1.control_pb2 import GetClusterResponse
+from swarm.v1.types_pb2 import Cluster
 
 from agent.images.build.client import BuildClient
 from agent.images.build.transfer.kept import KeptContexts
@@ -241,13 +243,61 @@ def test_an_older_peer_shares_the_copy_without_compression(
     assert "Sent 1 file (300B)" in build(".").err and builder.found == tree(project)
 
 
+@pytest.fixture
+def cluster(script: Script) -> Cluster:
+    """A swarm with the newest defaults, whose images go to a registry."""
+    spec = {"defaults_level": 8, "default_registry": "r:5000"}
+    response = script.answers["GetCluster"] = GetClusterResponse(cluster={"spec": spec})
+    return response.cluster
+
+
+def check_out(project: Path, name: str) -> Path:
+    """The same files with new times in another directory."""
+    (project / ".git").mkdir(exist_ok=True)
+    return Path(shutil.copytree(project, project.with_name(name), copy_function=shutil.copy))
+
+
+def test_a_fresh_checkout_on_another_host_sends_and_writes_only_what_differs(
+    build: Run, builder: Builder, project: Path, script: Script, cluster: Cluster, *, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def written() -> dict[str, int]:
+        return {path.name: path.stat().st_ctime_ns for path in copy.rglob("*") if path.is_file()}
+
+    write_dependencies(project)
+    assert "Sent 1,003 files" in build("-t", "web:1", str(check_out(project, "first"))).err
+    (copy,) = project.parent.glob("kept/*/files")
+    before, wire, fresh = written(), Wire(script), check_out(project, "second")
+    monkeypatch.setattr(os, "uname", lambda real=os.uname: os.uname_result(("Linux", "runner-2", *real()[2:])))
+    (fresh / "src/main.py").write_text("two")
+    (fresh / "notes").chmod(0o700)
+    assert "Sent 2 files (9B)" in build("-t", "web:2", str(fresh)).err and wire.carried < 60_000
+    assert builder.found == tree(fresh)
+    assert {name for name, at in written().items() if at != before[name]} == {"main.py", "notes"}
+    assert (copy / "src/main.py").stat().st_mtime_ns == (fresh / "src/main.py").stat().st_mtime_ns
+    wire.carried = 0
+    assert "Sent" not in build("-t", "web:2", str(fresh)).err and wire.carried < 2000
+
+
+@pytest.mark.parametrize(("defaults", "flags", "is_sent"), [(8, [], False), (8, ["--no-cache"], True), (7, [], True)])
+def test_a_new_time_counts_without_the_cache_and_in_an_upgraded_swarm(
+    build: Run, project: Path, cluster: Cluster, *, defaults: int, flags: list[str], is_sent: bool
+) -> None:
+    cluster.spec.defaults_level = defaults
+    assert build("-t", "web", *flags, ".").code == 0
+    os.utime(project / "notes", (9, 9))
+    assert ("Sent 1 file" in build("-t", "web", *flags, ".").err) == is_sent
+
+
 def test_a_file_from_the_far_future_is_sent(build: Run, builder: Builder, project: Path) -> None:
     os.utime(project / "notes", (0, 10**10))
     assert build(".").code == 0 and builder.found == tree(project)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_copy_follows_random_changes(build: Run, builder: Builder, project: Path, seed: int) -> None:
+@pytest.mark.parametrize("flags", [[], ["--tag=web"]], ids=["with times", "without times"])
+def test_the_copy_follows_random_changes(
+    build: Run, builder: Builder, project: Path, cluster: Cluster, *, flags: list[str], seed: int
+) -> None:
     rng = random.Random(seed)
     for _ in range(12):
         for _ in range(rng.randrange(6)):
@@ -268,7 +318,11 @@ def test_the_copy_follows_random_changes(build: Run, builder: Builder, project: 
                 path.symlink_to(rng.choice(["/nowhere", "../outside", "a"]))
             elif kind == "pipe":
                 os.mkfifo(path)
-        assert build(".").code == 0
+        (project / "notes").write_text(rng.choice("ab"))
+        if rng.random() < 0.5:
+            for path in project.rglob("*"):
+                os.utime(path, follow_symlinks=False)
+        assert build(*flags, ".").code == 0
         assert builder.found == tree(project)
 
 

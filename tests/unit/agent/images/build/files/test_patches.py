@@ -2,7 +2,7 @@
 
 import stat
 
-from agent.images.build.files.patches import File, patch_between, read_listing, write_listing
+from agent.images.build.files.patches import File, add_names, patch_between, read_listing, read_names, write_listing
 
 DIRECTORY = File(stat.S_IFDIR | 0o755, 0, "", "")
 
@@ -17,6 +17,14 @@ BASE = {"a": DIRECTORY, "a/b": DIRECTORY, "a/b/c": file(), "a/d": file(), "large
 def test_a_changed_file_comes_with_its_parents() -> None:
     patch = patch_between(BASE, BASE | {"a/b/c": file("new")}, 0)
     assert (patch.removed, patch.written) == ([], ["a", "a/b", "a/b/c"])
+
+
+def test_a_file_whose_change_was_undone_is_written_again(tmp_path) -> None:
+    assert not read_names(tmp_path / "patched")
+    add_names(["a/d"], tmp_path / "patched")
+    add_names(["gone\udcff"], tmp_path / "patched")
+    patch = patch_between(BASE, BASE, 0, read_names(tmp_path / "patched"))
+    assert (patch.removed, patch.written) == ([], ["a", "a/d"])
 
 
 def test_a_directory_is_emptied_before_a_file_replaces_it() -> None:

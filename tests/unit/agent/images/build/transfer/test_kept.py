@@ -166,6 +166,20 @@ async def test_contents_are_checked_too(tmp_path: Path) -> None:
             mirror.write(FileContents(parts=[Part(file=1, data=bytes(600_000))] * 2))
 
 
+@pytest.mark.parametrize("mishap", ["", "interrupted", "changed meanwhile"])
+async def test_a_similar_file_counts_as_current_only_after_its_comparison(tmp_path: Path, mishap: str) -> None:
+    kept, fresh = KeptContexts(tmp_path), file(b"a", stamp=b"2")
+    await sent(kept, file(b"a"), key="shop")
+    async with kept.reserve("shop") as mirror:
+        mirror.begin(serialized([fresh]), ignore_times=True)
+        with pytest.raises(InvalidArgument, match="did not ask for"):
+            mirror.keep_equal(FileContents(parts=[Part(file=1)]), {})
+        if mishap != "interrupted":
+            mirror.keep_equal(FileContents(parts=[Part(digest=b"\1", changed=bool(mishap))]), {"a": "01"})
+        mirror.finish_early()
+    assert await lacking(kept, "shop", fresh) == bool(mishap)
+
+
 async def lacking(kept: KeptContexts, key: str, entry: FileEntry) -> bool:
     """Whether the client would have to send the file."""
     async with kept.reserve(key) as mirror, kept.updating(mirror) as siblings:
