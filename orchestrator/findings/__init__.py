@@ -14,6 +14,7 @@ from orchestrator.findings.clones import clone_findings, without_alerts_of_clone
 from orchestrator.findings.data import anonymous_data_findings
 from orchestrator.findings.encryption import encryption_findings
 from orchestrator.findings.finding import Observed, most_urgent_first
+from orchestrator.findings.fitness import fitness_findings
 from orchestrator.findings.floating import floating_findings
 from orchestrator.findings.images import image_findings
 from orchestrator.findings.leaderless import leaderless_findings
@@ -43,6 +44,7 @@ __all__ = ["Observed", "all_findings"]
 def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Finding]:
     """The most urgent first. `now` is the wall-clock time."""
     found = [
+        *fitness_findings(snapshot),
         *manager_findings(snapshot, observed, now),
         *leaderless_findings(snapshot, observed.answers),
         *node_findings(snapshot, observed, now),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from swarm.clock import seconds_of
 from swarm.names import VXLAN_PORT
 from swarm.task_causes import is_out_of_service, why_unfit
@@ -19,6 +21,12 @@ _SPARED = {
     Unfitness.SPARED_TOO_MANY: "too few other nodes are fit",
     Unfitness.SPARED_LAST_PROXY: "it has the last proxy",
 }
+
+
+def fitness_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    for node in sorted(snapshot.nodes, key=node_name):
+        if found := unfit_finding(snapshot, node):
+            yield found
 
 
 def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:

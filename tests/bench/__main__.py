@@ -16,6 +16,7 @@
 `./dev bench --address` and `--autoscaling` measure a floating address and scaling: see `tests.bench.availability`.
 `./dev bench --database [--runs N]` measures how long PostgreSQL's failover pauses writes: see `tests.bench.database`.
 With `--address`, it does that on test servers.
+`./dev bench --hosts-fail [PART…]` measures what a failing host costs a site: see `tests.bench.hosts_fail`.
 `./dev bench --dashboard SERVICES` measures whether the web page stays smooth: see `tests.bench.dashboard`."""
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from tests.bench import (
     database,
     engine,
     failover,
+    hosts_fail,
     https,
     idle,
     images,
@@ -113,6 +115,7 @@ def main() -> None:
     parser.add_argument("--address", action="store_true", help="only a floating address whose holder fails or restarts")
     parser.add_argument("--database", action="store_true", help="only PostgreSQL with standbys, whose hosts lose power")
     parser.add_argument("--autoscaling", action="store_true", help="only how soon replicas follow a tripled load")
+    parser.add_argument("--hosts-fail", nargs="*", choices=hosts_fail.PARTS, help="only hosts that half work or die")
     options = parser.parse_args()
     if options.vs_nomad and (
         options.engine or options.streams or options.same_client or options.loop or options.builds
@@ -137,6 +140,8 @@ def main() -> None:
         availability.address(options.runs)
     elif options.database:
         database.main(options.runs)
+    elif options.hosts_fail is not None:
+        hosts_fail.main(options.hosts_fail or hosts_fail.PARTS)
     elif options.autoscaling:
         availability.autoscaling()
     elif options.uploads:
