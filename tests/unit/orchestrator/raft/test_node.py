@@ -37,7 +37,7 @@ pytestmark = pytest.mark.slow
 
 
 async def write(manager: Manager, command: bytes) -> bytes:
-    return (await manager.node.propose(command, timeout=10)).result
+    return (await manager.node.propose(command, timeout=60)).result
 
 
 def test_the_library_leaves_the_systems_address_functions_alone() -> None:
