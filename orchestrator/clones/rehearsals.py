@@ -39,6 +39,7 @@ PLACEMENT_TIMEOUT = 60.0  # seconds for which a task may fit no node
 MAX_DURATION = 6 * 3600.0  # seconds
 
 _WAITING = "  waiting, because "
+_IF_INTENDED = "; if that status is intended, set `x-route-check: false`"
 _AS_BEFORE = ", also before the update; if it needs a server outside, add that to `x-release.allow-egress`"
 
 
@@ -167,18 +168,20 @@ def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int],
         return []
     if state.stage == Rehearsal.STAGE_PREVIOUS:
         state.answers.update({each.route: each.status for each in judged})
-    reason = wrong.text if wrong else release.error
+    reason = wrong.text if wrong else reports.failure(snapshot, rehearsal)
     if has_served(release) and not wrong:
         lines = (*reports.tried(snapshot, rehearsal), *(each.text for each in judged))
         rehearsal.steps.extend(f"  {line}" for line in lines)
-    elif state.stage in stages.BEFORE_THE_UPDATE and not stages.is_proof(state):  # the new release may be the cure
-        rehearsal.warnings.append(f"release {state.previous} fails on the clone: {reason}")
+    elif state.stage == Rehearsal.STAGE_PREVIOUS_CHECK:  # usual for a check that comes with its script
+        rehearsal.steps.append(f"  {reason}")
         state.failed_checks.extend(stages.failed_checks(snapshot, rehearsal))
+    elif state.stage == Rehearsal.STAGE_PREVIOUS and not stages.is_proof(state):  # the new release may be the cure
+        rehearsal.warnings.append(f"release {state.previous} fails on the clone: {reason}")
     else:
         state.failed_task_id = wrong.task_id if wrong else _failed_task(snapshot, release)
         if wrong and wrong.route and state.stage == Rehearsal.STAGE_NEW:
             is_old = state.answers.get(wrong.route) == wrong.status
-            reason += _AS_BEFORE if is_old else "; if you want that, set `x-route-check: false`"
+            reason += _AS_BEFORE if is_old else _IF_INTENDED
         return _stage_failed(snapshot, rehearsal, reason, now, ids)
     return _continue(snapshot, rehearsal, now, ids)
 

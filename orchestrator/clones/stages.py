@@ -11,7 +11,7 @@ ROLLBACK_CHECK   the checks run again
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
 from typing import TypeAlias
@@ -43,7 +43,6 @@ Stage: TypeAlias = Rehearsal.Stage.ValueType
 
 STARTS = (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_NEW, Rehearsal.STAGE_ROLLBACK)
 CHECKS = (Rehearsal.STAGE_PREVIOUS_CHECK, Rehearsal.STAGE_CHECK, Rehearsal.STAGE_ROLLBACK_CHECK)
-BEFORE_THE_UPDATE = (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_PREVIOUS_CHECK)
 ON_THE_WAY_BACK = (Rehearsal.STAGE_ROLLBACK, Rehearsal.STAGE_ROLLBACK_CHECK)
 TITLES = {  # in their order
     Rehearsal.STAGE_RESTORE: "Running the restore commands",
@@ -97,12 +96,15 @@ def commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict[str, 
     return {name: command for name, command in checks.items() if name in previous and name not in state.failed_checks}
 
 
-def failed_checks(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
-    """The services whose checks have failed in the current stage."""
-    for service in checks_of(rehearsal.rehearsal.spec):
-        job = service_named(snapshot, _job_name(rehearsal, service))
-        if job and any(task.status.state != types.TASK_STATE_COMPLETE for task in snapshot.tasks.of_service(job.id)):
-            yield service
+def failed_checks(snapshot: Snapshot, rehearsal: Release) -> dict[str, types.Task]:
+    """The services whose checks have not completed in the current stage, each with the task of its check."""
+    return {
+        service: task
+        for service in checks_of(rehearsal.rehearsal.spec)
+        if (job := service_named(snapshot, _job_name(rehearsal, service)))
+        for task in snapshot.tasks.of_service(job.id)
+        if task.status.state != types.TASK_STATE_COMPLETE
+    }
 
 
 def _job_name(rehearsal: Release, service: str) -> str:

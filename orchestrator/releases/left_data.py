@@ -35,7 +35,7 @@ def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool) -> list[str]:
         kept = {place for spec in heirs for place in data_mounts(spec)}
         for source, _, target in sorted(data_mounts(service.spec) - kept):
             if source in volumes - mounted or is_database(snapshot, service):
-                change = f"no longer get it at {target}" if name in after else "be removed"
+                change = f"start without that data at {target}" if name in after else "be removed"
                 found.append(f"{name} has data in {source}, and would {change}")
         heir = next((spec for spec in heirs if data_mounts(spec) & data_mounts(service.spec)), None)
         if heir and (paths := _changed_paths(service.spec, heir)) and is_database(snapshot, service):

@@ -57,7 +57,7 @@ def is_inconclusive(rehearsal: Release) -> bool:
 
 
 def approval_advice(stack: str, request: int) -> str:
-    return f"to accept that: swarmctl stack approve {stack} {request}"
+    return f"correct the change; or, to accept that: swarmctl stack approve {stack} {request}"
 
 
 def shrink(rehearsal: Release) -> None:

@@ -149,8 +149,10 @@ def test_a_check_that_the_old_version_lacks_stops_no_release(world: World) -> No
     world.fails = lambda spec: spec.task.container.args == ["worker"] and version_of(spec) in "AC"
     report = world.rehearse(with_database("B"), checks)
     assert has_served(report) and "the check of worker after a rollback" in report.steps[-2], report
+    assert not any("fails on the clone" in each for each in report.warnings)
     report = world.rehearse(with_database("C"), checks)
-    assert "worker-check" in report.error and not any("new checks" in line for line in report.steps), report
+    assert report.error.startswith("the check of worker failed: ")
+    assert not any("new checks" in line for line in report.steps), report
 
 
 @pytest.mark.parametrize(
