@@ -32,8 +32,8 @@ class HostTables:
             await self._write(wanted)
 
     async def _write(self, wanted: dict[str, Table]) -> None:
-        present = self._tables if self.known else {}
-        commands = "".join(difference(present.get(identity), table) for identity, table in wanted.items())
+        current = self._tables if self.known else {}
+        commands = "".join(difference(current.get(identity), table) for identity, table in wanted.items())
         commands += "".join(removal(table) for identity, table in self._tables.items() if identity not in wanted)
         if commands:
             self.known = False

@@ -23,23 +23,23 @@ class Command(NamedTuple):
 
 def commands_between(old: Configuration, new: Configuration, retired: Mapping[str, Server]) -> list[Command] | None:
     """None if the change needs a reload. `retired`: servers that earlier commands disabled, but HAProxy still has."""
-    present = {**{path: Server(one.settings, one.weight, False) for path, one in retired.items()}, **old.servers}
+    current = {**{path: Server(one.settings, one.weight, False) for path, one in retired.items()}, **old.servers}
     renewed = [domain for domain, pem in new.certificates.items() if old.certificates.get(domain) != pem]
     if (
         (old.fixed_files, old.backends) != (new.fixed_files, new.backends)
         or old.certificates.keys() - new.certificates.keys()  # HAProxy cannot remove its first certificate
         or len(renewed) > MAX_CERTIFICATES
-        or any(present.get(path, server).settings != server.settings for path, server in new.servers.items())
+        or any(current.get(path, server).settings != server.settings for path, server in new.servers.items())
     ):
         return None
-    changed = {path: server for path, server in new.servers.items() if present.get(path) != server}
+    changed = {path: server for path, server in new.servers.items() if current.get(path) != server}
     leaving = [path for path, one in old.servers.items() if one.enabled and not _is_enabled(new, path)]
     return [
         *(one for domain in renewed for one in _load(domain, new.certificates[domain], domain in old.certificates)),
         *(
             one
             for path, server in sorted(changed.items(), key=lambda item: -item[1].weight)
-            for one in _serve(path, present.get(path), server)
+            for one in _serve(path, current.get(path), server)
         ),
         *(one for name, entries in new.maps.items() for one in update_map(name, old.maps[name], entries)),
         *(Command(f"disable server {path}") for path in leaving),

@@ -281,8 +281,8 @@ class Proxy:
         await asyncio.to_thread(self._directory.write, files)
         commands = commands_between(applied, wanted, self._retired) if applied else None
         if applied and commands is not None and await self._execute(commands):
-            present = {**self._retired, **applied.servers}
-            self._retired = {path: server for path, server in present.items() if path not in wanted.servers}
+            current = {**self._retired, **applied.servers}
+            self._retired = {path: server for path, server in current.items() if path not in wanted.servers}
         else:
             try:
                 await self._reload(process.find(self._directory.path, process.ACTIVE))
@@ -359,8 +359,8 @@ class Proxy:
         """Logins must end even in a process whose state is unknown, and that cannot be reloaded."""
         if self._applied is None and self._wanted is not None:
             with contextlib.suppress(Unavailable):
-                present = logins.parse_map(await self.ask(f"show map {logins.MAP}"))
-                for command in update_map(logins.MAP, present, self._wanted.maps[logins.MAP]):
+                current = logins.parse_map(await self.ask(f"show map {logins.MAP}"))
+                for command in update_map(logins.MAP, current, self._wanted.maps[logins.MAP]):
                     await self.ask(command.text)
 
     async def _close_ended_streams(self, retired: Sequence[process.Process]) -> None:

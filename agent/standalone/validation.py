@@ -65,13 +65,13 @@ def check_known_sysctls(wanted: Mapping[str, str], kernel: Path = SYSCTLS) -> No
     """Raises InvalidArgument if this kernel lacks a sysctl, or if a numeric sysctl gets a word."""
     for name, value in wanted.items():
         try:
-            present = kernel.joinpath(*name.split(".")).read_text()
+            current = kernel.joinpath(*name.split(".")).read_text()
         except FileNotFoundError:
             if name.rpartition(".")[0] in _FIXED_GROUPS:
                 raise InvalidArgument(f'sysctl "{name}" is unknown to this kernel; `sysctl -a` lists them') from None
         except OSError:
             continue  # some can only be written
         else:
-            is_text = name.endswith(("_mask", "domainname")) or not _NUMBERS.fullmatch(present.strip())
+            is_text = name.endswith(("_mask", "domainname")) or not _NUMBERS.fullmatch(current.strip())
             if not is_text and not _NUMBERS_OR_RANGES.fullmatch(value):
                 raise InvalidArgument(f'sysctl "{name}" cannot be set to "{value[:80]}"; give a number')

@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, VolumeSp
 
 from orchestrator.clones.images import unpublished
 from orchestrator.queries.clones import is_filled
-from orchestrator.releases.contents import present_of, services_of
+from orchestrator.releases.contents import current_objects, services_of
 from orchestrator.releases.draft import Draft, TransactionFull
 from orchestrator.releases.history import forget_releases
 from orchestrator.stacks.execution import service_removals
@@ -68,7 +68,7 @@ def _lacks_disk(node: Node, stack: stacks.Stack) -> bool:
 
 def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> list[Change]:
     """One transaction. Empty while tasks stop, and once only the volumes and images on the nodes are left. Raises InUse."""
-    name, present = stack.spec.name, present_of(snapshot)
+    name, current = stack.spec.name, current_objects(snapshot)
     if not stack.removing:
         marked = copy_of(stack)
         marked.removing = True
@@ -77,15 +77,15 @@ def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSou
         return [Update(marked), *forget_releases(snapshot, name)]
     draft = Draft(snapshot, stacks.Release(), now, ids)
     with suppress(TransactionFull):
-        if steps := service_removals(Stack(name), present):
+        if steps := service_removals(Stack(name), current):
             draft.run(steps)
         else:
-            draft.remove_objects(Stack(name), present)
+            draft.remove_objects(Stack(name), current)
     return draft.changes or (unpublished(snapshot, stack) if has_only_volumes(snapshot, stack) else [])
 
 
 def has_only_volumes(snapshot: Snapshot, stack: stacks.Stack) -> bool:
-    return stack.removing and not removals(Stack(stack.spec.name), present_of(snapshot))
+    return stack.removing and not removals(Stack(stack.spec.name), current_objects(snapshot))
 
 
 def owns_volume(stack: stacks.Stack, spec: VolumeSpec) -> bool:

@@ -31,7 +31,7 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release
 
 from orchestrator.queries.clones import stack_named
 from orchestrator.releases import submission
-from orchestrator.releases.contents import by_name, captured, present_of, service_named, stack_of
+from orchestrator.releases.contents import by_name, captured, current_objects, service_named, stack_of
 from orchestrator.releases.history import History
 from orchestrator.releases.submission import Submitted
 from orchestrator.stacks.isolation import isolated, own_name
@@ -157,7 +157,7 @@ def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCo
                     config.parallelism, config.all_at_once = 0, True
                     config.ClearField("delay")
         del spec.ports[:], spec.routes[:], spec.image_ports[:]
-    made, warnings = isolated(stack, name, clone, present_of(snapshot))
+    made, warnings = isolated(stack, name, clone, current_objects(snapshot))
     for spec in made.services:
         if len(spec.name) > MAX_NAME:
             raise FailedPrecondition(f'the clone\'s name "{spec.name}" is too long; shorten the stack or the service')

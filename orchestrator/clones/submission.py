@@ -24,7 +24,7 @@ from orchestrator.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.queries.clones import ANYWHERE, stack_named
 from orchestrator.queries.team_rules import team_limits_for
 from orchestrator.releases import recipes
-from orchestrator.releases.contents import present_of, services_of
+from orchestrator.releases.contents import current_objects, services_of
 from orchestrator.releases.history import History
 from orchestrator.releases.policy import rehearsal_spec, set_schedule
 from orchestrator.stacks.isolation import isolated, own_name, project_path
@@ -42,7 +42,7 @@ def as_deployed(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -
     stored = stack_named(snapshot, stack.name)
     clone = stored.copy if stored.HasField("copy") else request.copy
     if clone.source:
-        stack, warnings = isolated(stack, stack.name, clone, present_of(snapshot))
+        stack, warnings = isolated(stack, stack.name, clone, current_objects(snapshot))
         routes = (route for spec in stack.services for route in spec.routes if not route.redirect)
         for route in routes:
             if not (route.login or route.basic_auth.name or route.allow):

@@ -21,7 +21,7 @@ from swarm.v1.stacks_pb2 import StackCopy
 
 from orchestrator.objects.volumes import services_using, tasks_using
 from orchestrator.queries.team_rules import constraints_of
-from orchestrator.releases.contents import present_of, services_of
+from orchestrator.releases.contents import current_objects, services_of
 from orchestrator.services.databases import is_database
 from orchestrator.stacks.isolation import own_name, project_path
 from orchestrator.stacks.model import KINDS
@@ -32,11 +32,11 @@ from orchestrator.store.tables import node_name, reported_volumes
 
 def check_unused_name(snapshot: Snapshot, name: str) -> None:
     """Removing a clone or an expired stack removes all objects named `NAME_…`. Raises AlreadyExists."""
-    present = present_of(snapshot)
+    current = current_objects(snapshot)
     taken = [
         f"{kind} {each.spec.name}"
         for kind in KINDS
-        for each in present.objects(kind)
+        for each in current.objects(kind)
         if each.spec.name.startswith(f"{name}_") or each.spec.labels.get(STACK_LABEL) == name
     ]
     volumes = {*services_using(snapshot), *(each for node in snapshot.nodes for each in reported_volumes(node))}

@@ -15,7 +15,7 @@ from swarm.log_lines import Line
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import resumed_logs
-from orchestrator.client.stacks.present import of_stack
+from orchestrator.client.stacks.current import of_stack
 from orchestrator.console.reading import read_summary, read_task
 
 if TYPE_CHECKING:

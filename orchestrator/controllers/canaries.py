@@ -57,17 +57,17 @@ def canary_state(state: StateT) -> StateT | None:
 
 def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection[SlotKey]) -> Decision:
     """`slots` are all that the round looks at. In those with the keys `opened`, it creates new replicas."""
-    present = [slot for slot in slots if slot.is_canary]
+    current = [slot for slot in slots if slot.is_canary]
     view = canary_state(own)
     if view is None:
-        return Decision(tuple(stop(task) for slot in present if not _lingers(own, slot) for task in slot.current))
+        return Decision(tuple(stop(task) for slot in current if not _lingers(own, slot) for task in slot.current))
     wanted = view.service.spec.mode.replicated.replicas
-    fitting = victims_first([slot for slot in present if not view.is_dirty(slot.newest)])
+    fitting = victims_first([slot for slot in current if not view.is_dirty(slot.newest)])
     stay = fitting[max(0, len(fitting) - wanted) :]
     if not own.service.canary.failure and (what := failures(view, stay, wanted)):
         return Decision((Update(_failed(own, what)),))
     kept = {slot.key for slot in stay}
-    changes: list[Change] = [stop(task) for slot in present if slot.key not in kept for task in slot.current]
+    changes: list[Change] = [stop(task) for slot in current if slot.key not in kept for task in slot.current]
     busy = {*opened, *(slot.key for slot in slots if slot.current or slot.leaving)}
     above = count(current_replicas(own.service) + 1)
     free = (number for number in above if number not in busy and number not in own.idle)

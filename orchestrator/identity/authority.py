@@ -154,7 +154,7 @@ class RootAuthority:
         _check_ca(theirs, now)
         if theirs.subject != self._certificate.subject and _path_length(self._certificate) == 0:
             raise InvalidArgument(
-                "the present CA allows no CA with another name below it; rotate once without --ca-cert, then with it"
+                "the current CA allows no CA with another name below it; rotate once without --ca-cert, then with it"
             )
         cross_signed = (
             x509.CertificateBuilder()

@@ -50,8 +50,8 @@ def rotating(cluster: types_pb2.Cluster) -> bool:
 def waiting_for(snapshot: Snapshot) -> list[types_pb2.Node]:
     """The nodes that have not yet reported a certificate from the new CA."""
     assert snapshot.cluster is not None
-    present = authorities(snapshot.cluster.ca.certificate_pem)[0]
-    waiting = (node for node in snapshot.nodes if node.description.certificate_authority != present)
+    current = authorities(snapshot.cluster.ca.certificate_pem)[0]
+    waiting = (node for node in snapshot.nodes if node.description.certificate_authority != current)
     return sorted(waiting, key=lambda node: node.number)
 
 

@@ -13,20 +13,20 @@ from swarm.v1.stacks_pb2 import Release, StackContents
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.stacks.messages import from_contents
-from orchestrator.stacks.model import Kind, Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Kind, Stack
 from orchestrator.stacks.states import has_served
 from orchestrator.store import Snapshot, features, kinds
 
 _RECORDED: tuple[Kind, ...] = ("service", "config", "secret", "network")  # a rollback leaves volumes alone
 
 
-def present_of(snapshot: Snapshot) -> Present:
+def current_objects(snapshot: Snapshot) -> CurrentObjects:
     def newest(kind: kinds.Kind[Any]) -> list[Any]:
         table = snapshot.table(kind)
         found = (obj for obj in table if not (kind.versioned and table.is_outdated(obj)))
         return sorted(found, key=lambda obj: obj.spec.name)
 
-    return Present(
+    return CurrentObjects(
         networks=newest(kinds.NETWORK),
         volumes=newest(kinds.VOLUME),
         secrets=newest(kinds.SECRET),
@@ -49,10 +49,10 @@ def services_of(snapshot: Snapshot, stack: str) -> list[Service]:
 
 def captured(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) -> Stack:
     """Copies of the specs that have the stack's label now. `without`: ids of objects."""
-    present = present_of(snapshot)
+    current = current_objects(snapshot)
 
     def owned(kind: Kind) -> list[Any]:
-        found = (obj for obj in present.by_name(kind).values() if obj.id not in without)
+        found = (obj for obj in current.by_name(kind).values() if obj.id not in without)
         return [deepcopy(obj.spec) for obj in found if Stack(name).owns(obj.spec)]
 
     services = owned("service")
@@ -91,12 +91,12 @@ def differences(old: Stack, new: Stack, *, ignored: Collection[str] = ()) -> Ite
                 yield sign + ("" if kind == "service" else f"{kind} ") + name.removeprefix(f"{new.name}_")
 
 
-def drift(released: Stack, present: Stack) -> Iterator[str]:
+def drift(released: Stack, current: Stack) -> Iterator[str]:
     """The differences, except for restarts."""
-    released, present = deepcopy(released), deepcopy(present)
-    for spec in (*released.services, *present.services):
+    released, current = deepcopy(released), deepcopy(current)
+    for spec in (*released.services, *current.services):
         spec.task.force_update = 0
-    return differences(released, present)
+    return differences(released, current)
 
 
 def source_drift(snapshot: Snapshot, source: Source) -> Iterator[str]:

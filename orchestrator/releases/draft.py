@@ -34,7 +34,7 @@ from orchestrator.services.gate import Admitted, check_transaction
 from orchestrator.services.verdicts import is_held_back
 from orchestrator.stacks import plan
 from orchestrator.stacks.execution import execute, remove_objects
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds, merge_changes
 from orchestrator.store.changes import to_action
 from orchestrator.store.hidden import values_at
@@ -70,10 +70,10 @@ class Draft:
         finally:
             self._check()
 
-    def remove_objects(self, stack: Stack, present: Present) -> None:
+    def remove_objects(self, stack: Stack, current: CurrentObjects) -> None:
         """Removes what it can of the networks, secrets and configs that `stack` does not name. Raises like `run`."""
         try:
-            for line in remove_objects(self, stack, present):
+            for line in remove_objects(self, stack, current):
                 self.release.steps.append(line)
         finally:
             self._check()

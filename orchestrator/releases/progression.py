@@ -13,7 +13,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.queries.clones import is_filled, stack_named
-from orchestrator.releases.contents import by_name, captured, present_of
+from orchestrator.releases.contents import by_name, captured, current_objects
 from orchestrator.releases.crashes import is_watched, reassess
 from orchestrator.releases.data import interrupted_jobs, is_opening_data, keep_databases
 from orchestrator.releases.draft import Draft, StillHeld, TransactionFull
@@ -94,15 +94,15 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
     snapshot = history.snapshot
     if not is_filled(stack_named(snapshot, release.stack).copy):
         return []
-    stack, present = wanted_by(snapshot, release), present_of(snapshot)
-    is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, present)
+    stack, current = wanted_by(snapshot, release), current_objects(snapshot)
+    is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, current)
     if _is_queued(history, release) or not _has_settled_databases(history, release, stack, is_late=is_late):
         return []
-    planned = plan(stack, present, prune=bool(release.pruning))
+    planned = plan(stack, current, prune=bool(release.pruning))
     draft = Draft(snapshot, copy_of(release), now, history.ids)
     is_whole = False
     try:
-        refuse(second_writers(stack, present, prune=bool(release.pruning)))  # another release may have added one
+        refuse(second_writers(stack, current, prune=bool(release.pruning)))  # another release may have added one
         draft.run(_jobs_last(planned.steps) if release.restores else planned.steps)
         is_whole = True
     except TransactionFull:
@@ -182,13 +182,13 @@ def _note_jobs(release: Release, jobs: Iterable[str]) -> None:
 
 def _prune(history: History, release: Release, now: float) -> list[Change]:
     snapshot = history.snapshot
-    stack, present = wanted_by(snapshot, release), present_of(snapshot)
+    stack, current = wanted_by(snapshot, release), current_objects(snapshot)
     draft = Draft(snapshot, copy_of(release), now, history.ids)
     try:
-        if steps := service_removals(stack, present):
+        if steps := service_removals(stack, current):
             draft.run(steps)
         else:
-            draft.remove_objects(stack, present)
+            draft.remove_objects(stack, current)
             draft.release.ClearField("pruning")
     except TransactionFull:
         pass

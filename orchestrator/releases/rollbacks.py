@@ -11,7 +11,7 @@ from swarm.specs.storage.writers import common_data
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.releases.contents import captured, present_of, services_of, stack_of
+from orchestrator.releases.contents import captured, current_objects, services_of, stack_of
 from orchestrator.releases.data import downgrade_warnings, fallback_of
 from orchestrator.releases.history import History, end
 from orchestrator.releases.left_data import left_data
@@ -45,9 +45,9 @@ def undo(history: History, failed: Release, error: SwarmError) -> None:
     """Ends a deployment. The services that it has touched return to what served last."""
     release = _going_back(history.served[-1], _asked_by(failed), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
     stack, spared = history.served_stack(), _untouched(history, failed, named_by(failed))
-    present = {service.spec.name for service in services_of(history.snapshot, history.name)}
-    stack.services = [spec for spec in stack.services if spec.name in present or _has_removed(failed, spec.name)]
-    _keep_added_data(history, stack, present)
+    current = {service.spec.name for service in services_of(history.snapshot, history.name)}
+    stack.services = [spec for spec in stack.services if spec.name in current or _has_removed(failed, spec.name)]
+    _keep_added_data(history, stack, current)
     _keep_objects_of_others(history, failed, stack)
     end(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
     failed.undone_by = _add(history, release, stack, spared).number
@@ -88,14 +88,14 @@ def _has_removed(release: Release, name: str) -> bool:
     return all(spec.name != name for spec in release.contents.services)
 
 
-def _keep_added_data(history: History, stack: Stack, present: Collection[str]) -> None:
+def _keep_added_data(history: History, stack: Stack, current: Collection[str]) -> None:
     """A release that keeps crashing is no target. But the services with data that it added have served, and stay."""
     later = history.ever_served_stack()
     known = {spec.name for spec in stack.services}
-    gone = [spec for spec in stack.services if spec.name not in present]
+    gone = [spec for spec in stack.services if spec.name not in current]
     crashing = {release.failed_service for release in history.releases if release.is_crashing}
     for spec in later.services:
-        is_added = spec.name in present and spec.name not in known and not any(common_data(spec, old) for old in gone)
+        is_added = spec.name in current and spec.name not in known and not any(common_data(spec, old) for old in gone)
         if is_added and may_be_database(spec) and spec.name not in crashing:
             stack.services.append(spec)
             keep_objects(history.snapshot, stack, spec)
@@ -103,10 +103,10 @@ def _keep_added_data(history: History, stack: Stack, present: Collection[str]) -
 
 def _keep_objects_of_others(history: History, failed: Release, stack: Stack) -> None:
     """Those of releases that began before `failed` and still run."""
-    present = present_of(history.snapshot)
+    current = current_objects(history.snapshot)
     if any(each.number < failed.number for each in history.unfinished):
         for kind in ("network", "secret", "config"):
-            older = (obj for obj in present.unused(stack, kind) if obj.meta.created_index < failed.meta.created_index)
+            older = (obj for obj in current.unused(stack, kind) if obj.meta.created_index < failed.meta.created_index)
             stack.external += [(kind, obj.spec.name) for obj in older]
 
 
@@ -122,20 +122,20 @@ def _going_back(target: Release, wanted: Release, source: stacks.ReleaseSource.V
 
 
 def _add(history: History, release: Release, stack: Stack, spared: Collection[str]) -> Release:
-    snapshot, present = history.snapshot, present_of(history.snapshot)
-    current = captured(snapshot, history.name)
-    kept = {spec.name: spec for spec in current.services if spec.name in spared}
+    snapshot, current = history.snapshot, current_objects(history.snapshot)
+    running = captured(snapshot, history.name)
+    kept = {spec.name: spec for spec in running.services if spec.name in spared}
     differing = [name for name, spec in kept.items() if spec not in stack.services]
     restored = [spec for spec in stack.services if spec.name not in kept]
     sharing = {spec.name for spec in stack.services if any(common_data(spec, other) for other in restored)}
     stack.services = list(({spec.name: spec for spec in stack.services} | kept).values())
-    stack, guarded = restored_stack(stack, [*(stack_of(snapshot, each) for each in history.releases), current], present)
-    keep_order(stack, present)  # an earlier order could form a cycle with the stored one while the specs are written
+    stack, guarded = restored_stack(stack, [*(stack_of(snapshot, each) for each in history.releases), running], current)
+    keep_order(stack, current)  # an earlier order could form a cycle with the stored one while the specs are written
     for spec in stack.services:
         for secret in route_secrets(spec.routes):
             secret.id = ""
     release.warnings.extend(keep_volumes(stack, history.ever_served_stack()))
-    release.warnings.extend(checks.warnings(stack, present, prune=True))
+    release.warnings.extend(checks.warnings(stack, current, prune=True))
     if guarded:
         release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
     # A spared service stays in the stack if it shares data with a restored one, or holds the guarded route of another.
@@ -152,12 +152,12 @@ def _add(history: History, release: Release, stack: Stack, spared: Collection[st
     if release.source == stacks.RELEASE_SOURCE_ROLLBACK:
         for each in left_data(snapshot, stack, prune=True):
             release.warnings.append(f"the rollback changes which data is live: {each}")
-    release.warnings.extend(_password_warnings(stack, current))
+    release.warnings.extend(_password_warnings(stack, running))
     return history.add(release, stack)
 
 
-def _password_warnings(stack: Stack, current: Stack) -> list[str]:
-    contents = {secret.name: secret.data for secret in current.secrets}
+def _password_warnings(stack: Stack, running: Stack) -> list[str]:
+    contents = {secret.name: secret.data for secret in running.secrets}
     names = [secret.name for secret in stack.secrets if contents.get(secret.name, secret.data) != secret.data]
     if not names:
         return []

@@ -8,7 +8,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.releases.contents import present_of, service_named, stack_of
+from orchestrator.releases.contents import current_objects, service_named, stack_of
 from orchestrator.stacks.model import KINDS, Kind, Stack
 from orchestrator.store import Snapshot, kinds
 
@@ -39,9 +39,9 @@ def wanted_by(snapshot: Snapshot, release: Release) -> Stack:
         return stack
     is_written = release.state != stacks.RELEASE_STATE_PENDING  # until then it must be able to hand volumes over
     taken = taken_from(release, snapshot.releases.named(release.stack) if is_written else ())
-    present = present_of(snapshot)
+    current = current_objects(snapshot)
     for kind in KINDS:
-        for obj in present.unused(stack, kind):
+        for obj in current.unused(stack, kind):
             if obj.meta.created_index > release.meta.created_index or (kind == "service" and obj.spec.name in taken):
                 stack.external.append((kind, obj.spec.name))
                 if kind == "service":

@@ -15,7 +15,7 @@ from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import TaskSpec
 
 from orchestrator.queries.clones import stack_named
-from orchestrator.releases.contents import captured, differences, present_of, service_named, stack_of
+from orchestrator.releases.contents import captured, current_objects, differences, service_named, stack_of
 from orchestrator.releases.draft import Draft, StillHeld
 from orchestrator.releases.history import Commits, History
 from orchestrator.releases.hooks import event_of, replaces_tasks, with_hooks
@@ -100,7 +100,7 @@ def pause_warnings(snapshot: Snapshot, name: str) -> list[str]:
 
 def check_size(snapshot: Snapshot, stack: Stack) -> None:
     """Raises ResourceExhausted."""
-    if problem := size_problem(stack, present_of(snapshot)):
+    if problem := size_problem(stack, current_objects(snapshot)):
         raise ResourceExhausted(problem)
 
 
@@ -117,7 +117,7 @@ def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:
 def _with_hooks(history: History, stack: Stack, wanted: Release, now: float) -> Stack:
     """A deployment that replaces no tasks runs no hooks, and leaves their order as it is."""
     snapshot, same = history.snapshot, deepcopy(stack)
-    keep_order(same, present_of(snapshot))
+    keep_order(same, current_objects(snapshot))
     trial = _try(snapshot, same, wanted, now, history.ids)
     if trial.is_whole and not any(replaces_tasks(snapshot, trial.draft.snapshot, spec.name) for spec in stack.services):
         return same
@@ -132,7 +132,7 @@ class _Trial(NamedTuple):
 
 def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> _Trial:
     """Raises what the steps would raise."""
-    planned = plan(stack, present_of(snapshot), prune=bool(release.pruning))
+    planned = plan(stack, current_objects(snapshot), prune=bool(release.pruning))
     closing = "Nothing was rolled back." if release.source else NOTHING_DEPLOYED
     refuse(planned.refusals, closing)
     draft = Draft(snapshot, copy_of(release), now, ids, is_trial=True)
@@ -153,7 +153,7 @@ def _repeats_last(history: History, trial: Draft, stack: Stack) -> bool:
     if any(each is not last or not changed_by(each) <= names for each in history.unfinished):
         return False  # its client would wait for the release of another
     before, after = (captured(each, history.name) for each in (trial.base, trial.snapshot))
-    has_same_volumes = present_of(trial.base).volumes == present_of(trial.snapshot).volumes
+    has_same_volumes = current_objects(trial.base).volumes == current_objects(trial.snapshot).volumes
     return has_same_volumes and before == after and not any(differences(stack_of(history.snapshot, last), after))
 
 

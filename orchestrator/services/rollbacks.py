@@ -63,9 +63,9 @@ def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.Va
 
 
 def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevision) -> Iterator[Route]:
-    current = snapshot.revisions.get(service.revision_id) or ServiceRevision()
+    latest = snapshot.revisions.get(service.revision_id) or ServiceRevision()
     before, updated, now = (
-        {prefix_of(route): route for route in spec.routes} for spec in (target.spec, current.spec, service.spec)
+        {prefix_of(route): route for route in spec.routes} for spec in (target.spec, latest.spec, service.spec)
     )
     revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number)
     last = {prefix_of(route): route for revision in revisions for route in revision.spec.routes}
@@ -76,16 +76,16 @@ def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevisi
         if prefix in updated and not (route.redirect or updated[prefix].redirect)
     }
     for prefix in {**now, **before}:
-        present, route = now.get(prefix), before.get(prefix)
+        current, route = now.get(prefix), before.get(prefix)
         serving = table.serving(prefix) or Route()
-        if _changed_since(updated.get(prefix), present):
-            route = present
+        if _changed_since(updated.get(prefix), current):
+            route = current
         elif route is None or route.redirect:  # neither can have guards
-            if present is not None and guards_of(present):
-                route = deepcopy(present)
+            if current is not None and guards_of(current):
+                route = deepcopy(current)
                 route.port = earlier_ports.get(route.port, route.port)
         else:
-            if present is None or present.redirect:
+            if current is None or current.redirect:
                 route = with_guards_of(route, last.get(prefix, route))
             route = with_guards_of(route, serving)
             newest = snapshot.table(kinds.SECRET).by_name(route.basic_auth.name)
@@ -95,12 +95,12 @@ def _restored_routes(snapshot: Snapshot, service: Service, target: ServiceRevisi
             yield route
 
 
-def _changed_since(updated: Route | None, present: Route | None) -> bool:
+def _changed_since(updated: Route | None, current: Route | None) -> bool:
     """Whether users changed a route after the update. New guards do not count, because they stay in any case."""
-    if updated is None or present is None:
-        return updated != present
-    expected = with_guards_of(updated, present)
-    return (show_route(expected), expected.certificate) != (show_route(present), present.certificate)
+    if updated is None or current is None:
+        return updated != current
+    expected = with_guards_of(updated, current)
+    return (show_route(expected), expected.certificate) != (show_route(current), current.certificate)
 
 
 def _set_routes(spec: ServiceSpec, routes: Iterable[Route], ports: Iterable[int]) -> None:

@@ -21,7 +21,7 @@ from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.handover import overlap, port_conflicts, taken_data
-from orchestrator.stacks.model import Kind, Present, Stack, becomes_attachable
+from orchestrator.stacks.model import CurrentObjects, Kind, Stack, becomes_attachable
 from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_SECRET_BYTES, check_file_spec
 from orchestrator.validation.networks import check_network_spec
 
@@ -30,18 +30,18 @@ _SLOT = "{{.Task.Slot}}"
 _PRUNE = "the files no longer name that one, so --prune removes it"
 
 
-def refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:
+def refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[SwarmError]:
     """An error for each reason why the stack cannot be deployed."""
-    yield from _volume_refusals(stack, present)
-    yield from _service_refusals(stack, present, prune=prune)
-    yield from second_writers(stack, present, prune=prune)
-    yield from _sidecar_refusals(stack, present)
+    yield from _volume_refusals(stack, current)
+    yield from _service_refusals(stack, current, prune=prune)
+    yield from second_writers(stack, current, prune=prune)
+    yield from _sidecar_refusals(stack, current)
     for kind, name in dict.fromkeys(stack.external):
-        if name not in present.by_name(kind):
+        if name not in current.by_name(kind):
             yield NotFound(
                 f'{kind} "{name}" is external, but does not exist; create it first (`swarmctl {kind} create`)'
             )
-    yield from _network_refusals(stack, present, prune=prune)
+    yield from _network_refusals(stack, current, prune=prune)
     for secret in stack.secrets:
         if not secret.data:  # an update without content would keep the old one
             yield FailedPrecondition(f'secret "{secret.name}" is empty; a secret needs at least one byte')
@@ -62,9 +62,9 @@ def invalid_objects(stack: Stack) -> Iterator[SwarmError]:
                 yield InvalidArgument(f'{kind} "{spec.name}": {error}')
 
 
-def _sidecar_refusals(stack: Stack, present: Present) -> Iterator[SwarmError]:
+def _sidecar_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]:
     """Before there are pods, a sidecar joins any replica."""
-    if not stack.has_manifests or present.has_level(PODS):
+    if not stack.has_manifests or current.has_level(PODS):
         return
     for spec in stack.services:
         has_own_volume = any(".Task.Slot" in mount.source for mount in spec.task.container.mounts)
@@ -72,10 +72,10 @@ def _sidecar_refusals(stack: Stack, present: Present) -> Iterator[SwarmError]:
             yield FailedPrecondition(f"sidecar {spec.name} could get the volume of another replica; {FINISH_UPGRADE}")
 
 
-def _volume_refusals(stack: Stack, present: Present) -> Iterator[SwarmError]:
+def _volume_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]:
     options = {
         mount.source: _storage(mount)
-        for service in present.by_name("service").values()
+        for service in current.by_name("service").values()
         if stack.owns(service.spec)
         for mount in _volume_mounts(service.spec)
     }
@@ -90,8 +90,8 @@ def _storage(mount: types.Mount) -> tuple[str, dict[str, str]]:
     return plugin_of(mount.volume.spec), dict(mount.volume.spec.options)
 
 
-def _service_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:
-    others = {name: service.spec for name, service in present.by_name("service").items()}
+def _service_refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[SwarmError]:
+    others = {name: service.spec for name, service in current.by_name("service").items()}
     for spec in stack.services:
         stored = others.pop(spec.name, spec)
         if not stack.owns(stored):
@@ -122,10 +122,10 @@ def _service_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterato
             yield InvalidArgument(f'service "{spec.name}": {error}')
 
 
-def second_writers(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:
+def second_writers(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[SwarmError]:
     """The services that would begin to write to the data of one that the stack neither names nor removes."""
-    stored = {name: service.spec for name, service in present.by_name("service").items()}
-    handled = {spec.name for spec in stack.services} | set(left_over(stack, present) if prune else ())
+    stored = {name: service.spec for name, service in current.by_name("service").items()}
+    handled = {spec.name for spec in stack.services} | set(left_over(stack, current) if prune else ())
     for holder, held in stored.items():
         if not stack.owns(held) or holder in handled:
             continue
@@ -136,21 +136,21 @@ def second_writers(stack: Stack, present: Present, *, prune: bool) -> Iterator[S
             )
 
 
-def left_over(stack: Stack, present: Present) -> list[str]:
+def left_over(stack: Stack, current: CurrentObjects) -> list[str]:
     """The names of the stack's services that its files do not name."""
-    return [service.spec.name for service in present.unused(stack, "service") if not service.removing]
+    return [service.spec.name for service in current.unused(stack, "service") if not service.removing]
 
 
-def left_over_warnings(stack: Stack, present: Present) -> list[str]:
+def left_over_warnings(stack: Stack, current: CurrentObjects) -> list[str]:
     """For a deployment that does not prune."""
-    if not (names := left_over(stack, present)):
+    if not (names := left_over(stack, current)):
         return []
     stay, them = ("stays", "it") if len(names) == 1 else ("stay", "them")
     return [f"{some_of(names, MAX_LEFT_OVER)} {stay}, although the files do not name {them}; --prune removes {them}"]
 
 
-def _network_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:
-    networks = present.by_name("network")
+def _network_refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[SwarmError]:
+    networks = current.by_name("network")
     for spec in stack.networks:
         stored = networks[spec.name].spec if spec.name in networks else spec
         wanted, existing = _without_reserved(spec), _without_reserved(stored)
@@ -166,14 +166,14 @@ def _network_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterato
                 f'network "{spec.name}" was created without the option encrypted, and networks cannot change; name '
                 "another network, or leave the option out and run `swarmctl swarm update --encrypted`"
             )
-        elif fields and not becomes_attachable(spec, stored, present):
+        elif fields and not becomes_attachable(spec, stored, current):
             yield FailedPrecondition(
                 f'network "{spec.name}" differs from the files in {" and ".join(fields)}, and networks cannot change; '
                 "remove the stack first, or name another network"
             )
     if prune:
         return
-    for old in present.unused(stack, "network"):
+    for old in current.unused(stack, "network"):
         for spec in stack.networks:
             if overlap(spec.subnet, old.subnet):
                 yield AlreadyExists(
@@ -191,16 +191,16 @@ def _without_reserved(spec: types.NetworkSpec) -> types.NetworkSpec:
     return made
 
 
-def warnings(stack: Stack, present: Present, *, prune: bool = False) -> Iterator[str]:
-    yield from _unmounted_volumes(stack, present, prune=prune)
-    yield from _lost_domains(stack, present)
+def warnings(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Iterator[str]:
+    yield from _unmounted_volumes(stack, current, prune=prune)
+    yield from _lost_domains(stack, current)
     yield from _split_volumes(stack)
-    yield from _ambiguous_names(stack, present)
+    yield from _ambiguous_names(stack, current)
 
 
-def replaced_secrets(stack: Stack, present: Present, changed: Collection[str]) -> Iterator[str]:
+def replaced_secrets(stack: Stack, current: CurrentObjects, changed: Collection[str]) -> Iterator[str]:
     """Warns of new passwords from a chart, because a database keeps its old one. `changed`: see `CheckStackResponse`."""
-    stored = present.by_name("secret")
+    stored = current.by_name("secret")
     names = [each.name for each in stack.secrets if each.name in stored and f"secret {each.name}" in changed]
     if names and stack.has_manifests:
         yield (
@@ -209,11 +209,13 @@ def replaced_secrets(stack: Stack, present: Present, changed: Collection[str]) -
         )
 
 
-def _lost_mounts(stack: Stack, present: Present, *, prune: bool) -> Iterator[tuple[types.ServiceSpec, types.Mount]]:
+def _lost_mounts(
+    stack: Stack, current: CurrentObjects, *, prune: bool
+) -> Iterator[tuple[types.ServiceSpec, types.Mount]]:
     """A new service follows a pruned one with the same image, because it may have been renamed together with its volume."""
-    services = present.by_name("service")
+    services = current.by_name("service")
     used = {mount.source for spec in stack.services for mount in _volume_mounts(spec)}
-    pruned = [services[name].spec for name in left_over(stack, present)] if prune else []
+    pruned = [services[name].spec for name in left_over(stack, current)] if prune else []
     for spec in stack.services:
         own = _volume_mounts(spec)
         if spec.name in services:
@@ -226,25 +228,27 @@ def _lost_mounts(stack: Stack, present: Present, *, prune: bool) -> Iterator[tup
         yield from ((spec, mount) for mount in lost if binds(mount.volume.spec))
 
 
-def replaced_volumes(stack: Stack, present: Present, *, prune: bool) -> Iterator[tuple[str, types.Mount, types.Mount]]:
+def replaced_volumes(
+    stack: Stack, current: CurrentObjects, *, prune: bool
+) -> Iterator[tuple[str, types.Mount, types.Mount]]:
     """The paths that get another volume: the name of each service, with its old and its new mount."""
-    for spec, old in _lost_mounts(stack, present, prune=prune):
+    for spec, old in _lost_mounts(stack, current, prune=prune):
         for new in spec.task.container.mounts:
             if new.type == types.MOUNT_TYPE_VOLUME and PurePosixPath(new.target) == PurePosixPath(old.target):
                 yield spec.name, old, new
 
 
-def _unmounted_volumes(stack: Stack, present: Present, *, prune: bool) -> Iterator[str]:
+def _unmounted_volumes(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[str]:
     users: dict[tuple[str, str], list[str]] = {}
-    for spec, mount in _lost_mounts(stack, present, prune=prune):
+    for spec, mount in _lost_mounts(stack, current, prune=prune):
         users.setdefault((mount.source, mount.target), []).append(spec.name)
     for (volume, target), names in users.items():
         verb = "gets" if len(names) == 1 else "get"
         yield f"{' and '.join(names)} no longer {verb} the volume {volume} at {target}; the data stays in that volume"
 
 
-def _lost_domains(stack: Stack, present: Present) -> Iterator[str]:
-    before = {name: service.spec for name, service in present.by_name("service").items()}
+def _lost_domains(stack: Stack, current: CurrentObjects) -> Iterator[str]:
+    before = {name: service.spec for name, service in current.by_name("service").items()}
     after = before | {spec.name: spec for spec in stack.services}
     kept = {route.domain for spec in after.values() for route in spec.routes}
     for name, spec in before.items():
@@ -268,12 +272,12 @@ def _split_volumes(stack: Stack) -> Iterator[str]:
             )
 
 
-def _ambiguous_names(stack: Stack, present: Present) -> Iterator[str]:
+def _ambiguous_names(stack: Stack, current: CurrentObjects) -> Iterator[str]:
     """Ambiguous names on shared networks. Tasks of a stack find its own `db`, but other tasks find that of every stack."""
-    names = {network.id: network.spec.name for network in present.networks}
+    names = {network.id: network.spec.name for network in current.networks}
     taken = {
         (names.get(config.network, ""), alias)
-        for service in present.by_name("service").values()
+        for service in current.by_name("service").values()
         if not stack.owns(service.spec)
         for config in service.spec.task.networks
         for alias in config.aliases
@@ -293,10 +297,10 @@ def _ambiguous_names(stack: Stack, present: Present) -> Iterator[str]:
             )
 
 
-def notes(stack: Stack, present: Present) -> Iterator[str]:
+def notes(stack: Stack, current: CurrentObjects) -> Iterator[str]:
     """The new services that their volumes will bind to a node."""
-    declared = {spec.name: spec for spec in (*(volume.spec for volume in present.volumes), *stack.volumes)}
-    existing = present.by_name("service")
+    declared = {spec.name: spec for spec in (*(volume.spec for volume in current.volumes), *stack.volumes)}
+    existing = current.by_name("service")
     for spec in stack.services:
         names = dict.fromkeys(
             mount.source

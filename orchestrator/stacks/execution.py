@@ -12,7 +12,7 @@ from swarm.clock import seconds_of
 from swarm.errors import SwarmError, kind_named
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import Create, DropRoutes, Remove, Step, Update, Vacate, before_removals, removals
 
 NOTHING_DEPLOYED = "Nothing was deployed."
@@ -57,16 +57,16 @@ def execute(target: PlanTarget, steps: Iterable[Step]) -> Iterator[str]:
                 yield f"Removing {step.kind} {step.stored.spec.name}"
 
 
-def service_removals(stack: Stack, present: Present) -> list[Step]:
+def service_removals(stack: Stack, current: CurrentObjects) -> list[Step]:
     """The steps that remove the services that `stack` does not name. Empty once they are gone."""
-    removed = [step for step in removals(stack, present) if step.kind == "service"]
-    return [*before_removals(present, removed), *removed]
+    removed = [step for step in removals(stack, current) if step.kind == "service"]
+    return [*before_removals(current, removed), *removed]
 
 
-def remove_objects(target: PlanTarget, stack: Stack, present: Present) -> Iterator[str]:
+def remove_objects(target: PlanTarget, stack: Stack, current: CurrentObjects) -> Iterator[str]:
     """Follows `service_removals`. Removes what it can, and then raises the errors of the rest, as one."""
     failures: list[SwarmError] = []
-    for step in removals(stack, present):
+    for step in removals(stack, current):
         if step.kind == "service":
             continue
         try:
@@ -76,9 +76,9 @@ def remove_objects(target: PlanTarget, stack: Stack, present: Present) -> Iterat
     refuse(failures)
 
 
-def leave_timeout(stack: Stack, present: Present) -> float:
+def leave_timeout(stack: Stack, current: CurrentObjects) -> float:
     """Seconds for which a step may wait until old tasks have freed a network, a port or a volume."""
-    containers = (service.spec.task.container for service in present.services if stack.owns(service.spec))
+    containers = (service.spec.task.container for service in current.services if stack.owns(service.spec))
     return LEAVE_TIMEOUT + 2 * max((seconds_of(each.stop_grace_period) for each in containers), default=0.0)
 
 

@@ -36,10 +36,10 @@ Routes = Mapping[str, Sequence[Route]]  # by the name of their service
 class Transition:
     """The routes of all services while the steps of a plan run. Call `write` for each step, in their order."""
 
-    def __init__(self, present: Iterable[ServiceSpec], wanted: Routes, *, guards_new_routes: bool = True) -> None:
+    def __init__(self, current: Iterable[ServiceSpec], wanted: Routes, *, guards_new_routes: bool = True) -> None:
         """`wanted` has no routes for a service that is removed. `guards_new_routes`: also protect the requests that reach no
         task yet."""
-        self._present = {spec.name: spec for spec in present}
+        self._present = {spec.name: spec for spec in current}
         self._routes: Routes = {name: spec.routes for name, spec in self._present.items()}
         self._wanted = wanted
         self._ends: dict[Prefix, list[Route]] = {}  # the old and the new route of guarded requests
@@ -96,11 +96,11 @@ class Transition:
         return None
 
 
-def placeholder(present: ServiceSpec, prefix: Prefix, guarded: Route) -> Route:
+def placeholder(current: ServiceSpec, prefix: Prefix, guarded: Route) -> Route:
     """A service goes on serving its own route. It must not get the requests of another."""
-    if prefix_of(guarded) == prefix and guarded in present.routes:
+    if prefix_of(guarded) == prefix and guarded in current.routes:
         made = deepcopy(guarded)
-        made.port = guarded.port or default_port(present)  # the next image may expose none
+        made.port = guarded.port or default_port(current)  # the next image may expose none
         clear_certificate(made)
         made.ClearField("page")
     else:

@@ -65,12 +65,12 @@ def uses(spec: types.ServiceSpec, network_ids: Collection[str]) -> bool:
 
 
 def deployment_order(
-    specs: Sequence[types.ServiceSpec], present: Iterable[types.ServiceSpec]
+    specs: Sequence[types.ServiceSpec], current: Iterable[types.ServiceSpec]
 ) -> list[types.ServiceSpec]:
     """The services, each after those that it depends on. If possible, also after those whose ports or routes it takes."""
     by_name = {spec.name: spec for spec in specs}
     needs = {spec.name: {one.service for one in spec.depends_on} & by_name.keys() for spec in specs}
-    kept = [holder for holder in present if holder.name in by_name]
+    kept = [holder for holder in current if holder.name in by_name]
     names = in_order({spec.name: needs[spec.name] | _holders(spec, kept) for spec in specs})
     return [by_name[name] for name in dict.fromkeys([*names, *in_order(needs), *by_name])]
 

@@ -14,7 +14,7 @@ from swarm.specs.manifests import is_hook, is_of_manifest, phases_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 
 Edge = tuple[str, types.ServiceDependency]  # the name of a service, and what it waits for
 
@@ -33,11 +33,11 @@ def order_hooks(stack: Stack, before: str, after: str = "") -> None:
         _depend(stack, [*_edges(stack.services), *((spec.name, _dependency_on(other)) for spec, other in pairs)])
 
 
-def keep_order(stack: Stack, present: Present) -> None:
+def keep_order(stack: Stack, current: CurrentObjects) -> None:
     """Gives the stack the order that its last release has stored."""
     if hooks := {spec.name for spec in stack.services if is_hook(spec)}:
         names = {spec.name for spec in stack.services}
-        stored = _edges(service.spec for name, service in present.by_name("service").items() if name in names)
+        stored = _edges(service.spec for name, service in current.by_name("service").items() if name in names)
         kept = [(name, each) for name, each in stored if each.service in names and {name, each.service} & hooks]
         _depend(stack, [*kept, *_edges(stack.services)])
 

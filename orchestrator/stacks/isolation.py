@@ -25,7 +25,7 @@ from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import StackCopy
 
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 
 _HOST_ACCESS = ("privileged", "host_pid", "host_ipc", "devices")
 _HARMLESS_CAPABILITIES = set(DEFAULT_CAPABILITIES) - {RAW_SOCKETS}
@@ -153,9 +153,9 @@ def _host_access(container: Any) -> Iterator[str]:
         del container.dns.nameservers[:]
 
 
-def isolated(stack: Stack, name: str, clone: StackCopy, present: Present) -> tuple[Stack, list[str]]:
+def isolated(stack: Stack, name: str, clone: StackCopy, current: CurrentObjects) -> tuple[Stack, list[str]]:
     """`stack` is written for the clone `name` or for its original. Also returns warnings about what it loses."""
-    confinement, stack = Confinement(name, clone, present.services), deepcopy(stack)
+    confinement, stack = Confinement(name, clone, current.services), deepcopy(stack)
     own, warnings = confinement.own, []
     for spec in [each for each in stack.services if each.schedule.cron]:
         warnings.append(f"a clone runs no schedules, so it lacks {own(spec.name)}")
@@ -163,7 +163,7 @@ def isolated(stack: Stack, name: str, clone: StackCopy, present: Present) -> tup
     _take_forms(stack.services)
     for spec in stack.services:
         take_labels(spec)
-        _rename_references(spec, stack, confinement, present)
+        _rename_references(spec, stack, confinement, current)
     for spec in stack.services:
         spec.name = own(spec.name)
         if lost := confinement.apply(spec):
@@ -193,13 +193,15 @@ def _take_forms(specs: Sequence[types.ServiceSpec]) -> None:
         take_clone_form(spec)
 
 
-def _rename_references(spec: types.ServiceSpec, stack: Stack, confinement: Confinement, present: Present) -> None:
+def _rename_references(
+    spec: types.ServiceSpec, stack: Stack, confinement: Confinement, current: CurrentObjects
+) -> None:
     """External secrets and configs keep their names: tasks only read them."""
     own, services = confinement.own, {each.name for each in stack.services}
     secrets, configs = (
         {file.name: confinement.fitted(file.name) for file in files} for files in (stack.secrets, stack.configs)
     )
-    networks = {network.id: network.spec.name for network in present.networks}
+    networks = {network.id: network.spec.name for network in current.networks}
     for dependency in [each for each in spec.depends_on if each.service not in services]:
         spec.depends_on.remove(dependency)
     for dependency in spec.depends_on:

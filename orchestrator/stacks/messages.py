@@ -11,19 +11,19 @@ from swarm.v1.control_pb2 import CheckStackRequest
 from swarm.v1.stacks_pb2 import StackContents
 from swarm.v1.types_pb2 import FileSpec, ServiceSpec
 
-from orchestrator.stacks.model import KINDS, Present, Stack
+from orchestrator.stacks.model import KINDS, CurrentObjects, Stack
 from orchestrator.stacks.plan import Create, DropRoutes, Plan, Remove, Vacate
 
 MAX_SPEC_BYTES = 300 << 10  # with their ids and lines, two releases must fit into one entry of the log
 _BYTES_PER_OBJECT = 100  # besides its spec: an id and a line. Those of services fit into the rest of the entry
 
 
-def size_problem(stack: Stack, present: Present) -> str:
+def size_problem(stack: Stack, current: CurrentObjects) -> str:
     """Empty unless the stack is too large for a release, before or after its deployment."""
     before = {
         (kind, name): _stored_size(each.spec)
         for kind in KINDS
-        for name, each in present.by_name(kind).items()
+        for name, each in current.by_name(kind).items()
         if stack.owns(each.spec)
     }
     after = before | {(kind, spec.name): _stored_size(spec) for kind in KINDS for spec in stack.specs(kind)}

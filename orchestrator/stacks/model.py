@@ -68,7 +68,7 @@ class Stack:
 
 
 @dataclass(frozen=True)
-class Present:
+class CurrentObjects:
     """The objects of the swarm, including those of other stacks. Of secrets and configs, only the newest versions.
 
     The managers never send the content of a secret, so the caller compares contents. `same_content` has the (kind, name) of
@@ -99,11 +99,11 @@ class Present:
         return [one for one in self.objects(kind) if stack.owns(one.spec) and one.spec.name not in named]
 
 
-def becomes_attachable(spec: types.NetworkSpec, stored: types.NetworkSpec, present: Present) -> bool:
+def becomes_attachable(spec: types.NetworkSpec, stored: types.NetworkSpec, current: CurrentObjects) -> bool:
     """Whether that is the only change of a network. It is the only one that a release can make."""
     changed = deepcopy(stored)
     changed.attachable = True
-    return stored != spec == changed and present.has_level(STACK_RELEASES)
+    return stored != spec == changed and current.has_level(STACK_RELEASES)
 
 
 def in_order(waits_for: Mapping[str, Collection[str]]) -> list[str]:

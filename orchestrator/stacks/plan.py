@@ -35,7 +35,7 @@ from orchestrator.stacks.handover import (
     taken_data,
     uses,
 )
-from orchestrator.stacks.model import Kind, Present, Stack, becomes_attachable
+from orchestrator.stacks.model import CurrentObjects, Kind, Stack, becomes_attachable
 
 BUILT = "com.docker.stack.built"  # label with the id of an image that stays on the host that built it
 
@@ -132,19 +132,19 @@ class Plan:
         return [step for step in (*self.steps, *self.pruned) if not isinstance(step, Update) or step.is_change]
 
 
-def plan(stack: Stack, present: Present, *, prune: bool = False) -> Plan:
+def plan(stack: Stack, current: CurrentObjects, *, prune: bool = False) -> Plan:
     """`prune`: also remove the objects of the stack that its files no longer name."""
-    services = present.by_name("service")
+    services = current.by_name("service")
     ordered = deployment_order(stack.services, [service.spec for service in services.values()])
-    unused = removals(stack, present) if prune else []
-    if not present.has_level(CREATES_BIND_SOURCES):
+    unused = removals(stack, current) if prune else []
+    if not current.has_level(CREATES_BIND_SOURCES):
         ordered = [_without_created_sources(spec) for spec in ordered]
-    routes = _transition(present, ordered, unused)
+    routes = _transition(current, ordered, unused)
     handover = list(_handover(stack, ordered, services, unused, routes))
-    objects = list(_object_steps(stack, present))
+    objects = list(_object_steps(stack, current))
     # Subnets must be free before networks are created. Ports are freed as late as possible, so that they close only briefly.
     steps = [*handover, *objects] if any(step.kind == "network" for step in handover) else [*objects, *handover]
-    ids = _ids_after(objects, present)
+    ids = _ids_after(objects, current)
     moved: list[Prefix] = []
     for spec in ordered:
         taken = routes.taken_by(spec)
@@ -158,32 +158,32 @@ def plan(stack: Stack, present: Present, *, prune: bool = False) -> Plan:
     return Plan(
         [*steps, *_drops(routes, pruned)],
         pruned,
-        refusals=list(checks.refusals(stack, present, prune=prune)) or list(_unsafe_moves(present, moved)),
-        warnings=list(checks.warnings(stack, present, prune=prune)),
-        notes=list(checks.notes(stack, present)),
+        refusals=list(checks.refusals(stack, current, prune=prune)) or list(_unsafe_moves(current, moved)),
+        warnings=list(checks.warnings(stack, current, prune=prune)),
+        notes=list(checks.notes(stack, current)),
     )
 
 
-def removals(stack: Stack, present: Present) -> list[Remove]:
+def removals(stack: Stack, current: CurrentObjects) -> list[Remove]:
     """Removes what the files no longer name, services first. For an empty stack, that is everything. Volumes always stay.
 
     Includes services that are being removed already, because the later steps must wait for them too."""
     kinds: Sequence[Kind] = ("service", "network", "secret", "config")
-    return [Remove(kind, stored) for kind in kinds for stored in present.unused(stack, kind)]
+    return [Remove(kind, stored) for kind in kinds for stored in current.unused(stack, kind)]
 
 
-def before_removals(present: Present, removed: Sequence[Remove]) -> list[DropRoutes]:
+def before_removals(current: CurrentObjects, removed: Sequence[Remove]) -> list[DropRoutes]:
     """The steps that keep requests guarded while services are removed one by one."""
-    return _drops(_transition(present, (), removed), removed)
+    return _drops(_transition(current, (), removed), removed)
 
 
-def _transition(present: Present, wanted: Sequence[types.ServiceSpec], removed: Sequence[Remove]) -> Transition:
+def _transition(current: CurrentObjects, wanted: Sequence[types.ServiceSpec], removed: Sequence[Remove]) -> Transition:
     """It leaves out the clones of the stack, because the managers take the domains from them."""
     own = {spec.labels.get(STACK_LABEL, "") for spec in wanted}
     return Transition(
-        (each.spec for each in present.by_name("service").values() if each.spec.labels.get(CLONE_LABEL) not in own),
+        (each.spec for each in current.by_name("service").values() if each.spec.labels.get(CLONE_LABEL) not in own),
         {**dict.fromkeys(_service_names(removed), ()), **{spec.name: spec.routes for spec in wanted}},
-        guards_new_routes=present.has_level(TAKES_ROUTES),
+        guards_new_routes=current.has_level(TAKES_ROUTES),
     )
 
 
@@ -195,8 +195,8 @@ def _service_names(removed: Sequence[Remove]) -> list[str]:
     return [step.stored.spec.name for step in removed if step.kind == "service" and not step.stored.removing]
 
 
-def _unsafe_moves(present: Present, moved: Sequence[Prefix]) -> Iterator[SwarmError]:
-    if present.has_level(TAKES_ROUTES):
+def _unsafe_moves(current: CurrentObjects, moved: Sequence[Prefix]) -> Iterator[SwarmError]:
+    if current.has_level(TAKES_ROUTES):
         return
     for prefix in moved:
         yield FailedPrecondition(f"{prefix} would be open while it moves to another service; {FINISH_UPGRADE}")
@@ -261,36 +261,36 @@ def _handover(
     yield from networks
 
 
-def _object_steps(stack: Stack, present: Present) -> Iterator[Step]:
+def _object_steps(stack: Stack, current: CurrentObjects) -> Iterator[Step]:
     """Creates and updates networks, volumes, secrets and configs."""
-    networks, volumes = present.by_name("network"), present.by_name("volume")
+    networks, volumes = current.by_name("network"), current.by_name("volume")
     # Networks with a subnet come first, so that the managers do not choose that subnet for another one.
     for network in sorted(stack.networks, key=lambda spec: not spec.subnet):
         if network.name not in networks:
             yield Create("network", network)
-        elif becomes_attachable(network, networks[network.name].spec, present):
+        elif becomes_attachable(network, networks[network.name].spec, current):
             yield Update("network", networks[network.name], network, network)
     for volume in stack.volumes:
         stored = volumes.get(volume.name)
         spec = _merged_volume(volume, types.VolumeSpec() if stored is None else stored.spec)
         if stored is None:
-            mounts = (mount for service in present.services for mount in volume_mounts(service.spec.task))
+            mounts = (mount for service in current.services for mount in volume_mounts(service.spec.task))
             yield Create("volume", spec, is_used=any(mount.source == spec.name for mount in mounts))
         elif spec != stored.spec:
             yield Update("volume", stored, spec, spec)
-    yield from _file_steps("secret", stack, present)
-    yield from _file_steps("config", stack, present)
+    yield from _file_steps("secret", stack, current)
+    yield from _file_steps("config", stack, current)
 
 
-def _file_steps(kind: Kind, stack: Stack, present: Present) -> Iterator[Step]:
-    files = present.by_name(kind)
+def _file_steps(kind: Kind, stack: Stack, current: CurrentObjects) -> Iterator[Step]:
+    files = current.by_name(kind)
     for spec in stack.specs(kind):
         if (stored := files.get(spec.name)) is None:
             yield Create(kind, spec)
             continue
         result = deepcopy(spec)
         result.data = stored.spec.data
-        same = (kind, spec.name) in present.same_content and spec.template_driver == stored.spec.template_driver
+        same = (kind, spec.name) in current.same_content and spec.template_driver == stored.spec.template_driver
         if (update := Update(kind, stored, spec, result, new_version=not same)).is_change:
             yield update
 
@@ -330,10 +330,10 @@ def merged(spec: types.ServiceSpec, stored: types.ServiceSpec, *, keep_digest: b
     return made
 
 
-def _ids_after(steps: Sequence[Step], present: Present) -> dict[tuple[Kind, str], str]:
+def _ids_after(steps: Sequence[Step], current: CurrentObjects) -> dict[tuple[Kind, str], str]:
     """The ids by kind and name after the steps. The id of a new object or version is not known yet, so it is empty."""
     kinds: Sequence[Kind] = ("network", "volume", "secret", "config")
-    ids = {(kind, one.spec.name): one.id for kind in kinds for one in present.objects(kind)}
+    ids = {(kind, one.spec.name): one.id for kind in kinds for one in current.objects(kind)}
     for step in steps:
         if isinstance(step, Create) or (isinstance(step, Update) and step.new_version):
             ids[step.kind, step.spec.name] = ""

@@ -20,19 +20,19 @@ from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import MOUNT_TYPE_TMPFS, ContainerSpec, Mount, ServiceSpec
 
 from orchestrator.stacks.guards import placeholder
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 
 
-def restored_stack(target: Stack, history: Sequence[Stack], present: Present) -> tuple[Stack, list[Prefix]]:
+def restored_stack(target: Stack, history: Sequence[Stack], current: CurrentObjects) -> tuple[Stack, list[Prefix]]:
     """`history` has all releases of the stack, oldest first, and then its current state.
 
     Also returns the requests that keep guards which `target` lacks."""
-    stack, running = deepcopy(target), {name: each.spec for name, each in present.by_name("service").items()}
+    stack, running = deepcopy(target), {name: each.spec for name, each in current.by_name("service").items()}
     for spec in stack.services:
         if spec.name in running:  # another value would replace tasks, and start scheduled jobs
             spec.task.force_update = running[spec.name].task.force_update
     for network in stack.networks:
-        if stored := present.by_name("network").get(network.name):
+        if stored := current.by_name("network").get(network.name):
             network.attachable = stored.spec.attachable  # standalone containers may use it by now
     kept = [*_keep_guards(stack, history, _table(running.values())), *_keep_routes(stack, running)]
     users = {route.basic_auth.name for each in (stack, *history) for spec in each.services for route in spec.routes}

@@ -183,11 +183,11 @@ def rewire(tools: Tools, path: Path, old: Wiring, new: Wiring) -> None:
 
 def reconnect(tools: Tools, path: Path, wiring: Wiring) -> None:
     """Puts the container's interfaces on their bridges again, and creates those that are gone. Raises OSError."""
-    present = {name for _, name in socket.if_nameindex()}
+    current = {name for _, name in socket.if_nameindex()}
     for interface in wiring.interfaces:
-        if interface.port in present:
+        if interface.port in current:
             iproute.connect_port(interface.port, interface.bridge)
-    if gone := [interface for interface in wiring.interfaces if interface.port not in present]:
+    if gone := [interface for interface in wiring.interfaces if interface.port not in current]:
         with tools.threads.inside(path):
             inner = NetlinkSocket()
         with inner:

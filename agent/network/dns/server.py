@@ -276,12 +276,12 @@ class Resolver:
         return failed
 
     def _set_container(self, container_id: str, description: Message | None) -> None:
-        present = self._containers.get(container_id)
-        if present is not None and description is not None and present.description["inode"] == description["inode"]:
-            present.description = description
+        current = self._containers.get(container_id)
+        if current is not None and description is not None and current.description["inode"] == description["inode"]:
+            current.description = description
             return
-        if present is not None:
-            present.close()
+        if current is not None:
+            current.close()
             del self._containers[container_id]
         if description is not None:
             sockets = self._threads.call(_listen, self._threads, Path(description["namespace"]))

@@ -134,9 +134,9 @@ def commands(old: Table, new: Table) -> Iterator[Command]:
         for rule in chain.rules:
             yield Command("add rule", name, rule)
     for name, wanted in new.sets.items():
-        present = old.sets[name].elements if name in old.sets else {}
-        changed = list(changed_keys(present, wanted.elements))
-        removed = [(key, "") for key in changed if key in present]
+        current = old.sets[name].elements if name in old.sets else {}
+        changed = list(changed_keys(current, wanted.elements))
+        removed = [(key, "") for key in changed if key in current]
         added = [(key, wanted.elements[key]) for key in changed if key in wanted.elements]
         for action, pairs in (("delete element", removed), ("add element", added)):
             for start in range(0, len(pairs), ELEMENTS_PER_COMMAND):

@@ -179,8 +179,8 @@ class OverlayPlane:
         """A sentence for each device and table that another program changed."""
         found = await self._mesh.differences()
         if self._host is not None:
-            present = await self._threads.run(devices.read, tuple(self.overlays.values()))
-            found += verification.describe_changes(changes(present, self._host), self.overlays.values())
+            current = await self._threads.run(devices.read, tuple(self.overlays.values()))
+            found += verification.describe_changes(changes(current, self._host), self.overlays.values())
         # The usage table names the tunnel devices, so it can be compared only if they exist.
         if not found and self._usage_table is not None and self._usage_table.chains:
             found += await self._threads.run(verification.table_differences, self._tools.contexts, self._usage_table)

@@ -44,7 +44,15 @@ from orchestrator.controllers.progress import measure
 from orchestrator.images.trust import added_to, has_rules
 from orchestrator.queries.clones import stack_named
 from orchestrator.releases import recipes, submission
-from orchestrator.releases.contents import captured, drift, loaded, present_of, service_named, source_drift, stack_of
+from orchestrator.releases.contents import (
+    captured,
+    current_objects,
+    drift,
+    loaded,
+    service_named,
+    source_drift,
+    stack_of,
+)
 from orchestrator.releases.history import forget_stack
 from orchestrator.releases.submission import Submitted
 from orchestrator.requests import submission as requests
@@ -94,7 +102,9 @@ class StackCalls(ServiceCalls):
         for spec in stack.services:
             take_labels(spec)
         stack, lost = as_deployed(snapshot, request, stack)
-        planned = await in_thread(snapshot, lambda each: plan(stack, present_of(each), prune=bool(request.pruning)))
+        planned = await in_thread(
+            snapshot, lambda each: plan(stack, current_objects(each), prune=bool(request.pruning))
+        )
         refuse(planned.refusals, NOTHING_DEPLOYED)
         checked = await self.CheckStack(check_request(stack, planned, b""), context)
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
@@ -160,10 +170,10 @@ class StackCalls(ServiceCalls):
     async def GetStack(self, request: control.GetRequest, context: Context) -> control.GetStackResponse:
         def show(snapshot: Snapshot) -> control.GetStackResponse:
             name = request.reference
-            releases, present = snapshot.releases.of_stack(name)[::-1], captured(snapshot, name)
+            releases, current = snapshot.releases.of_stack(name)[::-1], captured(snapshot, name)
             source = snapshot.table(kinds.SOURCE).by_name(name)
             stored = snapshot.table(kinds.STACK).by_name(name)
-            if not (releases or source or stored) and present == Stack(name):
+            if not (releases or source or stored) and current == Stack(name):
                 raise NotFound(f"nothing found in stack: {name}")
             response = control.GetStackResponse(
                 releases=[shown(release, listed=release.number not in request.releases) for release in releases],
@@ -175,7 +185,7 @@ class StackCalls(ServiceCalls):
             if source and all(map(is_finished, releases)):
                 response.source_drift.extend(source_drift(snapshot, source))
             if releases and has_served(releases[0]) and all(map(is_finished, releases)):
-                response.drift.extend(drift(stack_of(snapshot, releases[0]), present))
+                response.drift.extend(drift(stack_of(snapshot, releases[0]), current))
             return response
 
         return await self._shown(request, show)

@@ -109,15 +109,15 @@ def _changes(
         check_network_spec(part)
         return networks.create_network(snapshot, part, ids=ids)
     check_service_spec(part)
-    present = snapshot.services.by_name(part.name)
-    if present is None or present.removing:
+    current = snapshot.services.by_name(part.name)
+    if current is None or current.removing:
         return services.create_service(snapshot, part, ids=ids, take_routes=take_routes).changes
     # The allocator will release the ports that the spec no longer has. Only those that it chose need to stay in the list.
-    present = copy_of(present)
-    named = {port_key(port) for port in present.spec.ports}
-    kept = [port for port in present.published_ports if port_key(port) not in named]
-    del present.published_ports[:]
-    present.published_ports.extend(kept)
+    current = copy_of(current)
+    named = {port_key(port) for port in current.spec.ports}
+    kept = [port for port in current.published_ports if port_key(port) not in named]
+    del current.published_ports[:]
+    current.published_ports.extend(kept)
     return services.update_service(
-        snapshot, present, part, present.meta.version, ids=ids, take_routes=take_routes
+        snapshot, current, part, current.meta.version, ids=ids, take_routes=take_routes
     ).changes

@@ -31,7 +31,7 @@ from orchestrator.cli.objects.generic import NewFlags
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import get_node, get_service, list_services, self_id
-from orchestrator.client.stacks.present import of_stack
+from orchestrator.client.stacks.current import of_stack
 from orchestrator.monitoring import settings
 from orchestrator.monitoring.stack import ALERTMANAGERS_LABEL, CERTIFICATE, GRAFANA, PROMETHEUS, TOKEN, compose_file
 

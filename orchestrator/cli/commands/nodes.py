@@ -76,11 +76,11 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: SwarmList
 
 def left_behind(nodes: Sequence[types.Node]) -> Iterable[str]:
     """Advice about old entries in the list: nodes that left, or whose host joined again."""
-    present = {node.description.address for node in nodes if node.status.state == types.NODE_STATE_READY}
+    current = {node.description.address for node in nodes if node.status.state == types.NODE_STATE_READY}
     for node in nodes:
         if node.status.state != types.NODE_STATE_DOWN:
             continue
-        if node.description.address in present:
+        if node.description.address in current:
             why = "its host is a member again, as another node"
         elif has_left(node):
             why = "it left the swarm"

@@ -127,14 +127,14 @@ def _floating_address(text: str) -> str:
 
 
 def _changed(
-    present: Sequence[str],
+    current: Sequence[str],
     added: Iterable[str] | None,
     removed: Iterable[str] | None,
     flag: str,
     parse: Callable[[str], str],
 ) -> list[str]:
     with in_field(flag):
-        kept, new = list(map(parse, present)), list(map(parse, added or ()))
+        kept, new = list(map(parse, current)), list(map(parse, added or ()))
     with in_field(f"{flag}-rm"):
         gone = list(map(parse, removed or ()))
     return list(dict.fromkeys([*(entry for entry in kept if entry not in gone), *new]))

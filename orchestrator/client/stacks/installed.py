@@ -10,7 +10,7 @@ from swarm.feature_levels import AUTOSCALING
 from swarm.packing import unpacked
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.client.stacks.present import of_stack, read_present
+from orchestrator.client.stacks.current import of_stack, read_current
 from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.model import Kind
 
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 def read_installed(managers: Callable[[], Caller[ControlStub]], stack: str) -> Installed:
     """Connects at the first question, because most files raise none."""
-    present = cache(lambda: read_present(managers(), of_stack(stack)))
+    current = cache(lambda: read_current(managers(), of_stack(stack)))
 
     def find(kind: Kind, name: str) -> Any:
-        return present().by_name(kind).get(name)
+        return current().by_name(kind).get(name)
 
     @cache
     def config(name: str) -> bytes | None:
@@ -37,7 +37,7 @@ def read_installed(managers: Callable[[], Caller[ControlStub]], stack: str) -> I
 
     def may_autoscale(name: str) -> bool:
         service = find("service", name)
-        return present().has_level(AUTOSCALING) and (service is None or bool(service.spec.autoscale.max_replicas))
+        return current().has_level(AUTOSCALING) and (service is None or bool(service.spec.autoscale.max_replicas))
 
     return Installed(
         has_service=lambda name: find("service", name) is not None,

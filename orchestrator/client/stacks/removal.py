@@ -8,10 +8,10 @@ from swarm.feature_levels import STACK_RELEASES
 from swarm.v1.control_pb2 import RemoveRequest
 
 from orchestrator.client.objects import list_services, wait_until_gone
-from orchestrator.client.stacks.present import feature_level, of_stack, read_present
+from orchestrator.client.stacks.current import feature_level, of_stack, read_current
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.stacks.execution import execute, remove_objects, service_removals
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import Remove, removals
 
 Say = Callable[[str], object]
@@ -26,17 +26,17 @@ def forget_releases(target: RemoteTarget, names: Sequence[str]) -> None:
 
 def begin_removal(target: RemoteTarget, stack: Stack, say: Say) -> list[Remove]:
     """Starts to remove the services that `stack` does not name, and returns these steps."""
-    present = Present(services=list_services(target.managers, [of_stack(stack.name)]))
-    for line in execute(target, service_removals(stack, present)):
+    current = CurrentObjects(services=list_services(target.managers, [of_stack(stack.name)]))
+    for line in execute(target, service_removals(stack, current)):
         say(line)
-    return removals(stack, present)
+    return removals(stack, current)
 
 
 def finish_removal(target: RemoteTarget, stack: Stack, services: Sequence[Remove], say: Say) -> bool:
     """Waits until the services are gone, then removes the other objects. Returns whether there was anything to remove."""
     for step in services:
         wait_until_gone(target.managers, step.stored.id)
-    present = read_present(target.managers, of_stack(stack.name))
-    for line in remove_objects(target, stack, present):
+    current = read_current(target.managers, of_stack(stack.name))
+    for line in remove_objects(target, stack, current):
         say(line)
-    return bool(services or removals(stack, present))
+    return bool(services or removals(stack, current))

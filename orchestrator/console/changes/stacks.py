@@ -13,7 +13,7 @@ from swarm.names import some_of
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import RESOLVE_TIMEOUT, change_object
-from orchestrator.client.stacks.present import feature_level, of_stack, read_present
+from orchestrator.client.stacks.current import feature_level, of_stack, read_current
 from orchestrator.client.stacks.removal import begin_removal, finish_removal, forget_releases
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.console.changes.effect import Change, Effect, Form, Report
@@ -65,7 +65,7 @@ def _remove(session: Session, form: Form, dry_run: bool) -> Effect:
     """As `stack rm`. If the tasks take longer to stop than the browser waits, this still finishes."""
     managers, stack = session.control(), Stack(form["of"])
     named: dict[str, list[str]] = {}
-    for step in removals(stack, read_present(managers, of_stack(stack.name))):
+    for step in removals(stack, read_current(managers, of_stack(stack.name))):
         named.setdefault(step.kind, []).append(step.stored.spec.name)
     if not named:
         raise NotFound(f"nothing found in stack: {stack.name}")

@@ -20,7 +20,7 @@ from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 from orchestrator.clones import removal, submission
 from orchestrator.clones.keeping import ChooseImages, OnProgress
 from orchestrator.findings import clones as findings
-from orchestrator.releases.contents import present_of, service_named
+from orchestrator.releases.contents import current_objects, service_named
 from orchestrator.releases.history import forget_stack
 from orchestrator.requests import submission as requests
 from orchestrator.stacks.model import KINDS, Stack
@@ -86,7 +86,7 @@ class CloneWorld(PodWorld):
             if len(self.snapshot.table(kinds.STACK)) == 1:
                 break
         self.finish()
-        present = present_of(self.snapshot)
+        present = current_objects(self.snapshot)
         names = [each.spec.name for kind in KINDS for each in present.objects(kind)]
         names += [name for node in self.snapshot.nodes for name in self._volumes(node.id)]
         names += [f"{each.stack}_" for each in self.snapshot.releases]

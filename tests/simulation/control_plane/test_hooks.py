@@ -9,7 +9,7 @@ from swarm.names import DATABASE_LABEL, HOOK_LABEL, HOOK_WEIGHT_LABEL
 from swarm.specs.manifests import clear_later_settings
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.releases.contents import present_of
+from orchestrator.releases.contents import current_objects
 from orchestrator.services.databases import is_database
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import Stack
@@ -85,8 +85,8 @@ def test_the_same_files_run_nothing_and_show_no_difference() -> None:
         world.starts(chart(version))
         releases = len(world.releases)
         assert (world.starts(chart(version)), len(world.releases)) == ([], releases)
-        keep_order(same := chart(version), present_of(world.snapshot))
-        assert not plan(same, present_of(world.snapshot)).changes
+        keep_order(same := chart(version), current_objects(world.snapshot))
+        assert not plan(same, current_objects(world.snapshot)).changes
 
 
 def test_a_failed_hook_keeps_the_old_version_and_a_failed_version_runs_no_later_hook() -> None:

@@ -81,8 +81,8 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
         setting_context = SettingContext(os.environ, network_id=network_id)
         login = None
         if options.with_registry_auth:
-            present = spec_to_change(managers, get_service(managers, service), canary=bool(options.canary))
-            login = service_login(managers, changed_spec(present, given, setting_context).task.container.image)
+            current = spec_to_change(managers, get_service(managers, service), canary=bool(options.canary))
+            login = service_login(managers, changed_spec(current, given, setting_context).task.container.image)
         changed = change_service(
             managers,
             service,

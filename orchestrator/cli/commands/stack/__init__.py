@@ -1,5 +1,5 @@
 """`swarmctl stack` and `swarmctl import`.
 
-`orchestrator.stacks` decides. These modules read the user's files (`files`) and the swarm (`present`), build (`images`), send
+`orchestrator.stacks` decides. These modules read the user's files (`files`) and the swarm (`current`), build (`images`), send
 the release (`submitting`) and show it (`following`). For older managers they execute the plan themselves (`target`).
 """

@@ -27,7 +27,7 @@ from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings
 from orchestrator.client.failover import Outage
 from orchestrator.stacks.isolation import isolated
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.states import approval_advice, has_outcome, has_served, is_waiting
 
 
@@ -101,9 +101,11 @@ def clone_request(flags: CloneFlags, policy: stacks.ReleasePolicy | None) -> con
     return request
 
 
-def as_planned(managers: Managers, stack: Stack, present: Present, clone: stacks.StackCopy | None = None) -> Stack:
+def as_planned(
+    managers: Managers, stack: Stack, current: CurrentObjects, clone: stacks.StackCopy | None = None
+) -> Stack:
     """The stack as the managers will deploy it. They isolate a clone themselves; this is for the client's plan."""
-    deployed = [each.spec for each in present.services if stack.owns(each.spec)]
+    deployed = [each.spec for each in current.services if stack.owns(each.spec)]
     is_asked = clone is not None and bool(clone.source)
     if any(is_asked or CLONE_LABEL in spec.labels for spec in deployed):
         clone = stored_stack(managers, stack.name).copy
@@ -113,7 +115,7 @@ def as_planned(managers: Managers, stack: Stack, present: Present, clone: stacks
             )
     if clone is None or not clone.source:
         return stack
-    made, warnings = isolated(stack, stack.name, clone, present)
+    made, warnings = isolated(stack, stack.name, clone, current)
     show_warnings(warnings)
     return made
 
@@ -125,7 +127,7 @@ def stored_stack(managers: Managers, name: str) -> stacks.Stack:
     return stacks.Stack()
 
 
-def tag_builds(stack: Stack, present: Present, *, builds: bool = True) -> None:
+def tag_builds(stack: Stack, current: CurrentObjects, *, builds: bool = True) -> None:
     """The images of a preview get its name as their tag. So it moves no tag of production, and they can go with it.
 
     If it `builds` nothing, it keeps those that it has built before."""
@@ -136,7 +138,7 @@ def tag_builds(stack: Stack, present: Present, *, builds: bool = True) -> None:
 
     containers = [each for spec in stack.services for each in image_users(spec.task)]
     if not builds:
-        own = (service.spec for service in present.services if stack.owns(service.spec))
+        own = (service.spec for service in current.services if stack.owns(service.spec))
         deployed = {each.image for spec in own for each in image_users(spec.task)}
         for container in containers:
             if tagged(container.image) in deployed:

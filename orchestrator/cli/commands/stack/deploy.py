@@ -30,12 +30,12 @@ from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import retry_conflicts
-from orchestrator.client.stacks.present import check_with_managers, read_present, read_swarm
+from orchestrator.client.stacks.current import check_with_managers, read_current, read_swarm
 from orchestrator.client.stacks.removal import begin_removal, finish_removal
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.stacks.checks import left_over, left_over_warnings, replaced_secrets
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeout, refuse
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.older_managers import adapt
 from orchestrator.stacks.plan import Plan, plan
 
@@ -94,36 +94,36 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     attempt.failure = "it was refused"
     asked, made = clone_request(options, stack.policy), session(context)
     managers = made.control()
-    present, cluster = read_swarm(managers)
-    show_warnings(adapt(stack, present))
-    stack = as_planned(managers, stack, present, asked.copy)
+    current, cluster = read_swarm(managers)
+    show_warnings(adapt(stack, current))
+    stack = as_planned(managers, stack, current, asked.copy)
     is_clone = any(CLONE_LABEL in spec.labels for spec in stack.services)
     is_temporary = is_clone or asked.HasField("expires")
     if is_temporary:
-        tag_builds(stack, present, builds=not options.no_build)
-    first = plan(stack, present, prune=options.prune)
+        tag_builds(stack, current, builds=not options.no_build)
+    first = plan(stack, current, prune=options.prune)
     refuse(first.refusals, NOTHING_DEPLOYED)
-    is_release, builds = takes_release(stack, present), stack.builds and not options.no_build
-    _check_managers_can(asked, present, is_release=is_release)
+    is_release, builds = takes_release(stack, current), stack.builds and not options.no_build
+    _check_managers_can(asked, current, is_release=is_release)
     # The managers check a release anyway, but nobody wants to wait for a build first.
     if builds or not is_release or stack.has_manifests:
-        _check_first(managers, stack, first, present, builds=bool(builds))
-    show_warnings([*first.warnings, *([] if options.prune else left_over_warnings(stack, present))])
-    leaves_data = options.yes or confirm_empty_volumes(managers, stack, present, prune=options.prune)
+        _check_first(managers, stack, first, current, builds=bool(builds))
+    show_warnings([*first.warnings, *([] if options.prune else left_over_warnings(stack, current))])
+    leaves_data = options.yes or confirm_empty_volumes(managers, stack, current, prune=options.prune)
     attempt.failure = "a build failed"
     built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     attempt.failure = "it was refused"
-    if present.has_level(REQUESTS):
+    if current.has_level(REQUESTS):
         asked.leaves_data = leaves_data
-        if options.prune or not left_over(stack, present):  # files with a part of the stack do not remove its policy
+        if options.prune or not left_over(stack, current):  # files with a part of the stack do not remove its policy
             asked.policy.SetInParent()
     asked.built.extend(built if is_temporary else ())
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
     logins = {name: service_login(managers, image) for name, image in images.items()}
-    refused = check_images(managers, stack, resolving, present, no_build=options.no_build)
+    refused = check_images(managers, stack, resolving, current, no_build=options.no_build)
 
-    show_notes = partial(_show_notes, stack, first, present, quiet=options.quiet)
+    show_notes = partial(_show_notes, stack, first, current, quiet=options.quiet)
     if is_release:
         begun = submit(managers, stack, resolving, logins, _pruning(options), options=asked)
         attempt.failure = ""
@@ -137,32 +137,32 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
         if released.is_new and not (options.quiet or options.detach or is_temporary):
             note_forecast(made.overview(), stack.name)
     else:
-        check_pinning(managers, stack, resolving, present, logins, refused=refused)
-        target = RemoteTarget(managers, show_warnings, resolving, logins, leave_timeout(stack, present))
+        check_pinning(managers, stack, resolving, current, logins, refused=refused)
+        target = RemoteTarget(managers, show_warnings, resolving, logins, leave_timeout(stack, current))
         attempt.failure = ""
         _deploy_from_here(target, stack, options, show_notes)
 
 
-def _check_first(managers: Managers, stack: Stack, planned: Plan, present: Present, *, builds: bool) -> None:
+def _check_first(managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, *, builds: bool) -> None:
     names = [name for build in stack.builds for name in (build.image, *build.tags)] if builds else []
-    if checked := check_with_managers(managers, stack, planned, present, names):
+    if checked := check_with_managers(managers, stack, planned, current, names):
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
-        show_warnings(list(replaced_secrets(stack, present, checked.changed)))
+        show_warnings(list(replaced_secrets(stack, current, checked.changed)))
 
 
-def _show_notes(stack: Stack, planned: Plan, present: Present, *, quiet: bool) -> None:
+def _show_notes(stack: Stack, planned: Plan, current: CurrentObjects, *, quiet: bool) -> None:
     for note in planned.notes:
         output.note(note)
     if not quiet:
         for spec in stack.services:
-            note_routes(spec, present.by_name("service").get(spec.name, types.Service()).spec)
+            note_routes(spec, current.by_name("service").get(spec.name, types.Service()).spec)
 
 
-def _check_managers_can(asked: DeployStackRequest, present: Present, *, is_release: bool) -> None:
-    if asked.HasField("policy") and not present.has_level(REQUESTS):
+def _check_managers_can(asked: DeployStackRequest, current: CurrentObjects, *, is_release: bool) -> None:
+    if asked.HasField("policy") and not current.has_level(REQUESTS):
         raise FailedPrecondition(f"the managers do not know x-release yet; {FINISH_UPGRADE}")
-    if asked.ByteSize() and not (is_release and present.has_level(CLONES)):
-        reason = FINISH_UPGRADE if not present.has_level(CLONES) else "split it"
+    if asked.ByteSize() and not (is_release and current.has_level(CLONES)):
+        reason = FINISH_UPGRADE if not current.has_level(CLONES) else "split it"
         raise FailedPrecondition(f"the managers cannot clone, rehearse or expire this stack; {reason}")
 
 
@@ -177,7 +177,7 @@ def _deploy_from_here(target: RemoteTarget, stack: Stack, options: DeployFlags, 
 
     def attempt() -> None:
         # Builds and registries take minutes, and others may deploy meanwhile. So plan again, and after each conflict.
-        current = plan(stack, read_present(managers), prune=options.prune)
+        current = plan(stack, read_current(managers), prune=options.prune)
         refuse(current.refusals)
         for line in execute(target, current.steps):
             output.line(line)

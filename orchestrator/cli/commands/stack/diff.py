@@ -23,10 +23,10 @@ from orchestrator.cli.formatting.spec_diff import shown_differences
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.stacks.present import check_with_managers, read_present
+from orchestrator.client.stacks.current import check_with_managers, read_current
 from orchestrator.stacks.checks import left_over
 from orchestrator.stacks.hooks import keep_order
-from orchestrator.stacks.model import KINDS, Kind, Present, Stack
+from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack
 from orchestrator.stacks.older_managers import adapt
 from orchestrator.stacks.plan import Create, Plan, Remove, Step, Update, plan, removals
 from orchestrator.wording.spec_diff import changed_fields
@@ -49,26 +49,26 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     """
     stack = read_stack(context, options, name, compares=True)
     managers = session(context).control()
-    present = read_present(managers)
-    show_warnings(adapt(stack, present))
-    stack = as_planned(managers, stack, present)
+    current = read_current(managers)
+    show_warnings(adapt(stack, current))
+    stack = as_planned(managers, stack, current)
     if any(CLONE_LABEL in spec.labels for spec in stack.services):
-        tag_builds(stack, present)
-    keep_order(stack, present)
-    checked = _checked(managers, stack, plan(stack, present, prune=options.prune), present)
-    present = replace(present, same_content=set(_same_content(managers, stack, present, checked)))
-    planned = plan(stack, present, prune=options.prune)
+        tag_builds(stack, current)
+    keep_order(stack, current)
+    checked = _checked(managers, stack, plan(stack, current, prune=options.prune), current)
+    current = replace(current, same_content=set(_same_content(managers, stack, current, checked)))
+    planned = plan(stack, current, prune=options.prune)
     show_warnings(planned.warnings)
-    names = {network.id: network.spec.name for network in present.networks}
+    names = {network.id: network.spec.name for network in current.networks}
     lines = [visible(f"Refused: {refusal}") for refusal in planned.refusals or checked.problems]
-    steps = [*planned.changes, *([] if options.prune else removals(stack, present))]
+    steps = [*planned.changes, *([] if options.prune else removals(stack, current))]
     for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):
         lines += _lines(step, stack, names, prune=options.prune)
-    if present.has_level(REQUESTS) and (stack.policy is not None or options.prune or not left_over(stack, present)):
+    if current.has_level(REQUESTS) and (stack.policy is not None or options.prune or not left_over(stack, current)):
         lines += _policy_lines(stored_stack(managers, stack.name), stack.policy or stacks.ReleasePolicy())
     for line in lines or ("No difference",):
         output.finished_line(line)
-    if present.has_level(STACK_RELEASES):
+    if current.has_level(STACK_RELEASES):
         note_drift(managers, stack.name)
     if stack.builds:
         output.note("Source files were not compared; `stack deploy` builds the images again.")
@@ -82,10 +82,10 @@ def _policy_lines(stored: stacks.Stack, new: stacks.ReleasePolicy) -> Iterator[s
             yield f"  ~ {_POLICY_KEYS.get(field, field)}"
 
 
-def _checked(managers: Managers, stack: Stack, planned: Plan, present: Present) -> control.CheckStackResponse:
+def _checked(managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects) -> control.CheckStackResponse:
     """The managers' check of the stack. If they cannot check it, secrets count as unchanged."""
     try:
-        checked, reason = (check_with_managers(managers, stack, planned, present), "the managers are too old for that")
+        checked, reason = (check_with_managers(managers, stack, planned, current), "the managers are too old for that")
     except PermissionDenied:
         checked, reason = None, "only administrators may ask for that"
     if checked is None and stack.secrets:
@@ -94,11 +94,11 @@ def _checked(managers: Managers, stack: Stack, planned: Plan, present: Present) 
 
 
 def _same_content(
-    managers: Managers, stack: Stack, present: Present, checked: control.CheckStackResponse
+    managers: Managers, stack: Stack, current: CurrentObjects, checked: control.CheckStackResponse
 ) -> Iterator[tuple[Kind, str]]:
     """Only the managers can compare secrets. Configs are compared here, so that this also works for viewers."""
     yield from (("secret", spec.name) for spec in stack.secrets if f"secret {spec.name}" not in checked.changed)
-    configs = present.by_name("config")
+    configs = current.by_name("config")
     for spec in stack.configs:
         if spec.name in configs:
             request = control.GetRequest(kind="config", reference=configs[spec.name].id)

@@ -10,18 +10,18 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.invocation import Managers
 from orchestrator.stacks.checks import replaced_volumes
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 
 LIST_TIMEOUT = 60.0  # seconds; the managers ask the nodes
 
 
-def confirm_empty_volumes(managers: Managers, stack: Stack, present: Present, *, prune: bool) -> bool:
+def confirm_empty_volumes(managers: Managers, stack: Stack, current: CurrentObjects, *, prune: bool) -> bool:
     """Asks only on a terminal. Returns whether the user has agreed. Raises typer.Abort."""
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
         return False
     lines = [
         f"{service} would get a new, empty volume at {old.target}. Its data is in {old.source}."
-        for service, old, new in replaced_volumes(stack, present, prune=prune)
+        for service, old, new in replaced_volumes(stack, current, prune=prune)
         if not (new.source and _exists(managers, new.source))
     ]
     return bool(lines) and typer.confirm(visible("\n".join([*lines, "Deploy anyway?"])), abort=True, err=True)

@@ -27,7 +27,7 @@ from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.compose.loading import Project, Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.execution import refuse
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 
 StackName = Annotated[str, typer.Argument(metavar="STACK", help="Name of the stack")]
 ProjectName = Annotated[
@@ -97,7 +97,7 @@ def read_stack(
 def check_without_swarm(project: Project, problems: Problems) -> None:
     """Raises what `deploy` would raise on an empty swarm that has the external objects."""
     stack = converted(project, os.environ, user_files(), problems)
-    refuse(refusals(replace(stack, external=[]), Present(), prune=False))
+    refuse(refusals(replace(stack, external=[]), CurrentObjects(), prune=False))
     refuse(invalid_objects(stack))
 
 

@@ -26,7 +26,7 @@ from orchestrator.cli.invocation import Managers
 from orchestrator.client.objects import RESOLVE_TIMEOUT
 from orchestrator.client.session import Session
 from orchestrator.stacks.execution import NOTHING_DEPLOYED
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import BUILT, merged
 
 REPUBLISH_AFTER = 20.0  # seconds; the swarm forgets an unused image a minute after another build took its name
@@ -104,12 +104,12 @@ def note_build(spec: types.ServiceSpec, built: Mapping[str, Built], resolve: str
 
 
 def check_images(
-    managers: Managers, stack: Stack, resolving: Mapping[str, str], present: Present, *, no_build: bool
+    managers: Managers, stack: Stack, resolving: Mapping[str, str], current: CurrentObjects, *, no_build: bool
 ) -> Collection[str]:
     """Raises NotFound if registries lack images of the stack, and returns those to which they refuse access.
 
     `resolving`: see the flag --resolve-image, for each service."""
-    used = {name: service.spec.task.container.image for name, service in present.by_name("service").items()}
+    used = {name: service.spec.task.container.image for name, service in current.by_name("service").items()}
     images = {
         spec.task.container.image
         for spec in stack.services
@@ -139,7 +139,7 @@ def check_pinning(
     managers: Managers,
     stack: Stack,
     resolving: Mapping[str, str],
-    present: Present,
+    current: CurrentObjects,
     logins: Mapping[str, types.LoginSpec | None],
     *,
     refused: Collection[str],
@@ -150,7 +150,7 @@ def check_pinning(
     for spec in stack.services:
         if not needs_default_port(spec) and spec.task.container.image not in refused:
             continue
-        resolve, stored = resolving[spec.name], present.by_name("service").get(spec.name)
+        resolve, stored = resolving[spec.name], current.by_name("service").get(spec.name)
         routed = control.UpdateServiceRequest(
             spec=merged(spec, stored.spec, keep_digest=resolve != "always") if stored else spec,
             no_resolve_image=resolve == "never",

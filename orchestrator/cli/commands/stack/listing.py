@@ -30,7 +30,7 @@ from orchestrator.cli.invocation import FilterFlag, Managers, filters, reading
 from orchestrator.cli.objects.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import list_services
-from orchestrator.client.stacks.present import of_stack
+from orchestrator.client.stacks.current import of_stack
 from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.compose.nodes import plain
 from orchestrator.stacks.compose.schema import compose_schema
@@ -81,7 +81,7 @@ def ls(context: typer.Context, *, options: SwarmListOptions) -> None:
 def services(context: typer.Context, name: StackName, filter_: FilterFlag = None, *, options: SwarmListOptions) -> None:
     """List the services of a stack."""
     managers = reading(context, options.stale)
-    _present_services(managers, name)
+    _current_services(managers, name)
     print_services(managers, [of_stack(name), *filters(filter_)], options)
 
 
@@ -90,7 +90,7 @@ def ps(context: typer.Context, name: StackName, filter_: FilterFlag = None, *, o
     """List the tasks of a stack, with their history."""
     wanted = filters(filter_)
     managers = reading(context, options.stale)
-    found = _present_services(managers, name)
+    found = _current_services(managers, name)
     print_tasks(managers, [*(control.Filter(key="service", value=service.id) for service in found), *wanted], options)
 
 
@@ -103,7 +103,7 @@ def logs(context: typer.Context, name: StackName, *, options: LogFlags) -> None:
         raise NotFound(f"nothing found in stack: {name}") from error
 
 
-def _present_services(managers: Managers, name: str) -> list[types.Service]:
+def _current_services(managers: Managers, name: str) -> list[types.Service]:
     """Raises NotFound if the stack has no services."""
     found = [service for service in list_services(managers, [of_stack(name)]) if not service.removing]
     if not found:

@@ -19,7 +19,7 @@ from orchestrator.cli.flags.text_files import read_content
 from orchestrator.cli.invocation import Managers
 from orchestrator.client.calls import listed
 from orchestrator.client.objects import list_services
-from orchestrator.client.stacks.present import of_stack
+from orchestrator.client.stacks.current import of_stack
 from orchestrator.stacks.compose.project_files import MAX_FILES, PREFIX, Deployed, Files
 from orchestrator.stacks.copied_sources import is_copied
 from orchestrator.stacks.model import Build

@@ -24,7 +24,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Managers, reading, session
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.stacks.present import feature_level
+from orchestrator.client.stacks.current import feature_level
 from orchestrator.stacks.states import has_failed, has_outcome, is_waiting
 from orchestrator.wording import words
 from orchestrator.wording.releases import CURRENT, changes_of, commit_of, images_of, outcome_of

@@ -13,7 +13,7 @@ from orchestrator.cli.commands.stack.clones import stored_stack
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.progress.flags import show_warnings
-from orchestrator.client.stacks.present import feature_level
+from orchestrator.client.stacks.current import feature_level
 from orchestrator.client.stacks.removal import begin_removal, finish_removal, forget_releases
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.stacks.model import Stack

@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import LoginSpec
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.stacks.messages import as_contents, size_problem
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 
 INLINE_BYTES = 2 << 20  # of secrets and configs in the request; each further one takes a call
 SUBMIT_TIMEOUT = 120.0  # seconds; the managers ask registries and nodes
@@ -48,11 +48,11 @@ def recording_failure(context: typer.Context, attempt: Attempt, *, is_request: b
         raise
 
 
-def takes_release(stack: Stack, present: Present) -> bool:
+def takes_release(stack: Stack, current: CurrentObjects) -> bool:
     """Whether the managers can carry out the deployment."""
-    if not present.has_level(STACK_RELEASES):
+    if not current.has_level(STACK_RELEASES):
         return False
-    if problem := size_problem(stack, present):
+    if problem := size_problem(stack, current):
         output.note(f"Warning: {problem}")
     return not problem
 

@@ -15,7 +15,7 @@ from orchestrator.cli.commands.stack.clones import tag_builds
 from orchestrator.cli.commands.stack.files import stack_of_text
 from orchestrator.queries.clones import clone_egress
 from orchestrator.stacks.isolation import Confinement, isolated, own_name
-from orchestrator.stacks.model import Build, Present, Stack
+from orchestrator.stacks.model import Build, CurrentObjects, Stack
 
 FILES = """
 name: {name}
@@ -55,7 +55,7 @@ configs:
   site: {{name: site, content: hello}}
 """
 CLONE = StackCopy(source="shop")
-PRESENT = Present(services=[Service(spec=spec) for spec in stack_of_text(FILES.format(name="shop")).services])
+PRESENT = CurrentObjects(services=[Service(spec=spec) for spec in stack_of_text(FILES.format(name="shop")).services])
 
 
 @pytest.mark.parametrize("written_for", ["shop", "pr"])
@@ -118,10 +118,10 @@ def test_a_preview_moves_no_tag_of_production() -> None:
         stack.builds = [Build(image, ".", "", "", {}, "", False, ()) for image in ("app", "job:1", "job:2")]
         return stack
 
-    tag_builds(built := files(), Present())
+    tag_builds(built := files(), CurrentObjects())
     assert images(built) == sorted([*(build.image for build in built.builds), "db"])
     assert images(built) == ["app:pr", "db", "job-1:pr", "job-2:pr"]
-    tag_builds(again := files(), Present(services=[Service(spec=spec) for spec in built.services]), builds=False)
+    tag_builds(again := files(), CurrentObjects(services=[Service(spec=spec) for spec in built.services]), builds=False)
     assert images(again)[:2] == ["app:pr", "db"]
 
 
@@ -136,14 +136,14 @@ services:
     deploy: {replicas: 3, x-autoscale: {max: 9, cpus: 1}}
     x-clone: {replicas: 1, environment: {KEY: "secret://test", MAIL: "off"}}
 """)
-    made, _ = isolated(original, "pr", CLONE, Present())
+    made, _ = isolated(original, "pr", CLONE, CurrentObjects())
     job, web = made.services
     assert web.mode.replicated.replicas == 1 and not web.HasField("autoscale")
     for container in (job.task.container, web.task.container):
         assert container.env == ["A=1", "KEY=secret://test", "MAIL=off"]
         assert [each.name for each in container.secret_variables] == ["test"]
     assert original.services[1].mode.replicated.replicas == 3
-    assert isolated(made, "pr", CLONE, Present()) == (made, [])
+    assert isolated(made, "pr", CLONE, CurrentObjects()) == (made, [])
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from orchestrator import store
 from orchestrator.objects import networks, plain
 from orchestrator.services import changes as services
 from orchestrator.services.routes import release_routes
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import Create, DropRoutes, Plan, Remove, Step, Update, Vacate, merged, plan, removals
 from orchestrator.store import kinds
 from tests.support.https.secrets import certificate_pem
@@ -42,7 +42,7 @@ class Swarm:
         for text in files:
             self.deploy(stack(text))
 
-    def present(self, wanted: Stack) -> Present:
+    def current(self, wanted: Stack) -> CurrentObjects:
         def newest(kind: str) -> list[Any]:
             table = self.snapshot.table(KINDS[kind])
             return sorted((one for one in table if not table.is_outdated(one)), key=lambda one: one.spec.name)
@@ -53,11 +53,11 @@ class Swarm:
             for spec in wanted.specs(kind)
             if any((one.spec.name, one.spec.data) == (spec.name, spec.data) for one in newest(kind))
         }
-        return Present(**{f"{kind}s": newest(kind) for kind in KINDS}, same_content=same)
+        return CurrentObjects(**{f"{kind}s": newest(kind) for kind in KINDS}, same_content=same)
 
     def plan(self, wanted: Stack | str, *, prune: bool = False) -> Plan:
         wanted = stack(wanted) if isinstance(wanted, str) else wanted
-        return plan(wanted, self.present(wanted), prune=prune)
+        return plan(wanted, self.current(wanted), prune=prune)
 
     def deploy(self, wanted: Stack, *, prune: bool = False) -> None:
         planned = self.plan(wanted, prune=prune)
@@ -152,16 +152,16 @@ def test_new_content_changes_only_the_services_that_use_it() -> None:
 
 
 def test_content_that_was_not_compared_counts_as_changed() -> None:
-    planned = plan(stack(SHOP), Swarm(SHOP).present(Stack("s")))
+    planned = plan(stack(SHOP), Swarm(SHOP).current(Stack("s")))
     assert shown(planned.changes)[:2] == ["Update secret s_key", "Update config s_site"]
 
 
 def test_an_empty_stack_removes_services_first_and_keeps_volumes() -> None:
-    assert shown(removals(Stack("s"), Swarm(SHOP).present(Stack("s")))) == [
+    assert shown(removals(Stack("s"), Swarm(SHOP).current(Stack("s")))) == [
         "Remove service s_db", "Remove service s_web", "Remove network s_default", "Remove secret s_key",
         "Remove config s_site",
     ]  # fmt: skip
-    assert not removals(Stack("other"), Swarm(SHOP).present(Stack("other")))
+    assert not removals(Stack("other"), Swarm(SHOP).current(Stack("other")))
 
 
 def test_prune_compares_names_within_a_kind() -> None:
@@ -220,7 +220,7 @@ def test_all_refusals_are_listed() -> None:
 def test_copies_and_backups_continue_without_their_key(keys: str, count: int, target: str) -> None:
     wanted = stack(f"{{services: {{}}, volumes: {{rows: {{{keys}}}}}}}")
     stored = types.Volume(spec=types.VolumeSpec(name="s_rows", copies={"count": 1}, backups={"target": "/old"}))
-    (step,) = plan(wanted, Present(volumes=[stored])).steps
+    (step,) = plan(wanted, CurrentObjects(volumes=[stored])).steps
     assert (step.spec.copies.count, step.spec.HasField("copies"), step.spec.backups.target) == (
         count,
         count > 0,

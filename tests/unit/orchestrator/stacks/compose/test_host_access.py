@@ -10,7 +10,7 @@ from swarm.specs.scheduling.avoidance import show_avoidance
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.stacks.compose.nodes import Problems
-from orchestrator.stacks.model import Present
+from orchestrator.stacks.model import CurrentObjects
 from orchestrator.stacks.older_managers import adapt
 from orchestrator.store import Create, Snapshot, kinds
 from orchestrator.teams.admission import check_spec
@@ -154,7 +154,7 @@ def test_anti_affinity_keeps_workloads_apart() -> None:
     specs = {spec.name: spec.task.placement for spec in made.services}
     assert list(map(show_avoidance, specs["s_web"].avoid)) == ["s_db", "s_cache=preferred"]
     assert specs["s_web"].max_replicas_per_node == 1 and not specs["s_web_side"].avoid and not problems.warnings
-    (warning,) = adapt(made, Present(feature_level=6))
+    (warning,) = adapt(made, CurrentObjects(feature_level=6))
     assert "anti-affinity" in warning and not any(spec.task.placement.avoid for spec in made.services)
 
 

@@ -15,7 +15,7 @@ from orchestrator.stacks.compose.kubernetes.verdicts import sections
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import Deployed, Files
-from orchestrator.stacks.model import Present
+from orchestrator.stacks.model import CurrentObjects
 from orchestrator.stacks.older_managers import adapt
 from orchestrator.stacks.plan import plan
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
@@ -128,11 +128,11 @@ def test_older_managers_get_what_they_know_and_the_user_a_warning() -> None:
     settings = "lifecycle: {preStop: {sleep: {seconds: 1}}}, securityContext: {runAsNonRoot: true}"
     text = pod(f"{settings}, readinessProbe: {{tcpSocket: {{port: 1}}, initialDelaySeconds: 1}}") + cache()
     made, new = stack(text + hook("pre-install")), stack(text)
-    present = Present(services=[types.Service(spec={"name": "s_p"})], feature_level=6)
-    assert len(adapt(made, present)) == 2
+    current = CurrentObjects(services=[types.Service(spec={"name": "s_p"})], feature_level=6)
+    assert len(adapt(made, current)) == 2
     assert max(needed_level(spec).level for spec in made.services) == 6
     assert [each.service for spec in made.services for each in spec.depends_on] == ["s_h"]
-    adapt(new, Present(feature_level=6))
+    adapt(new, CurrentObjects(feature_level=6))
     assert needed_level(new.services[0]).field == "task.container.non_root"
 
 
@@ -154,10 +154,10 @@ def test_a_stateful_set_is_ordered_and_its_sidecar_has_the_volume_of_its_replica
 
 
 def test_older_managers_have_neither_an_order_nor_pods() -> None:
-    made, present = stack(stateful_set()), Present(feature_level=6)
-    assert any("the replicas of s_o start together" in warning for warning in adapt(made, present))
+    made, current = stack(stateful_set()), CurrentObjects(feature_level=6)
+    assert any("the replicas of s_o start together" in warning for warning in adapt(made, current))
     assert max(needed_level(spec).level for spec in made.services) == 6
-    (refusal,) = plan(made, present).refusals
+    (refusal,) = plan(made, current).refusals
     assert "sidecar s_o_b could get the volume of another replica" in str(refusal)
 
 
@@ -200,7 +200,7 @@ def test_a_service_may_select_one_pod_of_a_stateful_set(name: str) -> None:
     aliases = made.services[0].task.networks[0].host_aliases
     assert (aliases[name], aliases[f"{name}.default.svc"], "s_db" in aliases) == ("db-0", "db-0", name == "db")
     assert problems.shown_warnings() == []
-    assert "select one pod of s_db are ignored" in "".join(adapt(made, Present(feature_level=6)))
+    assert "select one pod of s_db are ignored" in "".join(adapt(made, CurrentObjects(feature_level=6)))
     assert needed_level(made.services[0]).level <= 6
 
 

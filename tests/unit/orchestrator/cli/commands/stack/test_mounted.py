@@ -18,7 +18,7 @@ from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import MAX_FILES, Deployed
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 
 UPLOADS = "image: x, volumes: ['./uploads:/uploads']"
 PINNED = "deploy: {placement: {constraints: [node.hostname==m1]}}"
@@ -51,8 +51,8 @@ class Checkout:
         self.stack = converted(
             project, {}, user_files(), problems, deployed=lambda: Deployed(before, self.filled, self.others)
         )
-        present = Present(services=[types.Service(spec=spec) for spec in before])
-        self.warnings = "\n".join([*problems.warnings, *checks.warnings(self.stack, present)])
+        current = CurrentObjects(services=[types.Service(spec=spec) for spec in before])
+        self.warnings = "\n".join([*problems.warnings, *checks.warnings(self.stack, current)])
         return self.stack.services[-1].task.container
 
 

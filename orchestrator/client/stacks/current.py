@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import Cluster
 
 from orchestrator.client.calls import PAGE_SIZE, listed
 from orchestrator.stacks.messages import check_request
-from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.plan import Plan
 
 if TYPE_CHECKING:
@@ -31,13 +31,13 @@ def of_stack(name: str) -> control.Filter:
     return control.Filter(key="label", value=f"{STACK_LABEL}={name}")
 
 
-def read_present(managers: Caller[ControlStub], *wanted: control.Filter) -> Present:
+def read_current(managers: Caller[ControlStub], *wanted: control.Filter) -> CurrentObjects:
     """The objects that match the filters. Compares no contents."""
     return read_swarm(managers, *wanted)[0]
 
 
-def read_swarm(managers: Caller[ControlStub], *wanted: control.Filter) -> tuple[Present, Cluster]:
-    """As `read_present`, and the swarm's settings. It takes one round trip, and one for each further page."""
+def read_swarm(managers: Caller[ControlStub], *wanted: control.Filter) -> tuple[CurrentObjects, Cluster]:
+    """As `read_current`, and the swarm's settings. It takes one round trip, and one for each further page."""
     lists = [(attrgetter("ListServices"), ""), (attrgetter("ListNetworks"), "")]
     lists += [(attrgetter("ListObjects"), kind) for kind in ("volume", "secret", "config")]
     *first_pages, settings = managers.call_all(
@@ -53,7 +53,7 @@ def read_swarm(managers: Caller[ControlStub], *wanted: control.Filter) -> tuple[
     def objects(pages: Iterable[Any]) -> list[Any]:
         return [unpacked(one) for page in pages for one in page.objects]
 
-    present = Present(
+    current = CurrentObjects(
         services=[summary.service for page in services for summary in page.services],
         networks=[network for page in networks for network in page.networks],
         volumes=objects(volumes),
@@ -61,7 +61,7 @@ def read_swarm(managers: Caller[ControlStub], *wanted: control.Filter) -> tuple[
         configs=objects(configs),
         feature_level=settings.cluster.feature_level,
     )
-    return present, settings.cluster
+    return current, settings.cluster
 
 
 def feature_level(managers: Caller[ControlStub]) -> int:
@@ -69,10 +69,10 @@ def feature_level(managers: Caller[ControlStub]) -> int:
 
 
 def check_with_managers(
-    managers: Caller[ControlStub], stack: Stack, plan: Plan, present: Present, built: Iterable[str] = ()
+    managers: Caller[ControlStub], stack: Stack, plan: Plan, current: CurrentObjects, built: Iterable[str] = ()
 ) -> control.CheckStackResponse | None:
     """What the managers would refuse, and which contents differ. None if the managers are too old to check that."""
-    if present.feature_level is not None and present.feature_level < CHECKS_STACKS:
+    if current.feature_level is not None and current.feature_level < CHECKS_STACKS:
         return None
     request = check_request(stack, plan, secrets.token_bytes(32))
     request.built_images.extend(built)
