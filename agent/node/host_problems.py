@@ -100,7 +100,7 @@ def certificate_problems(peer: Peer, now: float) -> Iterator[HostProblem]:
         yield HostProblem(
             kind=CERTIFICATE_EXPIRING,
             problem=f"could not renew its certificate, which {when}",
-            advice="the log of swarmd on that host says why",
+            advice="the log of swarmd on that host says why" if left > 0 else "run there: swarmctl swarm rejoin",
         )
 
 

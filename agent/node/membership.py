@@ -35,7 +35,7 @@ from agent.node.manager_process import ManagerProcess
 from agent.node.member import Member
 from agent.node.parts import NodeParts
 from agent.node.record import NodeFile, NodeRecord
-from agent.node.role import cluster_address
+from agent.node.role import EXPIRED, cluster_address
 
 log = logging.getLogger(__name__)
 
@@ -151,9 +151,11 @@ class Membership:
         state.node_id, state.cluster_id, state.address = record.node_id, record.cluster_id, record.address
         state.managers.extend(record.managers)
         state.default_registry = record.default_registry
-        state.tasks = len(member.tasks)
+        state.tasks, state.has_session = len(member.tasks), bool(member.session.connected_to)
+        state.certificate_expired = member.role.has_expired
         state.message = (
             self.problem
+            or (EXPIRED if state.certificate_expired else "")
             or member.problem
             or (f"the certificate was not renewed: {refused}" if isinstance(refused, Unauthenticated) else "")
             or (manager.problem if manager is not None else "")  # more precise than "no manager answers"
@@ -190,6 +192,8 @@ class Membership:
             yield
 
     def refuse_members(self) -> None:
+        if self.member is not None and self.member.role.has_expired:
+            raise FailedPrecondition(f"{EXPIRED}, or leave its swarm first (`swarmctl swarm leave --force`)")
         if self.member is not None:
             raise FailedPrecondition(
                 "this node is already part of a swarm; leave that one first (`swarmctl swarm leave`)"

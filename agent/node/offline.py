@@ -1,4 +1,4 @@
-"""Runs the manager's offline commands, which work on its files: `init`, `recover`, `restore` and `inspect`."""
+"""Runs the manager's offline commands, which work on its files: `init`, `recover`, `restore`, `rejoin` and `inspect`."""
 
 from __future__ import annotations
 

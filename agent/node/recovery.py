@@ -1,23 +1,28 @@
-"""Recovers a swarm that lost its quorum, or restores one from a snapshot: the daemon's part.
+"""Recovers a swarm that lost its quorum, restores one from a snapshot, or replaces expired certificates: the daemon's part.
 
-The manager program works on the manager's files (`orchestrator.manager recover | restore`). The daemon stops the
-manager before that, and starts it afterwards. It refuses if the swarm still has a leader, because that would split a
-healthy swarm in two.
+The manager program works on the manager's files (`orchestrator.manager recover | restore | rejoin`). The daemon stops the
+manager before that, and starts it afterwards. It refuses to recover or restore if the swarm still has a leader, because that
+would split a healthy swarm in two.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import grpc
+from swarm.addresses import join_address, split_address
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, ManagerLocked, from_rpc
+from swarm.identity.tokens import parse_token
+from swarm.names import ENROLMENT_PORT
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
-from swarm.v1.control_pb2_grpc import ControlStub
+from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub
 
 from agent.node import description
 from agent.node.manager_process import ManagerProcess
@@ -25,13 +30,25 @@ from agent.node.member import Member
 from agent.node.membership import Membership, advertised_address
 from agent.node.offline import inspect_snapshot, run_offline
 from agent.node.record import NodeRecord
-from agent.node.role import cluster_address
+from agent.node.role import EXPIRED, cluster_address
 
 log = logging.getLogger(__name__)
 
 READY_TIMEOUT = 60.0  # seconds until the manager serves again
 CALL_TIMEOUT = 3.0
 QUORUM_TIME = 2.0  # seconds until a leader without a quorum steps down and its followers notice
+
+
+def check_recovery(membership: Membership, request: node.RecoverRequest) -> None:
+    """Raises FailedPrecondition if the recovered manager would not work, or not at the addresses of the request."""
+    member, _ = _manager(membership, request.unlock_key)
+    if member.role.has_expired:  # the other managers may not be lost at all
+        raise FailedPrecondition(f"{EXPIRED} on each manager first")
+    if request.advertise_address and advertised_address(request.advertise_address) != member.record.address:
+        raise FailedPrecondition(
+            f"this manager advertises {member.record.address}; to change that, first start swarmd with --advertise-addr"
+        )
+    _check_same_data_path(request, member.record)
 
 
 async def recover(membership: Membership, *, dry_run: bool, unlock_key: str = "") -> node.RecoverResponse:
@@ -82,6 +99,49 @@ async def restore(membership: Membership, request: node.RestoreRequest) -> node.
     return _restored(result)
 
 
+async def rejoin(membership: Membership, request: node.LocalRejoinRequest) -> None:
+    """Replaces this host's certificates, unless they work. Raises InvalidArgument, FailedPrecondition, ManagerLocked."""
+    token = str(parse_token(request.token)) if request.token else ""
+    async with membership.change("rejoining the swarm"):
+        if (member := membership.member) is None:
+            raise FailedPrecondition("this node is not part of a swarm; `swarmctl swarm join` adds it to one")
+        # With autolock, the manager has a certificate of its own, which only the unlock key shows.
+        manager, is_locked = member.role.manager, member.tls.locked_manager.exists()
+        is_cut_off = member.role.has_expired or (token and not member.session.connected_to)
+        if not is_cut_off and (not is_locked or manager is None or await _knows_leader(manager)):
+            return
+        if is_locked:
+            _manager(membership, request.unlock_key)
+        known = [join_address(split_address(each)[0], ENROLMENT_PORT) for each in member.record.managers]
+        flags = [f"--join={address}" for address in request.addresses or known]
+        async with manager.stopped() if manager else contextlib.nullcontext():
+            stdin = f"{request.unlock_key}\n{token}"
+            result = await run_offline("rejoin", membership.options, member.record.address, *flags, stdin=stdin)
+        if result["managers"]:  # the next session stores them
+            member.record = replace(member.record, managers=tuple(result["managers"]), manager_ids=())
+        member.role.renewal.request()
+        if manager is not None and is_locked:
+            await _unlock(manager, request.unlock_key)
+
+
+async def _knows_leader(manager: ManagerProcess) -> bool:
+    async with open_local(manager.control_socket) as channel:
+        try:
+            return bool((await ControlStub(channel).GetInfo(control.GetInfoRequest(), timeout=CALL_TIMEOUT)).leader_id)
+        except grpc.RpcError:
+            return False
+
+
+async def _unlock(manager: ManagerProcess, key: str) -> None:
+    await _serves(manager)
+    async with open_local(manager.control_socket) as channel:
+        try:
+            request = control.UnlockRequest(unlock_key=key)
+            await ManagerLockStub(channel).Unlock(request, timeout=READY_TIMEOUT, wait_for_ready=True)
+        except grpc.RpcError as error:
+            raise from_rpc(error, "this node's manager") from error
+
+
 async def check_restore(membership: Membership, request: node.RestoreRequest) -> None:
     """Raises what `restore` would raise for this host and this file, and changes nothing."""
     _check_path(request.path)
@@ -107,12 +167,11 @@ def _check_path(path: str) -> None:
         raise InvalidArgument(f"{path!r} is not an absolute path")
 
 
-def _check_same_data_path(request: node.RestoreRequest, record: NodeRecord) -> None:
+def _check_same_data_path(request: node.RestoreRequest | node.RecoverRequest, record: NodeRecord) -> None:
     wanted = request.data_path_address
     if wanted and description.data_path(wanted, record.address) != record.data_path_address:
         raise FailedPrecondition(
-            f"this member keeps its data path {record.data_path_address or record.address}; leave out --data-path-addr, "
-            "or run `swarmctl swarm leave --force` first"
+            f"this member keeps its data path {record.data_path_address or record.address}; leave out --data-path-addr"
         )
 
 

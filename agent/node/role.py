@@ -13,8 +13,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 from swarm.addresses import join_address
+from swarm.clock import timestamp
 from swarm.enrolment.renewal import Renewal
-from swarm.errors import Unauthenticated
+from swarm.errors import SwarmError, Unauthenticated
 from swarm.identity.peers import Peer, Role, TlsFiles
 from swarm.names import CLUSTER_PORT
 from swarm.rpc.retry import Backoff, keep_trying
@@ -30,6 +31,7 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
+EXPIRED = "this node's certificate has expired; if the clock is right, run `swarmctl swarm rejoin`"
 _REFUSED = Backoff(first=1.0, maximum=300.0)  # used after a manager said that this node is no member
 
 
@@ -58,6 +60,14 @@ class NodeRole:
         certificate. Raises SwarmError if the certificate is unreadable."""
         return Role.MANAGER if self._tls.locked_manager.exists() else self._tls.read().peer.role
 
+    @property
+    def has_expired(self) -> bool:
+        """Whether the certificate has. False if it is unreadable, which the renewal reports."""
+        try:
+            return self._tls.read().peer.expires_at <= self._parts.clock.wall()
+        except SwarmError:
+            return False
+
     async def run(self) -> None:
         await self._parts.supervisor.run({"certificate renewal": self._keep_certificate, "role": self._keep_manager})
 
@@ -67,6 +77,7 @@ class NodeRole:
         """Adds the role and the CA of our certificate, for the managers. If they change, a new session reports them."""
         self._reported = authority, role = self._tls.read().peer.authority, self.current
         description.certificate_authority = authority
+        description.certificate_expires_at.CopyFrom(timestamp(self._tls.read().peer.expires_at))
         description.role = types.NODE_ROLE_MANAGER if role is Role.MANAGER else types.NODE_ROLE_WORKER
 
     def _report_role(self) -> None:
@@ -109,6 +120,7 @@ class NodeRole:
         return list(dict.fromkeys([*connected, *self._record().managers]))
 
     async def _renewed(self, _: Peer) -> None:
+        self._session.describe()
         self._changed.set()
         self._report_role()
 

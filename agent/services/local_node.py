@@ -49,12 +49,19 @@ class LocalNodeService(LocalNodeServicer):
     async def Join(self, request: node.LocalJoinRequest, context: Any) -> node.LocalState:
         return await joining.join(self._membership, request)
 
+    async def Rejoin(self, request: node.LocalRejoinRequest, context: Any) -> node.LocalState:
+        from agent.node import recovery
+
+        await recovery.rejoin(self._membership, request)
+        return self._membership.local_state()
+
     async def Leave(self, request: node.LeaveRequest, context: Any) -> node.LocalState:
         return await self._membership.leave(request.force)
 
     async def Recover(self, request: node.RecoverRequest, context: Any) -> node.RecoverResponse:
         from agent.node import recovery
 
+        recovery.check_recovery(self._membership, request)
         return await recovery.recover(self._membership, dry_run=request.dry_run, unlock_key=request.unlock_key)
 
     async def Restore(self, request: node.RestoreRequest, context: Any) -> node.RestoreResponse:

@@ -39,6 +39,7 @@ class Observed:
     """What a manager knows besides the store."""
 
     consensus: ConsensusStatus
+    has_expired: bool = field(default=False, kw_only=True)  # this manager's own certificate
     losses: Mapping[str, int] = field(default_factory=dict)  # node id → how often the node went down recently
     undelivered: Mapping[str, str] = field(default_factory=dict)  # why notifications fail, by team; "" is the swarm
     stale_records: Mapping[str, SiteProblem] = field(default_factory=dict)  # by a name of `--proxy-dns`

@@ -18,13 +18,18 @@ JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the othe
 
 def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
     consensus = observed.consensus
+    if observed.has_expired:  # it reaches no other manager, so it knows nothing about them
+        problem = "The certificate of this manager has expired, so all nodes refuse it"
+        advice = "if its clock is right: swarmctl swarm rejoin"
+        yield finding("manager", "", "certificate-expired", problem, advice, severity=CRITICAL)
+        return
     if not consensus.members:
         return
     if not consensus.leader_id and not lost_managers(consensus):
         problem = "The managers have no leader, so the swarm cannot be changed and replaces no tasks"
         advice = "if this lasts, see on their hosts why: /var/lib/swarm/logs/manager.log"
         yield finding("manager", "", "no-leader", problem, advice, severity=CRITICAL)
-    yield from _lost(snapshot, consensus, observed.reached_at)
+    yield from _lost(snapshot, consensus, observed.reached_at, now)
     yield from _without_vote(snapshot, consensus, now)
     yield from _too_few(snapshot, consensus)
 
@@ -39,7 +44,21 @@ def lost_managers(consensus: ConsensusStatus) -> set[str]:
     return {member.member.node_id for member in consensus.members if not member.learner and not member.reachable}
 
 
-def _lost(snapshot: Snapshot, consensus: ConsensusStatus, reached_at: Mapping[str, float]) -> Iterator[Finding]:
+def has_expired(node: types.Node, now: float) -> bool:
+    """Whether the last certificate that the node reported has expired."""
+    return 0 < seconds_of(node.description.certificate_expires_at) <= now
+
+
+def way_back(node: types.Node | None, now: float) -> str:
+    """The advice for a node that does not answer."""
+    if node is not None and has_expired(node, now):
+        return "its certificate has expired: start swarmd there, and run `swarmctl swarm rejoin`"
+    return "start swarmd there"
+
+
+def _lost(
+    snapshot: Snapshot, consensus: ConsensusStatus, reached_at: Mapping[str, float], now: float
+) -> Iterator[Finding]:
     count, lost = len(voters(consensus)), lost_managers(consensus)
     needed, left = count // 2 + 1, count - len(lost)
     remaining = f"{left} of {count} managers {'is' if left == 1 else 'are'} left, and {needed} are needed"
@@ -62,7 +81,7 @@ def _lost(snapshot: Snapshot, consensus: ConsensusStatus, reached_at: Mapping[st
                 if left >= needed
                 else "swarmctl swarm recover, on a manager that is left"
             )
-            advice = f"start swarmd there. If the host is lost: {final}"
+            advice = f"{way_back(node, now)}. If the host is lost: {final}"
             if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
                 since = seconds_of(node.status.since)
         yield finding(

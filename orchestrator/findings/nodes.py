@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
-from orchestrator.findings.managers import lost_managers
+from orchestrator.findings.managers import lost_managers, way_back
 from orchestrator.store import Snapshot
 from orchestrator.store.history import History
 from orchestrator.store.tables import node_name
@@ -82,7 +82,7 @@ def node_state(node: types.Node, now: float) -> Finding | None:
         case types.NODE_STATE_DOWN:
             kind, problem = "down", f"is down: {message}" if message else "is down"
             final = f"swarmctl node replace {name} HOST, or swarmctl node rm --force {name}"
-            advice = f"start swarmd there. If the host is lost: {final}"
+            advice = f"{way_back(node, now)}. If the host is lost: {final}"
         case _:
             since = seconds_of(node.meta.created_at)
             kind, problem, advice = "unconnected", "has not connected yet", "check that swarmd runs there"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 
@@ -34,7 +35,9 @@ class Observer:
         consensus: Consensus,
         clock: Clock,
         problems: Callable[[], Mapping[str, Sequence[HostProblem]]] = dict,
+        certificate_expiry: Callable[[], float] = lambda: math.inf,
     ) -> None:
+        self._certificate_expiry = certificate_expiry
         self._problems = problems
         self._store = store
         self._consensus = consensus
@@ -48,6 +51,7 @@ class Observer:
         lost = losses(self._store.history, self._clock.wall())
         return Observed(
             self._consensus.status(),
+            has_expired=self._certificate_expiry() <= self._clock.wall(),
             losses=lost,
             undelivered=self.undelivered,
             stale_records=dict(self.stale_records),

@@ -39,6 +39,7 @@ from orchestrator.identity.membership import (
     split_advertised,
     with_role,
 )
+from orchestrator.identity.rejoins import returning_node
 from orchestrator.identity.signing import sign
 from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, features
 
@@ -63,7 +64,7 @@ class EnrolmentService(EnrolmentServicer):
     def __post_init__(self) -> None:
         self._adding = asyncio.Lock()  # each join changes the cluster object, so concurrent ones would only conflict
 
-    async def admit(self, request: enrolment_pb2.JoinRequest) -> None:
+    async def admit(self, request: enrolment_pb2.JoinRequest | enrolment_pb2.RejoinRequest) -> None:
         """Raises Unauthenticated if the secret is wrong. A manager that is catching up leaves the check to the leader."""
         try:
             role_of_secret(require_cluster(self.store.snapshot()), request.secret)
@@ -94,8 +95,21 @@ class EnrolmentService(EnrolmentServicer):
         node = await self._member(request, node_id, role)
         if node.id != node_id:  # a repeated request: the node already exists
             chain = await self._sign(cluster, request.csr_pem, node.id, role)
+        return self._response(cluster, node.id, role, chain)
+
+    async def Rejoin(self, request: enrolment_pb2.RejoinRequest, context: object) -> enrolment_pb2.JoinResponse:
+        snapshot = self.store.snapshot()
+        cluster = require_cluster(snapshot)
+        node_id, role = returning_node(snapshot, request, role_of_secret(cluster, request.secret))
+        chain = await self._sign(cluster, request.csr_pem, node_id, role)
+        log.info("node %s rejoined with a token", node_id)
+        return self._response(cluster, node_id, role, chain)
+
+    def _response(
+        self, cluster: types_pb2.Cluster, node_id: str, role: types_pb2.NodeRole.ValueType, chain: bytes
+    ) -> enrolment_pb2.JoinResponse:
         return enrolment_pb2.JoinResponse(
-            node_id=node.id,
+            node_id=node_id,
             cluster_id=cluster.id,
             role=role,
             certificate_pem=chain,

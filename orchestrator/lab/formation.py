@@ -53,6 +53,11 @@ def plan_formation(layout: LabLayout, states: Mapping[str, node_pb2.LocalState])
     if not members:
         initializer = layout.managers[0]
         return Formation(initializer, tuple(host for host in outside if host is not initializer), (initializer,))
+    if expired := [host.name for host in members if states[host.name].certificate_expired]:
+        raise FailedPrecondition(
+            f"the certificates of {', '.join(expired)} have expired; run `swarmctl --lab {layout.name} swarm rejoin`"
+            f" and repeat `{up_command(layout.name)}`"
+        )
     swarms: dict[str, list[str]] = {}
     for host in members:
         swarms.setdefault(states[host.name].cluster_id, []).append(host.name)

@@ -1,4 +1,4 @@
-"""`python -m orchestrator.manager init | run | recover | restore | inspect`: see `options` for the arguments.
+"""`python -m orchestrator.manager init | run | recover | restore | rejoin | inspect`: see `options` for the arguments.
 
 All commands except `run` print one line of JSON. `init` prints {"node_id", "cluster_id"}. If a command fails, it prints
 one sentence on stderr and exits with a code from `swarm.errors`. Two codes are added here: 11 if this manager's data on
@@ -60,12 +60,14 @@ def _init(options: InitOptions) -> None:
 
 
 def _offline(options: OfflineOptions) -> None:
-    from orchestrator.manager import offline
+    from orchestrator.manager import offline, rejoining
 
     if options.command == "recover":
         found = offline.recover(options, id_source())
     elif options.command == "restore":
         found = offline.restore(options, SystemClock(), id_source())
+    elif options.command == "rejoin":
+        found = rejoining.rejoin(options, SystemClock().wall())
     else:
         assert options.file is not None
         found = offline.inspect(options.file)

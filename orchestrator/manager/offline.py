@@ -102,7 +102,7 @@ def recover(options: OfflineOptions, ids: IdSource) -> dict[str, Any]:
     from orchestrator.raft import recovery
 
     paths = options.paths
-    keys = _keys(paths)
+    keys = keys_of(paths)
     member = _member(options, keys)
     if not has_log(paths):
         raise FailedPrecondition(f"{paths.raft} holds no log; recover on a host that was a manager")
@@ -145,7 +145,7 @@ def _write_marker(options: OfflineOptions, member: Member, ids: IdSource) -> Non
     cut.write(options.paths.recovery)
 
 
-def _keys(paths: ManagerPaths) -> ManagerKeys:
+def keys_of(paths: ManagerPaths) -> ManagerKeys:
     """The manager's keys. If they are locked, the unlock key is the first line of stdin."""
     locked = paths.certificates.locked_manager.exists()
     return ManagerKeys(paths, unlock_key.parse(sys.stdin.readline()) if locked else b"")
@@ -201,7 +201,7 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
     cluster = require_cluster(snapshot)
     with locked(paths.pid_file):
         if paths.certificates.exists():
-            member = _member(options, keys := _keys(paths))
+            member = _member(options, keys := keys_of(paths))
             if keys().peer.cluster_id != cluster.id:
                 raise FailedPrecondition(
                     f"{path} is a snapshot of swarm {cluster.id}, and this host belongs to another one; leave that first "
@@ -211,7 +211,7 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
             if options.data_path_address:
                 check_data_path(snapshot, options.hostname, options.data_path_address)
             member = _new_identity(options, cluster, clock, ids)
-            keys = _keys(paths)
+            keys = keys_of(paths)
         paths.manager.mkdir(parents=True, exist_ok=True, mode=0o700)
         made = paths.manager / RESTORING
         shutil.rmtree(made, ignore_errors=True)

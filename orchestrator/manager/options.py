@@ -103,7 +103,7 @@ class RunOptions:
 class OfflineOptions:
     """The options of the commands that work while no manager runs."""
 
-    command: str  # recover, restore or inspect
+    command: str  # recover, restore, rejoin or inspect
     paths: ManagerPaths
     advertise: str
     hostname: str
@@ -112,6 +112,7 @@ class OfflineOptions:
     file: Path | None
     seen_epoch: int = 0  # the highest epoch that this host's agent has seen
     data_path_address: str = ""  # of a new host
+    join: Sequence[str] = ()  # the enrolment ports for `rejoin`
 
 
 def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | OfflineOptions:
@@ -137,7 +138,7 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
             options.data_path_addr,
             tuple(options.host_network),
         )
-    if options.command in ("recover", "restore"):
+    if options.command in ("recover", "restore", "rejoin"):
         return OfflineOptions(
             options.command,
             paths,
@@ -148,6 +149,7 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
             getattr(options, "file", None),
             options.seen_epoch,
             getattr(options, "data_path_addr", ""),
+            getattr(options, "join", ()),
         )
     return RunOptions(
         paths=paths,
@@ -189,11 +191,13 @@ def _add_offline(commands: argparse._SubParsersAction[argparse.ArgumentParser]) 
     )
     restore = commands.add_parser("restore", help="create a cluster of one manager with the state of a snapshot")
     inspect = commands.add_parser("inspect", help="describe a snapshot")
+    rejoin = commands.add_parser("rejoin", help="replace the expired certificates of this host")
+    rejoin.add_argument("--join", action="append", default=[], metavar="HOST[:PORT]", help="a manager to ask")
     recover.add_argument("--dry-run", action="store_true", help="only report the effect")
     restore.add_argument("--data-path-addr", default="", metavar="IP")
     for parser in (restore, inspect):
         parser.add_argument("file", type=Path, metavar="FILE")
-    for parser in (recover, restore):
+    for parser in (recover, restore, rejoin):
         _add_common(parser)
         parser.add_argument("--hostname", required=True)
         parser.add_argument("--seen-epoch", type=int, default=0, help="the highest epoch that this host's agent knows")

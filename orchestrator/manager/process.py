@@ -134,7 +134,13 @@ class Manager:
         self._transactions = Transactions(self.consensus, self.store, proposer=self._node_id, clock=self._clock)
         self._channels = PeerChannels(self._tls, is_barred=self._is_barred)
         self._images = AgentImages(options.agent_socket)
-        self._observer = Observer(self.store, self.consensus, self._clock, lambda: {me.name: supervisor.problems()})
+        self._observer = Observer(
+            self.store,
+            self.consensus,
+            self._clock,
+            lambda: {me.name: supervisor.problems()},
+            lambda: keys().peer.expires_at,
+        )
         self._notifier = Notifier(
             self.store, self._transactions, self.consensus, self._observer, clock=self._clock, rng=self._rng
         )

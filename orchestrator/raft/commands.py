@@ -20,7 +20,7 @@ from orchestrator.raft.proposals import Proposal, leadership_lost, overwritten
 
 log = logging.getLogger(__name__)
 
-_REGULAR, _NO_OP = 0, 1  # the library's command types
+REGULAR, _NO_OP = 0, 1  # the library's command types
 _APPLY_PER_TICK = 512
 _APPLY_BYTES_PER_TICK = 16 << 10  # about 10 ms; reads and commits wait for this member's responses meanwhile
 _TAKE_PER_TICK = 512
@@ -41,7 +41,7 @@ class Commands(Handover):
 
     def propose(self, proposal: Proposal) -> None:
         """Queues a proposal. May be called from any thread."""
-        self._applyCommand(bytes([_REGULAR]) + proposal.command, proposal)
+        self._applyCommand(bytes([REGULAR]) + proposal.command, proposal)
         self.links.post(_nothing)
 
     def _checkCommandsToApply(self) -> None:
@@ -111,7 +111,7 @@ class Commands(Handover):
 
     def _apply(self, command: bytes, index: int) -> Committed | SwarmError:
         kind = command[0]
-        if kind == _REGULAR:
+        if kind == REGULAR:
             return self._apply_command(command[1:], index)
         if kind == _NO_OP or membership.decode(command) is not None:
             return Committed(index, b"")

@@ -18,8 +18,9 @@ from pathlib import Path
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.consensus import Member
+from orchestrator.consensus import Member, StateMachine
 from orchestrator.raft import membership
+from orchestrator.raft.commands import REGULAR
 from orchestrator.raft.disk import LocalDirectory
 from orchestrator.raft.journal import Journal
 from orchestrator.raft.sealing import sealer_from
@@ -84,6 +85,20 @@ def force_new_cluster(
             journal.add(membership.encode(alone), found.last_index + 1, found.term + 1)
             journal.sync()
         return found
+    finally:
+        journal._destroy()
+
+
+def replay(state_directory: Path, machine: StateMachine, *, data_key: Path | bytes | None) -> None:
+    """Applies the whole log of a stopped manager, also the entries that may not be committed. Raises InternalError."""
+    directory, sealer = LocalDirectory(state_directory), sealer_from(data_key)
+    snapshots, journal = SnapshotStore(directory, sealer), Journal(directory, pb.RaftConfiguration(), sealer=sealer)
+    try:
+        if (snapshot := snapshots.newest()) is not None:
+            machine.restore(snapshot.index, snapshots.chunks(snapshot))
+        for command, index, _ in journal[:]:
+            if (snapshot is None or index > snapshot.index) and command[0] == REGULAR:
+                machine.apply(index, command[1:])
     finally:
         journal._destroy()
 

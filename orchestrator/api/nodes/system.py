@@ -40,6 +40,7 @@ from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.findings.encryption import inability
 from orchestrator.findings.fitness import unfit_finding
+from orchestrator.findings.managers import has_expired, way_back
 from orchestrator.findings.paths import MESH_PORTS, has_ipv6_tunnel, has_keys, path_findings, tunnel_address
 from orchestrator.queries.lookup import find_node
 from orchestrator.store import Snapshot, Store
@@ -171,6 +172,8 @@ class SystemService(SystemServicer):
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
         if has_left(node):
             advice = f"swarmctl node rm {node.id}"
+        elif has_expired(node, asked):
+            advice = way_back(node, asked)
         elif node.behind_nat:
             advice = f"start swarmd there, or let it reach {MESH_PORTS} of the other hosts"
         findings = [Finding(type="swarmd", problem=each, advice=advice) for each in answered.missing]

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 import grpc
 
 from swarm.addresses import split_address, with_default_port
+from swarm.enrolment.renewal import Files
 from swarm.errors import (
     Busy,
     FailedPrecondition,
@@ -42,6 +43,8 @@ CALL_TIMEOUT = 120.0  # seconds; a join takes long on a slow manager, or during 
 _BACKOFF = Backoff(first=0.2, maximum=2.0, attempts=3)
 _BUSY_BACKOFF = Backoff(first=0.5, maximum=5.0, attempts=100)  # for hundreds of hosts that join at once
 _NO_ADDRESS = "the address that the node advertises is needed"  # from managers that do not know `own_address`
+
+Request = enrolment_pb2.JoinRequest | enrolment_pb2.RejoinRequest
 
 
 @dataclass(frozen=True)
@@ -101,11 +104,18 @@ async def join(
             raise
         flag = "--behind-nat" if behind_nat else "--data-path-addr"
         raise FailedPrecondition(f"the swarm's managers are too old for {flag}; {FINISH_UPGRADE}") from error
-    if parsed.digest not in map(ca_digest, ders_of(response.ca_pem)):
-        raise Unauthenticated("the manager answered with another CA certificate than the join token names")
-    check_issued(keys.key_pem, response.certificate_pem, response.ca_pem)
-    await asyncio.to_thread(files.write, keys.key_pem, response.certificate_pem, response.ca_pem)
+    await store_certificate(files, keys.key_pem, response, parsed)
     return Joined(response.node_id, response.cluster_id, response.role, tuple(response.managers), response.firewall)
+
+
+async def store_certificate(
+    files: Files, key_pem: bytes, response: enrolment_pb2.JoinResponse, token: JoinToken
+) -> None:
+    """Checks it first. Raises SwarmError."""
+    if token.digest not in map(ca_digest, ders_of(response.ca_pem)):
+        raise Unauthenticated("the manager answered with another CA certificate than the join token names")
+    check_issued(key_pem, response.certificate_pem, response.ca_pem)
+    await asyncio.to_thread(files.write, key_pem, response.certificate_pem, response.ca_pem)
 
 
 async def source_seen(managers: Sequence[str], tls: TlsMaterial) -> str:
@@ -121,7 +131,7 @@ async def source_seen(managers: Sequence[str], tls: TlsMaterial) -> str:
 
 
 async def send_request(
-    targets: Sequence[str], token: JoinToken, request: enrolment_pb2.JoinRequest, rng: random.Random
+    targets: Sequence[str], token: JoinToken, request: Request, rng: random.Random
 ) -> enrolment_pb2.JoinResponse:
     """The network part of `join`, with its retries."""
 
@@ -131,9 +141,7 @@ async def send_request(
     return await retry(attempt, backoff=_BACKOFF, rng=rng, on=(Unavailable, OutcomeUnknown))
 
 
-async def _first_response(
-    targets: Sequence[str], token: JoinToken, request: enrolment_pb2.JoinRequest
-) -> enrolment_pb2.JoinResponse:
+async def _first_response(targets: Sequence[str], token: JoinToken, request: Request) -> enrolment_pb2.JoinResponse:
     """Tries the addresses in order. Skips managers that do not respond; stops at the first refusal."""
     failures: list[Unavailable] = []
     for target in targets:
@@ -146,7 +154,7 @@ async def _first_response(
     raise kind("; ".join(map(str, failures))) from failures[0].__cause__
 
 
-async def _call(target: str, ca_pem: bytes, request: enrolment_pb2.JoinRequest) -> enrolment_pb2.JoinResponse:
+async def _call(target: str, ca_pem: bytes, request: Request) -> enrolment_pb2.JoinResponse:
     async with open_enrolment_channel(target, ca_pem, MANAGER_TLS_NAME) as channel:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT):
@@ -156,6 +164,8 @@ async def _call(target: str, ca_pem: bytes, request: enrolment_pb2.JoinRequest) 
                 f"manager {target}: no trusted connection within {CONNECT_TIMEOUT:g} s; {_likely_reason(target)}"
             ) from error
         try:
+            if isinstance(request, enrolment_pb2.RejoinRequest):
+                return await EnrolmentStub(channel).Rejoin(request, timeout=CALL_TIMEOUT)
             return await EnrolmentStub(channel).Join(request, timeout=CALL_TIMEOUT)
         except grpc.aio.AioRpcError as error:
             raise _unless_sent(from_rpc(error, f"manager {target}")) from error

@@ -152,6 +152,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     **{"/swarm.v1.Raft/" + method: _MANAGER for method in ("Exchange", "InstallSnapshot")},
     **{"/swarm.v1.RaftMembership/" + method: _MANAGER for method in ("Join", "Leave", "List")},
     "/swarm.v1.Enrolment/Join": _ANONYMOUS,
+    "/swarm.v1.Enrolment/Rejoin": _ANONYMOUS,
     **{"/swarm.v1.UserLogin/" + method: _ANONYMOUS for method in ("GetLoginOptions", "StartLogin", "LogIn")},
     "/swarm.v1.Users/WhoAmI": _READ | {Role.USER},
     "/swarm.v1.Users/GetRights": _LOCAL,
@@ -194,6 +195,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     **{_LOCAL_NODE + method: _LOCAL for method in ("GetState", "ListTasks", "Init", "Join", "Leave", "Recover", "Restore")},
     _IMAGES + "VerifySignatures": _MANAGER_OR_LOCAL,
     _LOCAL_NODE + "CheckRestore": _LOCAL,
+    _LOCAL_NODE + "Rejoin": _LOCAL,
 }  # fmt: skip
 
 

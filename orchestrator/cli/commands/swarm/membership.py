@@ -60,7 +60,10 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
     if options.name or options.package or options.dry_run:
         raise InvalidArgument("--name, --package and --dry-run are for servers over ssh; name these with --ssh")
     if options.force_new_cluster:
-        recover_here(session(context), dry_run=False)
+        recover_here(
+            session(context),
+            node.RecoverRequest(advertise_address=options.advertise_addr, data_path_address=options.data_path_addr),
+        )
         return
     request = node.InitRequest(
         advertise_address=options.advertise_addr,
@@ -95,6 +98,13 @@ def join_command(token: str, *addresses: str) -> str:
     return f"swarmctl swarm join --token {token} {shlex.join(addresses)}"  # a shell reads brackets as a pattern
 
 
+def read_token(text: str) -> str:
+    """The token itself, or @FILE, which keeps the secret out of the list of processes."""
+    from orchestrator.cli.flags.text_files import read_text
+
+    return read_text(text[1:]).strip() if text.startswith("@") else text
+
+
 @dataclass
 class JoinFlags:
     token: Annotated[
@@ -120,13 +130,8 @@ def join(
     options: JoinFlags,
 ) -> None:
     """Join this host to a swarm. The token says whether it becomes a worker or a manager."""
-    from orchestrator.cli.flags.text_files import read_text
-
-    token = options.token
-    if token.startswith("@"):
-        token = read_text(token[1:]).strip()  # a file keeps the secret out of the list of processes
     request = node.LocalJoinRequest(
-        token=token,
+        token=read_token(options.token),
         addresses=addresses,
         data_path_address=options.data_path_addr,
         behind_nat=options.behind_nat,
@@ -235,13 +240,12 @@ def recover(
     """Continue with this host's manager alone, after the others are permanently lost. Keeps services, networks and workers."""
     if dry_run == force:
         raise InvalidArgument("say either --dry-run, to see what would happen, or --force, to do it")
-    recover_here(session(context), dry_run=dry_run)
+    recover_here(session(context), node.RecoverRequest(dry_run=dry_run))
 
 
-def recover_here(session: Session, *, dry_run: bool) -> None:
+def recover_here(session: Session, request: node.RecoverRequest) -> None:
     """Makes the manager of the session's host the only one, or shows what would happen."""
-    request = node.RecoverRequest(dry_run=dry_run)
-    daemon = session.local()
+    daemon, dry_run = session.local(), request.dry_run
     try:
         found = daemon.call(lambda stub: stub.Recover, request, timeout=RECOVERY_TIMEOUT)
     except ManagerLocked:

@@ -34,7 +34,7 @@ def test_only_a_host_without_a_certificate_may_join(role: Role) -> None:
 
 
 OPEN = """Enrolment/Join UserLogin/GetLoginOptions UserLogin/StartLogin UserLogin/LogIn SiteLogin/RedeemSiteCode
-    Webhooks/TriggerPoll"""
+    Webhooks/TriggerPoll Enrolment/Rejoin"""
 
 
 @pytest.mark.parametrize("method", sorted(set(ALLOWED) - {f"/swarm.v1.{name}" for name in OPEN.split()}))

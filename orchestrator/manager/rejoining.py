@@ -1,0 +1,60 @@
+"""Replaces a host's expired certificates, while no manager runs there. With autolock, a manager's host has two.
+
+With a join token, the swarm signs them. Without one, a manager signs them with the CA in its own log, because managers with
+expired certificates cannot elect a leader. That gives root nothing that this disk did not give before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from typing import Any
+
+from swarm.enrolment import rejoining
+from swarm.enrolment.renewal import Files
+from swarm.errors import FailedPrecondition
+from swarm.identity.keys import new_key_and_request
+from swarm.v1.types_pb2 import Cluster
+
+from orchestrator.identity.authority import RootAuthority, Subject
+from orchestrator.identity.membership import node_validity
+from orchestrator.manager.keys import has_log
+from orchestrator.manager.offline import keys_of
+from orchestrator.manager.options import OfflineOptions
+from orchestrator.manager.pidfile import locked
+from orchestrator.raft import recovery
+from orchestrator.store import Store
+
+
+def rejoin(options: OfflineOptions, now: float) -> dict[str, Any]:
+    """The token is the last line of stdin. The result has the managers' addresses, if the swarm named them."""
+    paths, keys = options.paths, keys_of(options.paths)
+    token = sys.stdin.read().rpartition("\n")[2]
+    places: list[Files] = [keys, paths.certificates] if keys.locked_at else [paths.certificates]
+    if token:
+        for files in places:
+            managers = asyncio.run(rejoining.rejoin(token, options.join, files))
+        return {"managers": managers}
+    store = Store()
+    if has_log(paths):
+        with locked(paths.pid_file):
+            recovery.replay(paths.raft, store, data_key=keys.log_key)
+    if (cluster := store.snapshot().cluster) is None:
+        raise FailedPrecondition(
+            "this host needs --token, because it has no manager's data; "
+            "`swarmctl swarm join-token --quiet worker` on a manager prints it"
+        )
+    for files in places:
+        if files.read().peer.expires_at <= now:
+            _extend(files, cluster, now)
+    return {"managers": []}
+
+
+def _extend(files: Files, cluster: Cluster, now: float) -> None:
+    """The certificate keeps its date of issue. Managers trust a new one for a minute even if they do not know its node,
+    which would let a removed manager in. It is also past half of its life, so the leader replaces it at once."""
+    peer, authority = files.read().peer, RootAuthority.from_cluster(cluster)
+    keys, until = new_key_and_request(peer.name), now + node_validity(cluster) / 2
+    subject = Subject(peer.name, peer.role)
+    chain = authority.issue(keys.csr_pem, subject, now=peer.issued_at, validity=until - peer.issued_at)
+    files.write(keys.key_pem, chain, authority.certificate_pem)

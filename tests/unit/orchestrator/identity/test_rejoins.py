@@ -1,0 +1,130 @@
+"""A host with an expired certificate gets its identity back only with a token, or from its own manager's log."""
+
+from __future__ import annotations
+
+import io
+import time
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+from swarm.clock import timestamp
+from swarm.enrolment.rejoining import rejoin
+from swarm.enrolment.renewal import renewal_time
+from swarm.errors import PermissionDenied, SwarmError, Unauthenticated
+from swarm.identity.keys import check_issued, new_key_and_request
+from swarm.identity.peers import Peer, Role, TlsFiles
+from swarm.identity.tokens import new_secret
+from swarm.v1.types_pb2 import NODE_STATE_DOWN
+
+from orchestrator.consensus import Member
+from orchestrator.findings import all_findings
+from orchestrator.identity.authority import DAY, RootAuthority, Subject, join_token
+from orchestrator.identity.revocation import is_revoked
+from orchestrator.manager import rejoining
+from orchestrator.manager.options import ManagerPaths, OfflineOptions
+from orchestrator.raft import membership, recovery
+from orchestrator.store import Remove, Update, copy_of, kinds
+from tests.unit.orchestrator.findings.test_findings import NOW, managers, node, swarm, three
+from tests.unit.orchestrator.identity.test_enrolment import MANAGER, WORKER, Cluster, joining, running
+
+
+@dataclass
+class Host:
+    cluster: Cluster
+    address: str
+    node_id: str
+    files: TlsFiles
+
+    def expire(self, name: str, role: Role, authority: RootAuthority | None = None) -> None:
+        keys, authority = new_key_and_request("host"), authority or self.cluster.authority
+        chain = authority.issue(keys.csr_pem, Subject(name, role), now=time.time() - 400 * DAY, validity=90 * DAY)
+        self.files.write(keys.key_pem, chain, authority.certificate_pem)
+
+    async def rejoins(self, token: str) -> Peer:
+        assert await rejoin(token, [self.address], self.files) == ["10.1.0.1:2378"]
+        assert self.files.read().peer.expires_at > time.time()
+        return self.files.read().peer
+
+    async def is_refused(self, token: str, error: type[SwarmError], text: str) -> None:
+        before = self.files.read()
+        with pytest.raises(error, match=text):
+            await self.rejoins(token)
+        assert self.files.read() == before
+
+
+@pytest.fixture
+async def host(tmp_path: Path) -> AsyncIterator[Host]:
+    """A worker whose certificate has expired."""
+    async with running() as (cluster, manager):
+        joined = await joining(manager, cluster.token(), tmp_path, host="certificates")
+        made = Host(cluster, manager.address, joined.node_id, TlsFiles(tmp_path / "certificates"))
+        made.expire(joined.node_id, Role.WORKER)
+        yield made
+
+
+async def test_a_worker_needs_the_current_token_and_keeps_its_node(host: Host) -> None:
+    await host.is_refused(join_token(host.cluster.authority.certificate_pem, new_secret()), Unauthenticated, "rotated")
+    peer = await host.rejoins(host.cluster.token())
+    assert (peer.name, peer.role, len(host.cluster.store.snapshot().nodes)) == (host.node_id, Role.WORKER, 2)
+
+
+async def test_a_removed_node_stays_out(host: Host) -> None:
+    await host.cluster.transactions.commit([Remove(kinds.NODE, host.node_id)])
+    for role in (WORKER, MANAGER):
+        await host.is_refused(host.cluster.token(role), Unauthenticated, "was removed")
+
+
+@pytest.mark.parametrize("role", [Role.MANAGER, Role.WORKER])  # the latter with autolock
+async def test_a_manager_needs_the_token_of_managers(host: Host, role: Role) -> None:
+    host.expire("m1", role)
+    await host.is_refused(host.cluster.token(), PermissionDenied, "is a manager")
+    assert (await host.rejoins(host.cluster.token(MANAGER))).role is role
+
+
+async def test_a_demoted_manager_returns_as_a_worker(host: Host) -> None:
+    host.expire(host.node_id, Role.MANAGER)
+    assert (await host.rejoins(host.cluster.token())).role is Role.WORKER
+
+
+@pytest.mark.parametrize("flaw", ["former CA", "other key", "renewed since"])
+async def test_the_token_of_workers_needs_the_newest_key(host: Host, flaw: str) -> None:
+    if flaw == "former CA":
+        host.expire(host.node_id, Role.WORKER, RootAuthority.create("c1", time.time()))
+    elif flaw == "other key":
+        host.files.key.write_bytes(new_key_and_request("other").key_pem)
+    else:
+        renewed = copy_of(host.cluster.store.snapshot().nodes[host.node_id])
+        renewed.description.certificate_expires_at.GetCurrentTime()
+        await host.cluster.transactions.commit([Update(renewed)])
+    await host.is_refused(host.cluster.token(), PermissionDenied, "cannot prove")
+    assert (await host.rejoins(host.cluster.token(MANAGER))).role is Role.WORKER
+
+
+@pytest.mark.parametrize("name", ["m1", "removed-long-ago"])
+async def test_what_a_manager_signs_for_itself_counts_only_while_it_is_a_member(
+    host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    paths, member, store, now = ManagerPaths(tmp_path, tmp_path), Member(name, ""), host.cluster.store, time.time()
+    recovery.export(tmp_path / "saved", 9, 1, membership.initial([member]), store.capture())
+    paths.raft.mkdir(parents=True)
+    recovery.restore(tmp_path / "saved", paths.raft, member, data_key=paths.data_key)
+    host.expire(name, Role.MANAGER)
+    monkeypatch.setattr("sys.stdin", io.StringIO("\n"))
+    rejoining.rejoin(OfflineOptions("rejoin", paths, "10.1.0.1", name, 2378, False, None), now)
+    tls = host.files.read()
+    check_issued(tls.key, tls.certificate, host.cluster.authority.certificate_pem)
+    assert renewal_time(tls.peer, 1.0) < now < tls.peer.expires_at
+    assert is_revoked(store.snapshot(), tls.peer, now) == (name != "m1")
+
+
+def test_status_names_expired_certificates() -> None:
+    alone = replace(managers("m1", "m2", "m3", lost=["m2", "m3"]), has_expired=True)
+    assert [each.kind for each in all_findings(swarm(*three()), alone, NOW)] == ["certificate-expired"]
+    nodes = [*three(), node("w1")]
+    for late in nodes[2:]:
+        late.status.state = NODE_STATE_DOWN
+        late.description.certificate_expires_at.CopyFrom(timestamp(NOW - 1))
+    found = all_findings(swarm(*nodes), managers("m1", "m2", "m3", lost=["m3"]), NOW)
+    assert [each.name for each in found if "swarm rejoin" in each.advice] == ["m3", "w1"]
