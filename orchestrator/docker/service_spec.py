@@ -41,7 +41,8 @@ def shown_spec(spec: types.ServiceSpec) -> Json:
     container = spec.task.container
     image = container.image
     if container.image_digest and "@" not in image:
-        tag = "" if ":" in image.rpartition("/")[2] else ":latest"
+        # Docker's command line adds the tag and the platforms. Other clients add neither, and compare what they sent.
+        tag = "" if spec.hides_platforms or ":" in image.rpartition("/")[2] else ":latest"
         image = f"{image}{tag}@{container.image_digest}"
     found["TaskTemplate"]["ContainerSpec"]["Image"] = image
     found["TaskTemplate"].setdefault("ForceUpdate", 0)

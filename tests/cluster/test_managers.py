@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from orchestrator.lab import hosts
+from tests.cluster.test_attachable_networks import docker
 from tests.support.lab import TestLab, fill
 from tests.support.waiting import eventually
 
@@ -41,6 +42,8 @@ def test_the_last_of_three_managers_continues_alone_and_the_others_rejoin(own_la
     done = lab.run("swarm", "recover", "--force", node="m1")
     assert done.returncode != 0, "a swarm with a leader is not recovered"
     assert "quorum is not lost" in done.stderr
+    anew = ("swarm", "init", "--force-new-cluster", "--task-history-limit=7", "--advertise-addr")
+    assert "quorum is not lost" in docker(lab, "m1", *anew, lab.host("m1").address, exit_code=1)
     lab.kill("m2")
     lab.kill("m3")
     said = local(lab, "m1", "swarm", "recover", "--dry-run")
@@ -49,7 +52,10 @@ def test_the_last_of_three_managers_continues_alone_and_the_others_rejoin(own_la
     unsure = lab.run("network", "create", "-d", "overlay", "unsure", node="m1")
     assert unsure.returncode != 0, "a dry run changes nothing: there is no quorum"
 
-    local(lab, "m1", "swarm", "recover", "--force")
+    assert "is a worker" in docker(lab, "w1", *anew, lab.host("w1").address, exit_code=1)
+    assert "this manager advertises" in docker(lab, "m1", *anew, "127.0.0.1", exit_code=1)
+    assert "is now a manager" in docker(lab, "m1", *anew, f"{lab.host('m1').address}:2377")
+    assert "Task History Retention Limit: 7" in docker(lab, "m1", "info")
     lab.swarmctl("service", "create", "--detach", "--name", "after", "web")
     assert set(lab.services()) == {"web", "after"}
     assert "kept" in lab.swarmctl("network", "ls")

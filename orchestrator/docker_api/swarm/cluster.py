@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from copy import deepcopy
 
-from swarm.errors import FailedPrecondition, Unavailable
+from swarm.errors import FailedPrecondition, ManagerLocked, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
-from swarm.v1.node_pb2 import LeaveRequest
+from swarm.v1.node_pb2 import InitRequest, LeaveRequest, RecoverRequest
 
 from orchestrator.docker import swarm_objects, swarm_specs
 from orchestrator.docker.parts import Json, parsing
@@ -66,11 +66,29 @@ async def unlock_key(call: Call) -> Json:
 @membership.add("POST", "/swarm/init")
 async def init(call: Call) -> str:
     body = await call.json()
-    if body.get("ForceNewCluster"):
-        raise FailedPrecondition("`swarmctl swarm recover --force` on this host creates a new swarm from its data")
     request = swarm_specs.read_init(body)
+    if body.get("ForceNewCluster") and (await state_of(call.node)).state != "inactive":
+        return await _recover(call, request)
     await _refuse_members(call)
     return (await call.node.membership.Init(request, timeout=MEMBERSHIP_TIMEOUT)).node_id
+
+
+async def _recover(call: Call, request: InitRequest) -> str:
+    """Does what `swarm recover --force` does, and then changes the settings that the request has."""
+    recovery = RecoverRequest(advertise_address=request.advertise_address, data_path_address=request.data_path_address)
+    try:
+        recovered = await call.node.membership.Recover(recovery, timeout=MEMBERSHIP_TIMEOUT)
+    except ManagerLocked as error:
+        raise FailedPrecondition(f"{error}; `swarmctl swarm recover --force` asks for it") from error
+    for fixed in ("address_pools", "subnet_prefix_length", "data_path_port", "without_effect"):
+        request.spec.ClearField(fixed)
+    cluster = (await call.managers.control.GetCluster(control.GetClusterRequest())).cluster  # waits until it leads
+    if request.spec.ByteSize():
+        cluster.spec.MergeFrom(request.spec)
+        await call.managers.control.UpdateCluster(
+            control.UpdateClusterRequest(spec=cluster.spec, version=cluster.meta.version)
+        )
+    return recovered.node_id
 
 
 @membership.add("POST", "/swarm/join")

@@ -279,6 +279,16 @@ async def test_an_update_of_a_label_changes_nothing_else(client: SwarmClient, se
     assert dict(after.spec.labels) == {"a": "b"} and after.spec.task == before.spec.task
 
 
+async def test_a_client_reads_the_untagged_image_that_it_sent(client: SwarmClient, served: ServedApi) -> None:
+    """Ansible compares the two, up to the digest."""
+    await client.ask("POST", "/services/create", {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "web"}}})
+    _, found = await client.ask("GET", "/services/web")
+    assert found["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"].startswith("web@sha256:")
+    before = served.api.snapshot.services[found["ID"]].spec.task
+    status, _ = await client.ask("POST", "/services/web/update", found["Spec"], version=str(found["Version"]["Index"]))
+    assert status == 200 and served.api.snapshot.services[found["ID"]].spec.task == before
+
+
 async def test_platforms_are_found_and_kept_as_dockers_command_line_does_it(
     client: SwarmClient, served: ServedApi
 ) -> None:
