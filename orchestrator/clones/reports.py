@@ -12,15 +12,14 @@ from orchestrator.queries.clones import stack_named
 from orchestrator.releases.contents import services_of
 from orchestrator.stacks.isolation import own_name
 from orchestrator.store import Snapshot
-from orchestrator.wording.objects import problem_of
 
 
 def failure(snapshot: Snapshot, rehearsal: Release) -> str:
     """Why the stage's release has failed. A check goes by its service, because the user has never seen its job."""
     if rehearsal.rehearsal.stage in stages.CHECKS:
         for name, task in stages.failed_checks(snapshot, rehearsal).items():
-            if problem := problem_of(task):
-                return f"the check of {name} failed: {problem}"
+            if task.status.error:
+                return f"the check of {name} failed: {task.status.error}"
     return stages.awaited(snapshot, rehearsal).error
 
 

@@ -52,14 +52,18 @@ def deploy(
         changes = merge_changes([*changes, *_opening(snapshot.with_changes(changes), name, entry, overtaken, ids)])
     current = snapshot.with_changes(changes)
     made = deploy_with_policy(current, stack, wanted, now, ids)
-    if not (made.is_new or options.rehearse.only):
+    risks = []
+    if trigger in UNATTENDED and stack_named(snapshot, name).policy.rehearse and not options.HasField("rehearse"):
+        risks.append("it turns rehearsals off, because its files lack `x-release.rehearse`")
+    if not (made.is_new or options.rehearse.only or risks):
         return _unchanged(snapshot, _after(changes, made), entry, ids)
 
     rehearses = options.HasField("rehearse") and is_in_use(current, name, now, ids)
     wanted.rehearsal.CopyFrom(Rehearsal(spec=options.rehearse, is_skipped=not rehearses))
-    may_wait = trigger in UNATTENDED and entry.number and (rehearses or has_defaults(snapshot.cluster, REQUESTS))
-    if may_wait and (left := left_data(current, stack, prune=bool(wanted.pruning))):
-        made = _held(current, stack, wanted, "; ".join(left), now, ids=ids)
+    if trigger in UNATTENDED and entry.number and (rehearses or risks or has_defaults(snapshot.cluster, REQUESTS)):
+        risks += left_data(current, stack, prune=bool(wanted.pruning))
+    if risks:
+        made = _held(current, stack, wanted, "; ".join(risks), now, ids=ids)
     elif rehearses:
         made = rehearsals.begin(current, stack, wanted, now, ids)
     elif options.rehearse.only:

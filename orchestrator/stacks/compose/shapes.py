@@ -418,9 +418,9 @@ class Record(Shape):
         return node.with_value(found)
 
     def _meant_extension(self, key: str) -> str:
-        """Advice if a key is nearly one of the swarm's extensions. At the top of a file, such keys hold YAML anchors."""
+        """Advice if a key is nearly one of the swarm's extensions. At the top of a file, most hold YAML anchors."""
         if "services" in self.fields:
-            return ""
+            return "do you mean x-release?" if difflib.get_close_matches(key.lower(), ["x-release"], 1, 0.85) else ""
         for near in difflib.get_close_matches(key.lower(), EXTENSIONS, 1, cutoff=0.7):
             if near in self.fields and not self.fields[near].refusal:
                 return f"do you mean {near}?"

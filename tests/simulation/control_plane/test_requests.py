@@ -162,6 +162,19 @@ def test_a_push_waits_for_each_approval(
     assert git.newest.state == SourceDeployment.SERVED and git.builds == 1
 
 
+@pytest.mark.parametrize("version", ["B", "C"])
+def test_a_push_that_turns_rehearsals_off_waits(world: RequestWorld, version: str) -> None:
+    git = Repository(world)
+    for stack in (files("B"), files(version, ReleasePolicy())):
+        git.push(stack)
+        world.until_quiet()
+    assert (world.stages(), world.production()) == (["served", "waiting"], {"B"})
+    assert stack_named(world.snapshot, "shop").policy.rehearse and "turns rehearsals off" in git.newest.error
+    world.ask(submission.approve, 2)
+    assert world.production() == {version} and git.newest.state == SourceDeployment.SERVED
+    assert not stack_named(world.snapshot, "shop").policy.rehearse
+
+
 def test_a_rollback_warns_if_other_data_becomes_live(world: RequestWorld) -> None:
     moved = files("B", volume="shop_new")
     moved.services[-1].name, moved.services[-1].task.container.mounts[0].target = "shop_members", "/members"

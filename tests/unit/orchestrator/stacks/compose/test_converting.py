@@ -608,6 +608,7 @@ def test_an_option_that_yaml_split_from_its_route_is_refused(option: str) -> Non
         ("x-schedule: '@daily'", "", "write x-schedule under deploy"),
         ("deploy: {x-shedule: '@daily'}", "", "do you mean x-schedule?"),
         ("deploy: {x-domain: a.test}", "", "write x-domains beside image"),
+        ("init: true", "x-relase: {rehearse: true}\nx-restart: 1\nx-base: 1", "do you mean x-release?"),
         ("x-backups: {to: /b}", "", "write x-backups in a volume"),
         ("x-common: 1\nx-logging: 1\nx-options: 1\nx-ports: 1", "x-domains: &domains [a.test]", ""),
     ],
