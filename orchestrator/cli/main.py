@@ -165,6 +165,8 @@ GROUPS: dict[str, Group] = {
             "ps": Entry(".nodes:ps", "List the tasks on nodes"),
             "update": Entry(".nodes:update", "Change a node's availability, role or labels"),
             "drain": Entry(".service.move:drain", "Move all tasks away from a node, with their volumes"),
+            "reboot": Entry(".maintenance.reboot:reboot", "Reboot hosts over ssh, one at a time"),
+            "replace": Entry(".maintenance.replace:replace", "Replace a live or dead node with another host"),
             "promote": Entry(".nodes:promote", "Promote nodes to managers"),
             "demote": Entry(".nodes:demote", "Demote managers to workers"),
             "lead": Entry(".nodes:lead", "Make a manager the leader"),

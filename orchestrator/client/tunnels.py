@@ -64,6 +64,11 @@ class _Tunnel:
             )
         return {name: self._directory / name for name in self._live}
 
+    def release(self) -> None:
+        if self._hold is not None:
+            self._hold.close()
+        self._hold = None
+
     def _reuse(self) -> bool:
         self._live = self._answering(_SOCKETS, REUSE_TIMEOUT) if self._attach() else set()
         return bool(self._live)
@@ -192,6 +197,13 @@ def sockets_of(addresses: Sequence[str]) -> tuple[str, dict[str, Path]]:
     if not answered:
         raise Unavailable("\n".join(failures))
     return answered[0]
+
+
+def forget_answers() -> None:
+    """Makes `sockets_of` probe again, as in a new command. A host may have rebooted, or lost its manager."""
+    with _lock:
+        for tunnel in _tunnels.values():
+            tunnel.release()
 
 
 def user_of(address: str) -> str:

@@ -17,7 +17,18 @@ import yaml
 from tests.cluster.test_own_images import isolate
 from tests.support import production
 from tests.support.lab import SWARMCTL, CommandFailed, Task
-from tests.support.postgres_ha import APPLICATION, ARCHIVE, ETCD, MEMBERS, README, ROLES, Shop, running_shop, stack_of
+from tests.support.postgres_ha import (
+    APPLICATION,
+    ARCHIVE,
+    ETCD,
+    MEMBERS,
+    README,
+    ROLES,
+    WEB,
+    Shop,
+    running_shop,
+    stack_of,
+)
 from tests.support.waiting import eventually
 
 # It fails without orders, if it cannot write, or if the database archives.
@@ -90,6 +101,19 @@ def hands_over(shop: Shop) -> None:
     assert not set(before.values()) & set(shop.members().values())
 
 
+def replaces(shop: Shop, old: str, new: str) -> None:
+    """`old` may be alive or dead."""
+    lab = shop.lab
+    lab.add(new)
+    isolate(lab, new)
+    with shop.writing() as writes:
+        lab.swarmctl("node", "replace", "--yes", old, new, timeout=600)
+        assert all(new in {task.node for task in lab.running(service)} for service in (MEMBERS, ETCD, WEB))
+    assert not writes.lost
+    roles = lab.swarmctl("node", "ls", "--format", "{{.ManagerStatus}}").splitlines()
+    assert sorted(roles) == ["Leader", "Reachable", "Reachable"]
+
+
 def returns_to_a_point_in_time(shop: Shop) -> None:
     lab = shop.lab
     stop, restore, start = map(shlex.split, commands("Return to a point in time"))
@@ -160,10 +184,8 @@ def test_it_leaves_a_hung_disk_rehearses_without_that_host_and_replaces_it(shop:
         assert "the check has passed" in shop.deploy("--rehearse-only", "--rehearse-check", CHECK)
 
         survivors = {task.id for service in (MEMBERS, ETCD) for task in lab.running(service)}
-        lab.swarmctl("node", "demote", lost)
-        lab.add("m4")
-        isolate(lab, "m4")
-        lab.swarmctl("node", "rm", "--force", lost)
+        replaces(shop, lost, "w4")
         primary = shop.members()["leader"]
         assert survivors < {task.id for service in (MEMBERS, ETCD) for task in lab.running(service)}
         assert not shop.cut_power(primary.node).lost
+        replaces(shop, shop.members()["leader"].node, "w5")

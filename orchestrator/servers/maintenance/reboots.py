@@ -72,9 +72,11 @@ class Reboots:
     def run(self, nodes: Sequence[Node]) -> None:
         """Raises SwarmError at the first host that may not stop or does not return."""
         for node in nodes:
-            before, has_rebooted = self.state(node.id), is_done(self.found[node.id])
-            tolerated = list(before.shortages)
-            if (has_rebooted or not before.is_up) and not self.force:  # an interrupted command may be their cause
+            was_up, has_rebooted = self.state(node.id).is_up, is_done(self.found[node.id])
+            if not has_rebooted and not self.force:
+                self.waiter.until_done(node.name, partial(self._hold, node))
+            tolerated = list(self.state(node.id).shortages)
+            if (has_rebooted or not was_up) and not self.force:  # an interrupted command may be their cause
                 tolerated = [each for each in tolerated if not each.involves_node]
             if not has_rebooted:
                 self._reboot(node)
@@ -84,8 +86,6 @@ class Reboots:
             boots.forget(self.servers[node.id])
 
     def _reboot(self, node: Node) -> None:
-        if not self.force:
-            self.waiter.until_done(node.name, partial(self._hold, node))
         try:
             if self._booting(node):  # or it has rebooted during the wait
                 boots.reboot(self.servers[node.id])

@@ -1,0 +1,1 @@
+"""Commands that take hosts out of service: `node replace` and `node reboot`."""

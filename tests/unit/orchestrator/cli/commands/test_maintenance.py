@@ -1,0 +1,61 @@
+"""`node replace` and `node reboot` against the real API."""
+
+from __future__ import annotations
+
+import pytest
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.commands.maintenance import replace
+from orchestrator.servers.maintenance import waiting
+from orchestrator.store import Create, Update, copy_of
+from tests.unit.orchestrator.api.support import ServedApi
+from tests.unit.orchestrator.api.test_findings import worker
+from tests.unit.orchestrator.cli.commands.system.test_status import Run, managers, run, uploads
+
+__all__ = ["managers", "run", "uploads"]
+
+
+@pytest.fixture(autouse=True)
+def spare(managers: ServedApi, uploads: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(waiting, "POLL_INTERVAL", 0.05)
+    monkeypatch.setattr(replace, "SETTLE_TIME", 0.0)
+    node = worker("w2", 3)
+    node.spec.desired_role = types.NODE_ROLE_WORKER
+    managers.commit([Create(node)])
+
+
+def test_a_dead_node_goes_only_after_its_losses_were_accepted(managers: ServedApi, run: Run) -> None:
+    dead = copy_of(managers.api.snapshot.nodes["id-w1"])
+    dead.status.state = types.NODE_STATE_DOWN
+    managers.commit([Update(dead)])
+    for flags, expected in ((["--dry-run", "--yes"], 0), ([], 10)):
+        code, out = run("node", "replace", "w1", "w2", *flags)
+        assert code == expected and "continues without its volume uploads" in out
+    assert not managers.api.snapshot.nodes["id-w2"].spec.labels
+    run("service", "stop", "--detach", "web")  # no agent would start its task
+    for _ in range(2):
+        code, out = run("node", "replace", "w1", "w2", "--yes")
+        assert code == 0 and out.endswith("w2 has replaced w1.\n")
+    nodes = managers.api.snapshot.nodes
+    assert "id-w1" not in nodes and nodes["id-w2"].spec.labels["zone"] == "a"
+
+
+def test_a_live_node_is_not_drained_if_a_service_could_not_move(managers: ServedApi, run: Run) -> None:
+    for _ in range(2):  # one step each; w1 is too old to send volumes
+        assert run("node", "replace", "w1", "w2", "--yes", "--wait-timeout", "0s")[0] == 7
+    assert managers.api.snapshot.nodes["id-w1"].spec.availability != types.AVAILABILITY_DRAIN
+
+
+def test_bad_input_changes_nothing(managers: ServedApi, run: Run) -> None:
+    before = list(managers.api.snapshot.nodes)
+    for line, code in (
+        ("replace w9 w2", 3),
+        ("replace w1 w1", 2),
+        ("replace w1 w2 --wait-timeout soon", 2),
+        ("replace w1 127.0.0.1,role=manager", 2),
+        ("reboot", 2),
+        ("reboot --all w1", 2),
+        ("reboot w9", 3),
+    ):
+        assert run("node", *line.split(), "--yes") == (code, ""), line
+    assert list(managers.api.snapshot.nodes) == before
