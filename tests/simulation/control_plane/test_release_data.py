@@ -214,6 +214,16 @@ def test_a_service_that_nothing_names_is_protected_if_it_may_be_a_database(
     assert str(role_of(world.snapshot.with_changes([Update(task)]), db)).startswith(role)
 
 
+def test_a_worker_without_a_port_is_an_application_only_with_the_files_of_a_site(world: DataWorld) -> None:
+    worker = copy_of(world.service("worker"))
+    mounts = worker.spec.task.container.mounts
+    del worker.spec.depends_on[:], mounts[:]
+    mounts.extend(world.service("web").spec.task.container.mounts)
+    assert str(role_of(world.snapshot, worker)) == "an application: it accepts no connections"
+    mounts.add(type=types.MOUNT_TYPE_VOLUME, source="own", target="/own")
+    assert is_database(world.snapshot, worker)
+
+
 def test_only_new_services_with_a_volume_keep_their_host_names(world: DataWorld) -> None:
     old = copy_of(world.service("web"))
     old.keeps_hostnames = False
