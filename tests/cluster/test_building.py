@@ -658,6 +658,20 @@ async def test_the_digest_of_the_inputs_does_not_depend_on_the_cache(node: Node)
     assert len({first, await inputs("22"), await inputs("1", f"{stages}ENV A=1\n")}) == 3
 
 
+async def test_the_recipe_depends_on_the_files_that_are_read_and_not_on_the_base(node: Node) -> None:
+    async def recipe(**files: str) -> str:
+        for name, content in files.items():
+            (node.context / name).write_text(content)
+        text = "COPY a /\nRUN --network=none --mount=source=b,target=/b true\n"
+        return (await node.build(text, "FROM localhost/base\n")).messages[-1].result.recipe
+
+    await node.build("", tags=["localhost/base"])
+    first = await recipe(a="1", b="1")
+    await node.build("ENV VERSION=2\nWORKDIR /new\n", tags=["localhost/base"])
+    assert await recipe(a="1", b="1", other="1") == first
+    assert len({first, await recipe(a="22"), await recipe(b="22")}) == 3
+
+
 def copies(node: Node, name: str) -> list[str]:
     """The parts of the state directory that hold a file with this name."""
     state = node.directory / "state"

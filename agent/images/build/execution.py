@@ -97,6 +97,7 @@ class Execution:
         self._progress = progress
         self._fresh = fresh
         self._scope = scope
+        self.read_files: set[str] = set()  # digests of those that came from no image or stage
         self._repositories = repositories
         self._may_patch = may_patch
         self._ignore_times = ignore_times
@@ -158,6 +159,7 @@ class Execution:
                 async with self._slots:
                     entries = await self._new_result(step, parent, mounts, report, key=key, series=series)
                 self._executed.add(key)
+        self._note_files(step, digests, mounts)
         inputs = keys.step_key(parent.inputs, step.operation, self._portable(step, digests, mounts), settings)
         return replace(self._workspace.after(parent, *entries), inputs=inputs)
 
@@ -192,6 +194,14 @@ class Execution:
                 await series.make_base(entry, listing)
         self.taken.append(entry)
         return [entry]
+
+    def _note_files(self, step: graph.Step, digests: list[str], mounts: Mapping[graph.Mount, str]) -> None:
+        snapshots = self._sources.snapshots
+        if isinstance(step.operation, graph.Copy) and not all(tree in snapshots for tree in keys.inputs(step)):
+            self.read_files.update(digests)
+        for mount, digest in mounts.items():
+            if isinstance(mount, graph.BindMount) and mount.tree not in snapshots:
+                self.read_files.add(digest)
 
     def _portable(self, step: graph.Step, digests: list[str], mounts: Mapping[graph.Mount, str]) -> list[str]:
         """`digests`, with the inputs of other stages in place of their files, which may differ from node to node."""

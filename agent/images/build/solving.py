@@ -119,6 +119,7 @@ class Solver:
             layers, _ = await self.store.storage.open()
             layers.note_steps(built.image_id.removeprefix("sha256:"), (entry.id for entry in execution.taken))
             built.bases.extend(sorted(bases.ids))
+            built.recipe = _recipe(options, plan.platform, named, execution.read_files)
             if not fresh:
                 config = json.dumps([plan.config, plan.platform, plan.author, plan.epoch], sort_keys=True)
                 built.inputs = digest_of(result.inputs, config)
@@ -134,6 +135,11 @@ class Solver:
         if pinned := [name for name in names if name.digest]:
             raise InvalidArgument(f"{pinned[0]} names an image by its digest; a tag is NAME or NAME:TAG")
         return names
+
+
+def _recipe(options: BuildOptions, platform: str, named_bases: set[str], files: set[str]) -> str:
+    arguments = [sorted(each.items()) for each in (options.build_args, options.labels)]
+    return digest_of(options.dockerfile.hex(), options.target, platform, arguments, sorted(named_bases), sorted(files))
 
 
 async def _dockerfile(options: BuildOptions, sources: Sources) -> parsing.Dockerfile:

@@ -118,13 +118,13 @@ def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progr
         digest = publish_sources(client, names, sources, bases=[base for result in results for base in result.bases])
         if not quiet:
             output.note(f"Published to the swarm: {', '.join(names)} ({', '.join(part.platform for part in parts)})")
-        return BuildResult(digest=digest)
+        return BuildResult(digest=digest, parts=results)
     if len(parts) > 1:
         digests = [_push_index(client, tag, parts, sources, quiet) for tag in tags]
-        return BuildResult(digest=digests[0], digests=digests)
+        return BuildResult(digest=digests[0], digests=digests, parts=results)
     ((node_id, image_id),) = sources
     digests = [_push(client, node_id, tag, quiet) for tag in tags]
-    return BuildResult(image_id=image_id, digest=next(iter(digests), ""), digests=digests)
+    return BuildResult(image_id=image_id, digest=next(iter(digests), ""), digests=digests, parts=results)
 
 
 def _build_all(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> list[BuildResult]:

@@ -114,6 +114,7 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     attempt.failure = "it was refused"
     if current.has_level(REQUESTS):
+        asked.recipes.update({each.digest: each.recipe for each in built.values() if each.digest and each.recipe})
         asked.leaves_data = leaves_data
         if options.prune or not left_over(stack, current):  # files with a part of the stack do not remove its policy
             asked.policy.SetInParent()

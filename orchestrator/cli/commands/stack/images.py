@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from hashlib import sha256
 from itertools import zip_longest
 from typing import NamedTuple
 
@@ -38,12 +39,14 @@ class Built(NamedTuple):
     digest: str = ""  # in its registry or in the swarm
     in_swarm: bool = False
     local_id: str = ""  # if it stays on its host
+    recipe: str = ""
 
 
 def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: bool) -> Mapping[str, Built]:
     """Builds images and pushes them to their registry or publishes them to the swarm. Returns them by name."""
     own_registry, publishes = bool(cluster.spec.default_registry), takes_images(cluster)
     built: dict[str, Built] = {}
+    recipes: dict[str, str] = {}
     published: list[tuple[float, Collection[str], Callable[[], str]]] = []
     for build in stack.builds:
         push = own_registry or bool(parse_image_reference(build.image).domain)
@@ -61,11 +64,13 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
         placements = [spec.task.placement for spec in stack.services if spec.task.container.image in names]
         if parts := plan_parts(made, wanted, publish=publishes and not push, placements=placements):
             result = build_parts(made, wanted, parts, progress)
+            _note_recipe(recipes, names, result.parts)
             built |= _pushed(names, result) if push else dict.fromkeys(names, Built(result.digest, in_swarm=True))
             continue
         wanted.options.for_deployment = (push or publishes) and cluster.feature_level >= DEPLOYMENT_HINTS
         wanted.options.patch_layers = takes_patches(cluster, names)
         result = build_image(made, wanted, progress=progress)
+        _note_recipe(recipes, names, [result])
         share = partial(publish, made, names, result.image_id, result.inputs, result.bases, node_id=result.node_id)
         if push:
             built |= _pushed(names, result)
@@ -77,7 +82,15 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
     for at, shared, again in published:
         if time.monotonic() > at + REPUBLISH_AFTER:
             built |= dict.fromkeys(shared, Built(again(), in_swarm=True))
-    return built
+    return {name: image._replace(recipe=recipes.get(name, "")) for name, image in built.items()}
+
+
+def _note_recipe(recipes: dict[str, str], names: Sequence[str], parts: Sequence[BuildResult]) -> None:
+    """Adds it by the image's names and ids. It includes the recipes of bases that this deployment has built."""
+    if all(part.recipe for part in parts):  # older nodes report none
+        found = {part.recipe for part in parts} | {recipes.get(base, "") for part in parts for base in part.bases}
+        recipe = sha256("".join(sorted(found)).encode()).hexdigest()
+        recipes.update(dict.fromkeys([*names, *(part.image_id for part in parts)], recipe))
 
 
 def _pushed(names: Sequence[str], result: BuildResult) -> dict[str, Built]:
