@@ -5,6 +5,17 @@ from __future__ import annotations
 from tests.machines.machine import Machine
 from tests.support.waiting import eventually
 
+REHEARSED = b"""
+x-release: {rehearse: true, checks: {app: /bin/busybox test -s /data/log}}
+services:
+  app:
+    build: .
+    command: [/bin/busybox, sh, -c, "cat /version >>/data/log; exec sleep 1d"]
+    stop_signal: SIGKILL
+    volumes: ["data:/data"]
+volumes: {data: {}}
+"""
+
 
 def wait_replicas(asked: Machine, service: str, count: int) -> None:
     def running() -> bool:
@@ -63,6 +74,33 @@ def test_processes_without_new_privileges_can_signal_each_other(swarm: list[Mach
     for host in swarm:
         said = host.run(f"swarmctl run --rm --security-opt no-new-privileges web sh -c '{script}'")
         assert "swarm-default" in said and "rc=143" in said, said
+
+
+def test_doctor_passes_with_real_containers(swarm: list[Machine]) -> None:
+    said = swarm[0].run("swarmctl doctor --full --timeout 5m", timeout=3600)
+    assert "17 checks: 17 passed" in said, said
+
+
+def test_a_push_is_rehearsed_and_released(swarm: list[Machine]) -> None:
+    """The worker's sshd serves the repository. The leader fetches and deploys it in its sandbox."""
+    first, server = swarm
+    key = first.run("ssh-keygen -q -t ed25519 -N '' -f deploy-key && cat deploy-key.pub")
+    server.run("mkdir -p .ssh && cat >>.ssh/authorized_keys", stdin=f"\n{key}".encode())
+    server.run("git init -q -b main shop && cat >shop/compose.yaml", stdin=REHEARSED)
+    server.run("cat >shop/Dockerfile", stdin=b"FROM web\nCOPY version /built\nRUN cp /built /version\nENTRYPOINT []\n")
+
+    def commit(version: str) -> None:
+        author = "-c user.name=Ann -c user.email=ann@example.com"
+        server.run(f"cd shop && echo {version} >version && git add . && git {author} commit -qm {version}")
+
+    commit("A")
+    url = f"ssh://root@{server.address}/root/shop"
+    first.run(f"swarmctl stack follow --ssh-key deploy-key --interval 1h {url} shop", timeout=1800)
+    commit("B")
+    said = first.run("swarmctl source sync shop", timeout=1800)
+    assert "The rehearsal has passed" in said, said
+    assert first.run("swarmctl exec shop_app cat /data/log").split() == ["A", "B"]  # nothing of the clone
+    first.run("swarmctl stack rm shop")
 
 
 def test_crun_runs_containers_and_runc_does_if_crun_is_missing(swarm: list[Machine]) -> None:

@@ -143,3 +143,13 @@ async def test_a_test_order_spares_the_limits_of_lets_encrypt() -> None:
     with pytest.raises(FailedPrecondition, match="no ACME authority"):
         await staging.try_order(api.snapshot, "shop.test", LETS_ENCRYPT, client)
     assert jobs == [(STAGING_DIRECTORY, False), (STAGING_DIRECTORY, True)]
+
+
+async def test_only_the_certificate_of_a_throwaway_domain_goes_with_its_route() -> None:
+    sites = Sites(api := await Api().start())
+    async with sites.leading():
+        await sites.route("web", "web.test", "doctor-1.invalid")
+        await until(lambda: len(api.snapshot.table(kinds.SITE_CERTIFICATE)) == 2)
+        await sites.remove("web")
+        await until(lambda: not sites.stored("web.test").in_use)
+    assert [each.spec.name for each in api.snapshot.table(kinds.SITE_CERTIFICATE)] == ["web.test"]

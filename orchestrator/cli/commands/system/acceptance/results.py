@@ -62,10 +62,12 @@ class Problem(Exception):
 
 
 def completed(results: Sequence[Result], planned: Iterable[tuple[Check, str]]) -> list[Result]:
-    """Adds the planned checks that never ran, and sorts all."""
+    """Adds the planned checks that never ran, and sorts all. A check that ran twice must have passed twice."""
     missing = set(planned) - {(each.check, each.node) for each in results}
     skipped = [Result(check, node, Outcome.NOT_CHECKED) for check, node in missing]
-    return sorted([*results, *skipped], key=lambda each: (list(Check).index(each.check), each.node))
+    spoiled = {Result(each.check, each.node, Outcome.PASSED) for each in results if each.outcome != Outcome.PASSED}
+    kept = [each for each in dict.fromkeys(results) if each not in spoiled]
+    return sorted([*kept, *skipped], key=lambda each: (list(Check).index(each.check), each.node))
 
 
 def rows(results: Sequence[Result]) -> Iterator[tuple[str, Outcome, str]]:

@@ -9,11 +9,12 @@ from typing import NamedTuple
 
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.feature_levels import BUSYBOX_IMAGES, FINISH_UPGRADE
+from swarm.v1.control_pb2 import GetRequest
 from swarm.v1.system_pb2 import DiagnoseResponse
-from swarm.v1.types_pb2 import NODE_STATE_READY
+from swarm.v1.types_pb2 import NODE_STATE_READY, Node
 
 from orchestrator.cli.commands.system.acceptance import hosts, overlay, serving, volumes
-from orchestrator.cli.commands.system.acceptance.plan import Options, Plan, sample
+from orchestrator.cli.commands.system.acceptance.plan import Options, Plan, obstacle, sample
 from orchestrator.cli.commands.system.acceptance.results import Check, Outcome, Result, completed
 from orchestrator.cli.commands.system.acceptance.trial import LIFETIME, Trial
 from orchestrator.cli.images.publishing import cluster_of
@@ -100,7 +101,8 @@ async def _check_all(trial: Trial, say: Say) -> None:
     probes = await overlay.check_overlay(trial, [probe for probe in started if probe])
     # The rest runs on the healthiest nodes, so that one fault does not fail everything.
     failures = [each.node for each in trial.results if each.outcome == Outcome.FAILED]
-    nodes = sorted((probe.node for probe in probes), key=lambda node: failures.count(plan.label(node)))
+    nodes = await _still_usable(trial, [probe.node for probe in probes])
+    nodes.sort(key=lambda node: failures.count(plan.label(node)))
     say("Trying ports, routes, an update and volumes…")
     checks: list[Awaitable[object]] = []
     if nodes:
@@ -115,7 +117,18 @@ async def _check_all(trial: Trial, say: Say) -> None:
             advice = "check the image's name, `swarmctl login`, and the host's DNS and outgoing firewall"
             checks.append(trial.check(Check.PULL, node, hosts.pull(trial, node), advice))
     await asyncio.gather(*checks)
+    nodes = await _still_usable(trial, nodes)
     if nodes and options.domain:
         say("Ordering a certificate…")
         advice = "point the domain to the proxy nodes, and open their TCP port 80"
         await trial.check(Check.CERTIFICATE, None, serving.order_certificate(trial), advice)
+
+
+async def _still_usable(trial: Trial, nodes: Sequence[Node]) -> list[Node]:
+    """Reports the nodes that went down or became unfit during the run, because that explains other failures."""
+
+    async def look(node: Node) -> None:
+        if problem := obstacle((await trial.call(lambda stub: stub.GetNode, GetRequest(reference=node.id))).node):
+            raise problem
+
+    return [node for node in nodes if await trial.check(Check.HOST, node, look(node), "see `swarmctl status`")]

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from swarm.clock import duration
-from swarm.errors import NotFound, SwarmError
+from swarm.errors import DeadlineExceeded, NotFound, SwarmError
 from swarm.names import NODE_METADATA_KEY
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -47,6 +47,8 @@ class Trial:
             await steps
         except Problem as problem:
             result = Result(check, name, problem.outcome, str(problem), problem.advice or advice)
+        except DeadlineExceeded:  # its sentence would blame the manager that only forwards the call
+            result = Result(check, name, Outcome.FAILED, "it did not finish in time; --timeout allows more", advice)
         except SwarmError as error:
             result = Result(check, name, Outcome.FAILED, str(error), advice)
         else:

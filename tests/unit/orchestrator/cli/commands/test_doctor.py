@@ -32,6 +32,12 @@ def test_a_check_that_never_ran_on_one_node_has_not_passed() -> None:
     assert totals(results) == "14 checks: 14 not checked"
 
 
+def test_a_host_that_fails_later_loses_its_pass() -> None:
+    passed, failed = Result(Check.HOST, "w1", Outcome.PASSED), Result(Check.HOST, "w1", Outcome.FAILED, "it is unfit")
+    assert completed([passed, passed], ()) == [passed]
+    assert completed([passed, failed], ()) == [failed]
+
+
 def test_a_sample_has_each_kind_of_node_and_is_stated() -> None:
     many = nodes(40)
     many[39].description.architecture, many[38].spec.labels["zone"], many[37].spec.labels["edge"] = "arm64", "b", "1"
