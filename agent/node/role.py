@@ -15,7 +15,7 @@ from typing import TypeVar
 from swarm.addresses import join_address
 from swarm.clock import timestamp
 from swarm.enrolment.renewal import Renewal
-from swarm.errors import SwarmError, Unauthenticated
+from swarm.errors import SwarmError, Unauthenticated, Unavailable
 from swarm.identity.peers import Peer, Role, TlsFiles
 from swarm.names import CLUSTER_PORT
 from swarm.rpc.retry import Backoff, keep_trying
@@ -86,6 +86,8 @@ class NodeRole:
 
     def settings(self, settings: dispatcher.SessionSettings) -> None:
         """Requests a new certificate if the managers want another role or other CA certificates."""
+        if isinstance(self.renewal.failed, Unavailable):  # the managers are back, and its backoff may last minutes
+            self.renewal.request()
         if settings.node.id:
             self._compare_roles(settings.node)
         if settings.ca_pem not in (b"", self._ca_asked) and settings.ca_pem != self._tls.read().ca:

@@ -89,24 +89,26 @@ def test_one_node_serves_both_addresses_also_to_the_tasks_of_teams(swarm: Swarm)
 
 
 def test_containers_send_vrrp_to_a_node_only_without_floating_addresses(swarm: Swarm) -> None:
-    lab, target = swarm.lab, swarm.lab.host(swarm.holder())
-    # Only our packets have this length: a header and two bytes.
-    watch = "type filter hook input priority -5; ip protocol 112 ip length 22 counter"
-    send = f"import socket; socket.socket(2, 3, 112).sendto(b'hi', ('{target.address}', 0))"
+    lab, host = swarm.lab, swarm.lab.host("m1")
+    # Only our packets have this length: a header and two bytes. They are counted on their own host, because it cannot
+    # masquerade them while conntrack remembers the adverts of its keepalived.
+    rule = "priority -5; ip protocol 112 ip length 22 counter"
+    watch = " ".join(f"chain {hook} {{ type filter hook {hook} {rule}; }};" for hook in ("input", "forward"))
     lab.swarmctl("service", "create", "--name=own", "--mode=global", "--stop-signal=KILL", *shlex.split(SERVE))
+    [pid] = [lab.task_pid(task.id)[1] for task in lab.running("own") if task.node == host.name]
 
-    def arrived() -> str:
-        on(target, f"nft 'table ip watch {{ chain input {{ {watch}; }}; }}'")
-        for task in lab.running("own"):
-            on(target, f'nsenter --target={lab.task_pid(task.id)[1]} --net python3 -c "{send}"')
-        on(target, f'python3 -c "{send}"')  # this one always counts
-        return on(target, "nft list table ip watch; nft delete table ip watch")
+    def passed() -> int:
+        on(host, f"nft 'table ip watch {{ {watch} }}'")
+        for target in (host, lab.host("m2")):
+            send = f"import socket; socket.socket(2, 3, 112).sendto(b'hi', ('{target.address}', 0))"
+            on(host, f'nsenter --target={pid} --net python3 -c "{send}"')
+        return on(host, "nft list table ip watch; nft delete table ip watch").count("packets 1 ")
 
-    assert "packets 1 " in arrived()
+    assert passed() == 0
     lab.swarmctl("swarm", "update", f"--proxy-address-rm={swarm.address}", f"--proxy-address-rm={ADDRESS6}")
-    eventually(lambda: "packets 4 " in arrived())
+    eventually(lambda: passed() == 2)
     lab.swarmctl("swarm", "update", f"--proxy-address={swarm.address}", f"--proxy-address={ADDRESS6}")
-    eventually(lambda: "packets 1 " in arrived())
+    eventually(lambda: passed() == 0)
     lab.swarmctl("service", "rm", "own")
 
 

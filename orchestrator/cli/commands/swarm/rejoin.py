@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
@@ -48,7 +48,7 @@ def rejoin(
         raise FailedPrecondition("\n".join(("these hosts are not back; you can repeat the command", *lines)))
 
 
-def _hosts(target: Target, known: dict[str, str]) -> dict[str, Target]:
+def _hosts(target: Target, known: Mapping[str, str]) -> dict[str, Target]:
     """By name. Empty if the command is for one host."""
     if known and not (target.host or target.lab or target.node):
         return {name: Target(host=f"ssh://{name}") for name in known.values()}

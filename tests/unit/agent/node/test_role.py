@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from swarm.enrolment.renewal import Renewal
-from swarm.errors import FailedPrecondition, NodeRemoved
+from swarm.errors import FailedPrecondition, NodeRemoved, Unavailable
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 
 from agent.node.manager_process import ManagerProcess
@@ -168,3 +168,12 @@ async def test_a_node_that_leaves_asks_for_no_managers_certificate(node: Node, m
     assert not made.asked
     leaving.cancel()
     await asyncio.gather(leaving, return_exceptions=True)
+
+
+async def test_a_session_ends_the_backoff_of_a_failed_renewal(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    renewals(monkeypatch, node, WORKER)
+    member, session = node.begin()
+    await session.begun.wait()
+    member.role.renewal.failed = Unavailable("no leader")
+    member.settings(wanted(WORKER))
+    await until(lambda: member.role.renewal.failed is None)

@@ -216,7 +216,7 @@ BODIES = {
     "node": Body("/nodes/{name}/update", {}, {"Name": "word", "Labels": PAIRS, "Role": "manager", "Availability": "drain"}),
     "init": Body("/swarm/init", {}, {
         **MEMBER, "DataPathPort": 4790, "DefaultAddrPool": ["10.9.0.0/16"], "SubnetSize": 25, "AutoLockManagers": True,
-        "ForceNewCluster": Needless(True, "the host is in no swarm"), **below("Spec", SWARM),
+        "ForceNewCluster": True, **below("Spec", SWARM),
         **below("Spec.CAConfig", each("SigningCACert SigningCAKey", Refused("x"))),
     }),
     "join": Body("/swarm/join", {}, {**MEMBER, "RemoteAddrs": WORDS, "JoinToken": "word"}),
