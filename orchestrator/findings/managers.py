@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from swarm.clock import seconds_of
+from swarm.task_causes import why_unfit
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -53,6 +54,8 @@ def way_back(node: types.Node | None, now: float) -> str:
     """The advice for a node that does not answer."""
     if node is not None and has_expired(node, now):
         return "its certificate has expired: start swarmd there, and run `swarmctl swarm rejoin`"
+    if node is not None and why_unfit(node):
+        return f"repair that host, and reboot it: {why_unfit(node)}"
     return "start swarmd there"
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from swarm.clock import seconds_of
 from swarm.feature_levels import FIREWALL, level_of_node
 from swarm.names import DISK_FULL
-from swarm.task_causes import has_left
+from swarm.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -72,6 +72,8 @@ def node_state(node: types.Node, now: float) -> Finding | None:
     """Whether the node is down, has left, has not connected yet, or is cloned."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)
+    if is_out_of_service(node):  # `fitness` has its finding
+        return None
     match node.status.state:
         case types.NODE_STATE_READY:
             if not message:
@@ -91,7 +93,8 @@ def node_state(node: types.Node, now: float) -> Finding | None:
 
 
 def _host_problems(node: types.Node, observed: Sequence[types.HostProblem]) -> Iterator[Finding]:
-    reported = node.description.problems if node.status.state == types.NODE_STATE_READY else ()
+    is_current = node.status.state == types.NODE_STATE_READY or has_only_lost_tunnels(node)
+    reported = node.description.problems if is_current else ()
     known = {problem.kind for problem in observed}
     for problem in (*observed, *(each for each in reported if each.kind not in known)):
         full = problem.kind == DISK_FULL

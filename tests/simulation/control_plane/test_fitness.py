@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.consensus import ConsensusStatus
 from orchestrator.dispatcher.assignments.tracker import Mirrors
 from orchestrator.dispatcher.leader.fitness import RECOVERY, RELAPSE_RECOVERY, Fitness
-from orchestrator.findings.fitness import unfit_finding
+from orchestrator.findings import Observed, all_findings
 from orchestrator.store import Update, copy_of
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.fitness import Hosts
@@ -18,7 +19,10 @@ SEEDS = pytest.mark.parametrize("seed", range(10))
 
 
 def said(world: World, node_id: str) -> str:
-    return unfit_finding(world.snapshot, world.snapshot.nodes[node_id]).problem
+    findings = all_findings(world.snapshot, Observed(ConsensusStatus("leader", 1, "n1", 0, 0, ())), world.now)
+    (only,) = (each for each in findings if each.name == node_id)
+    assert only.kind == "unfit" and not only.note
+    return only.problem
 
 
 def endpoints(world: World, service_id: str) -> set[str]:
