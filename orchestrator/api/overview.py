@@ -121,7 +121,7 @@ class OverviewService(OverviewServicer):
         self, request: overview_pb2.MaintenanceRequest, context: Context
     ) -> overview_pb2.Maintenance:
         snapshot = await self._read()
-        node, consensus, now = find_node(snapshot, request.node), self.consensus.status(), self.clock.wall()
+        node, consensus, now = find_node(snapshot, request.reference), self.consensus.status(), self.clock.wall()
         found = await in_thread(snapshot, lambda state: maintenance_of(state, node, consensus, now))
         found.losses.extend(await in_thread(snapshot, lambda state: list(lost_with(state, node))))
         return found

@@ -43,7 +43,6 @@ DATABASE_LABEL = "swarm.database"
 SNAPSHOT_LABEL = "swarm.snapshot"  # "false": a new version of the database starts without a snapshot
 HOOK_LABEL = "swarm.hook"  # on a service; its phases as a hook of Helm, such as "post-install,pre-upgrade"
 HOOK_WEIGHT_LABEL = "swarm.hook-weight"  # the hooks of a phase run in ascending order
-PROXY_ADDRESS_LABEL = "proxy.address"  # on a node; its addresses for DNS, with commas
 FRESH_LABEL = "swarm.fresh"  # on a volume; "true": a cache, so tasks may start with an empty one on another node
 OWNER_LABEL = "swarm.owner"  # on a volume; UID[:GID] that its files get when it is created
 SINGLE_WRITER_LABEL = "swarm.single-writer"  # on a volume; "true": only one container at a time may write to it

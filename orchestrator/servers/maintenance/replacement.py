@@ -12,7 +12,8 @@ from copy import deepcopy
 from dataclasses import dataclass
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.names import PROXY_ADDRESS_LABEL, some_of
+from swarm.names import some_of
+from swarm.specs.https.proxies import ADDRESS_LABEL
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.v1.overview_pb2 import Maintenance
 from swarm.v1.types_pb2 import (
@@ -79,7 +80,7 @@ def find_old(nodes: Sequence[Node], reference: str, new: Node) -> Node | None:
 
 def inheritance(old: Node, new: Node) -> NodeSpec:
     """What is added to the new node's spec. Its own labels stay, such as another zone."""
-    labels = {key: value for key, value in old.spec.labels.items() if key != PROXY_ADDRESS_LABEL}
+    labels = {key: value for key, value in old.spec.labels.items() if key != ADDRESS_LABEL}
     role = "manager" if old.spec.desired_role == NODE_ROLE_MANAGER else "worker"
     labels |= {**new.spec.labels, OLD_ID: old.id, OLD_NAME: name_of(old), OLD_ROLE: role}
     return NodeSpec(labels=labels, availability=AVAILABILITY_ACTIVE)

@@ -23,7 +23,7 @@ def test_hosts_reboot_in_turn_and_the_only_manager_is_replaced() -> None:
         Site([manager, worker], site.laptop).form_swarm()
         swarmctl("context create shop --host ssh://root@server1")
         swarmctl("context use shop")
-        swarmctl("swarm update --dispatcher-heartbeat 3s --autolock")
+        swarmctl("swarm update --dispatcher-heartbeat 3s --autolock=true")
         swarmctl("node update --availability pause server1")
         swarmctl("volume create --copies 1 --every 1h --failover 30s data")
         swarmctl("service create --quiet --name db --mount source=data,target=/data web sh -c", WRITER)

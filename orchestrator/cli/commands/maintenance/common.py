@@ -58,7 +58,7 @@ def reconnected(context: typer.Context) -> closing[Session]:
 
 def read_state(context: typer.Context, node_id: str) -> Maintenance:
     with reconnected(context) as client:
-        return client.overview().call(lambda stub: stub.GetMaintenance, MaintenanceRequest(node=node_id))
+        return client.overview().call(lambda stub: stub.GetMaintenance, MaintenanceRequest(reference=node_id))
 
 
 def read_forecast(context: typer.Context, request: ForecastRequest) -> Forecast:
