@@ -70,7 +70,7 @@ class Data:
         await self._write(self._content)
         await self._deploy({"x-backups": {"to": plan.target, "secret": plan.secret}})  # the first one starts at once
 
-        async def attempted() -> Volume:
+        async def attempted() -> Any:
             request = control.GetRequest(kind="volume", reference=self._full_name)
             volume: Any = unpacked((await trial.call(lambda stub: stub.GetObject, request)).object)
             if not (volume.backup.problem or volume.backup.HasField("contents_at")):
