@@ -34,6 +34,7 @@ class Presence:
         self._period = period
         self._clock = clock
         self._held: _Held | None = None
+        self._has_work = threading.Event()  # an idle member syncs nothing, so this thread sleeps
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
 
@@ -43,16 +44,21 @@ class Presence:
 
     def stop(self) -> None:
         self._stopping.set()
+        self._has_work.set()
 
     def begin(self, peers: Sequence[str], message: pb.RaftMessage) -> None:
         self._held = _Held(peers, message, self._clock())
+        self._has_work.set()
 
     def end(self) -> None:
         self._held = None
 
     def _run(self) -> None:
-        while not self._stopping.wait(self._period):
+        while self._has_work.wait() and not self._stopping.wait(self._period):
             self.send_keepalives()
+            self._has_work.clear()
+            if self._held is not None or self._stopping.is_set():
+                self._has_work.set()
 
     def send_keepalives(self) -> None:
         """Sends one message to each peer if the tick thread has been blocked for longer than the period."""

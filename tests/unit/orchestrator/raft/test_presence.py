@@ -2,10 +2,28 @@
 
 from __future__ import annotations
 
+import queue
+
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.raft.presence import LONGEST, Presence
 from tests.support.clock import ManualClock
+from tests.support.waiting import TIMEOUT, eventually
+
+
+def test_its_thread_sleeps_between_two_syncs_and_keeps_sending_during_each() -> None:
+    clock, sent = ManualClock(), {peer: queue.SimpleQueue() for peer in "bc"}
+    presence = Presence(lambda peer, message: sent[peer].put(message), 0.001, clock.monotonic)
+    presence.start()
+    for peer, messages in sent.items():
+        presence.begin([peer], pb.RaftMessage())
+        clock.advance(1)
+        for _ in range(3):
+            messages.get(timeout=TIMEOUT)
+        presence.end()
+        eventually(lambda: not presence._has_work.is_set())
+    presence.stop()
+    eventually(lambda: not presence._thread.is_alive())
 
 
 def test_it_speaks_only_while_the_disk_holds_the_member_for_long() -> None:
