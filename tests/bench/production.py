@@ -51,7 +51,7 @@ def main(megabytes: int, runs: int) -> None:
 def _push(example: shop.Shop, version: str) -> float:
     def has_no_clone() -> bool:
         time.sleep(REST)
-        return example.lab.swarmctl("stack", "ls", "--format", "{{.Name}}").split() == [SHOP]
+        return f"{SHOP}-rehearsal" not in example.lab.swarmctl("stack", "ls")
 
     wait(has_no_clone, "the last clone is removed", RELEASE)
     shop.set_version(example.repository.directory, version)
