@@ -80,7 +80,7 @@ def _lost(
                 advice = "see on that host why it does not run: /var/lib/swarm/logs/manager.log"
         else:
             final = (
-                f"swarmctl node replace {name} HOST, or swarmctl node rm --force {name}"
+                f"swarmctl node replace {name} HOST; or: swarmctl node rm --force {name}"
                 if left >= needed
                 else "swarmctl swarm recover, on a manager that is left"
             )

@@ -83,7 +83,7 @@ def node_state(node: types.Node, now: float) -> Finding | None:
             kind, problem, advice, severity = "left", "left the swarm", f"swarmctl node rm {node.id}", NOTE
         case types.NODE_STATE_DOWN:
             kind, problem = "down", f"is down: {message}" if message else "is down"
-            final = f"swarmctl node replace {name} HOST, or swarmctl node rm --force {name}"
+            final = f"swarmctl node replace {name} HOST; or: swarmctl node rm --force {name}"
             advice = f"{way_back(node, now)}. If the host is lost: {final}"
         case _:
             since = seconds_of(node.meta.created_at)

@@ -168,7 +168,9 @@ def follow_rehearsal(
     begun, name = submitted.release, submitted.release.stack
     if not begun.HasField("rehearsal"):
         return submitted
-    background = f"Rehearsal {begun.number} runs in the swarm; `swarmctl stack history {name}` shows its outcome."
+    background = (
+        f"Rehearsal {begun.number} continues in the background; `swarmctl stack history {name}` shows its outcome."
+    )
     if flags.detach and not has_outcome(begun):
         show_warnings(begun.warnings)
         output.line(background)

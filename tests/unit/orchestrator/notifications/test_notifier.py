@@ -62,7 +62,7 @@ async def test_a_problem_is_notified_once_and_again_when_it_is_resolved(api: Api
     (message,) = await run_for(api, 500)
     assert message["text"] == (
         "Swarm default: 🟠 node host1 is down → start swarmd there. If the host is lost: "
-        "swarmctl node replace host1 HOST, or swarmctl node rm --force host1"
+        "swarmctl node replace host1 HOST; or: swarmctl node rm --force host1"
     )
     (found,) = message["appeared"]
     assert (found["type"], found["name"], found["kind"], found["severity"]) == ("node", "host1", "down", "warning")

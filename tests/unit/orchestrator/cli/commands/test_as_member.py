@@ -14,16 +14,17 @@ def test_the_audit_log_names_what_was_refused(swarm: Swarm) -> None:
     (value := swarm.directory / "value").write_text("hunter2")
     (swarm.directory / "Dockerfile").write_text("FROM scratch")
     swarm.run("ann", "service create -d --name shop-web nginx")
-    for user, line, record in (
+    for user, line, *records in (
         ("ann", "service update -d --cap-add NET_ADMIN shop-web", "service update|shop-web"),
         ("ann", "team update --domain-add a.test shop", "team update|shop"),
         ("ann", f"secret create key {value}", "secret create|key"),
-        ("bob", swarm.deploy("build: ."), "stack check|shop"),
+        ("bob", swarm.deploy("build: ."), "stack check|shop", "deployment abandon|shop"),
         ("bob", "stack rm shop", "stack remove|shop"),
         ("bob", "service stop shop-web", "service stop|shop-web"),
     ):
         swarm.refused(user, line)
-        assert swarm.run("admin", "audit -n 1 --format {{.Action}}|{{.Name}}") == record
+        logged = swarm.run("admin", "audit --format {{.Action}}|{{.Name}} -n " + str(len(records)))
+        assert all(record in logged for record in records)
 
 
 def test_monitoring_is_not_called_missing_because_a_member_cannot_see_it(swarm: Swarm) -> None:
