@@ -83,8 +83,8 @@ def senders(plans: Mapping[Server, Plan], swarm: Swarm) -> dict[Server, Server]:
     return {server: ring[index - 1] for index, server in enumerate(ring) if plans[server].joins}
 
 
-def blocked(sender: Server, receiver: Server, ports: Mapping[str, str]) -> str:
-    """Why the receiver cannot take part; empty if all of `needed` arrive. Raises SwarmError if that stays unknown."""
+def blocked(sender: Server, receiver: Server, ports: Mapping[str, str]) -> list[str]:
+    """The ports of `needed` at which no packet arrives. Raises SwarmError if that stays unknown."""
     send = "".join(f"{_call(address, port, timeout=1)} &\n" for port, address in ports.items()) + "wait"
     rounds = 0
     with ThreadPoolExecutor(1) as thread:
@@ -92,10 +92,18 @@ def blocked(sender: Server, receiver: Server, ports: Mapping[str, str]) -> str:
         while wait([watching], timeout=0.2).not_done:
             sender.run(send, root=False)
             rounds += not watching.done()
-    if not (silent := watching.result().out.split()):
-        return ""
-    if rounds < LEAST_ROUNDS:
+    silent = watching.result().out.split()
+    if silent and rounds < LEAST_ROUNDS:
         raise DeadlineExceeded(f"{sender.name} responds too slowly")
+    return silent
+
+
+def stops_setup(silent: Sequence[str]) -> bool:
+    """The other ports may be closed on purpose, or be opened later. The hosts can join without them."""
+    return f"{CLUSTER_PORT}/tcp" in silent
+
+
+def problem(sender: Server, receiver: Server, silent: Sequence[str]) -> str:
     return f"a firewall blocks {', '.join(silent)} from {sender.name}; {_advice(receiver)}"
 
 

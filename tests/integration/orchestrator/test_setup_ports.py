@@ -92,10 +92,11 @@ def test_a_provider_that_admits_only_ssh_is_found() -> None:
 
 
 @pytest.mark.exhaustive
-def test_one_closed_port_of_one_host_is_found() -> None:
+def test_a_closed_port_that_no_join_needs_gets_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
     run("switch", "nft", ONLY_SSH.replace("drop", "oifname to-b th dport 5000 drop"))
-    with pytest.raises(FailedPrecondition, match="changed:\n  b: a firewall blocks 5000/udp from a;"):
-        decide("a", "b", data_path_port=5000)
+    assert decide("a", "b", data_path_port=5000)
+    said = capsys.readouterr().err
+    assert "Warning: b: a firewall blocks 5000/udp from a;" in said and "Warning: a" not in said
 
 
 def test_a_host_that_cannot_watch_gets_a_warning(

@@ -229,12 +229,16 @@ class Setup:
 
     def _try_ports(self, swarm: Swarm) -> None:
         senders = ports.senders(self.plans, swarm)
-        reasons, unknown = each(
+        blocked, unknown = each(
             list(senders), lambda one: ports.blocked(senders[one], one, ports.needed(self.plans[one], swarm))
         )
         for server, error in unknown.items():
             output.note(f"Warning: {server.name}: its ports were not checked: {error}")
-        fail({server: FailedPrecondition(reason) for server, reason in reasons.items() if reason}, REFUSED)
+        problems = {one: ports.problem(senders[one], one, silent) for one, silent in blocked.items() if silent}
+        if any(map(ports.stops_setup, blocked.values())):
+            fail({server: FailedPrecondition(problem) for server, problem in problems.items()}, REFUSED)
+        for server, problem in problems.items():
+            output.note(f"Warning: {server.name}: {problem}")
 
     def try_managers(self, managers: Managers, keep: Sequence[str] = ()) -> None:
         """Before an installation for a running swarm. `keep` is as for `_admitting`."""
