@@ -39,16 +39,17 @@ async def test_a_complete_kernel_is_tried_once_in_each_boot(programs: Path) -> N
 @pytest.mark.root
 async def test_all_missing_features_are_named(programs: Path) -> None:
     refuse(programs / "ip", "*vxlan*")
-    refuse(programs / "nft", "*egress*")
-    with pytest.raises(FailedPrecondition, match="lacks CONFIG_VXLAN, CONFIG_NETFILTER_EGRESS, which"):
+    refuse(programs / "nft", "*numgen*")
+    with pytest.raises(FailedPrecondition, match="lacks CONFIG_VXLAN, CONFIG_NFT_NUMGEN, which"):
         await check_kernel(programs / "record")
     assert not (programs / "record").exists()
 
 
 @pytest.mark.root
 async def test_an_optional_feature_gets_a_warning(programs: Path) -> None:
-    refuse(programs / "nft", "*inet*fib*")  # as in WSL's Linux 6.6
-    (warning,) = await check_kernel(programs / "record")
+    refuse(programs / "nft", "*egress*|*inet*fib*")  # as in Linux 5.15, and in WSL's 6.6
+    of_mesh, warning = await check_kernel(programs / "record")
+    assert "CONFIG_NETFILTER_EGRESS" in of_mesh
     assert "CONFIG_NFT_FIB_INET" in warning and "--firewall" in warning
     assert not (programs / "record").exists()
 
