@@ -670,6 +670,8 @@ async def test_the_recipe_depends_on_the_files_that_are_read_and_not_on_the_base
     await node.build("ENV VERSION=2\nWORKDIR /new\n", tags=["localhost/base"])
     assert await recipe(a="1", b="1", other="1") == first
     assert len({first, await recipe(a="22"), await recipe(b="22")}) == 3
+    fetching = "RUN --network=none head -c 16 /dev/urandom >/new\n"
+    assert len({(await node.build(fetching, no_cache=True)).messages[-1].result.recipe for _ in range(2)}) == 2
 
 
 def copies(node: Node, name: str) -> list[str]:

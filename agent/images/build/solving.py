@@ -119,7 +119,8 @@ class Solver:
             layers, _ = await self.store.storage.open()
             layers.note_steps(built.image_id.removeprefix("sha256:"), (entry.id for entry in execution.taken))
             built.bases.extend(sorted(bases.ids))
-            built.recipe = _recipe(options, plan.platform, named, execution.read_files)
+            # A step without the cache is meant to fetch something new, so only its result describes it.
+            built.recipe = built.image_id if fresh else _recipe(options, plan.platform, named, execution.read_files)
             if not fresh:
                 config = json.dumps([plan.config, plan.platform, plan.author, plan.epoch], sort_keys=True)
                 built.inputs = digest_of(result.inputs, config)
