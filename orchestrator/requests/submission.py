@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from swarm.clock import seconds_of
 from swarm.errors import Conflict, FailedPrecondition
 from swarm.feature_levels import REQUESTS, has_defaults
 from swarm.ids import IdSource
@@ -180,5 +181,7 @@ def _was_not_released(history: History, now: float) -> bool:
     }
     for each in reversed(stack_named(snapshot, history.name).requests):
         if (each.trigger, each.stage) != (StackRequest.TRIGGER_ROLLBACK, StackRequest.STAGE_UNCHANGED):
-            return each.stage == StackRequest.STAGE_FAILED or each.number in unreleased
+            # An earlier request may have been approved, or have passed its rehearsal, since this one failed.
+            is_newer = seconds_of(each.created_at) >= seconds_of(history.last.meta.created_at)
+            return (each.stage == StackRequest.STAGE_FAILED and is_newer) or each.number in unreleased
     return bool(unreleased)

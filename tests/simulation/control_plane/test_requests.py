@@ -175,6 +175,19 @@ def test_a_push_that_turns_rehearsals_off_waits(world: RequestWorld, version: st
     assert not stack_named(world.snapshot, "shop").policy.rehearse
 
 
+def test_a_rollback_undoes_what_was_released_after_a_failed_request(world: RequestWorld) -> None:
+    git = Repository(world)
+    for stack in (files("B"), files("C", ReleasePolicy())):
+        git.push(stack)
+        world.until_quiet()
+    world._api(submission.abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, wanted=Release()))
+    world.until_quiet()
+    world.ask(submission.approve, 2)
+    assert world.production() == {"C"}
+    world.ask(submission.roll_back)
+    assert world.production() == {"B"}
+
+
 def test_a_rollback_warns_if_other_data_becomes_live(world: RequestWorld) -> None:
     moved = files("B", volume="shop_new")
     moved.services[-1].name, moved.services[-1].task.container.mounts[0].target = "shop_members", "/members"
