@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 
 import typer
@@ -43,8 +43,9 @@ def recording_failure(context: typer.Context, attempt: Attempt, *, is_request: b
     except Exception:
         if is_request and attempt.stack and attempt.failure and not context.find_root().obj.unattended:
             request = control.AbandonDeploymentRequest(name=attempt.stack, reason=attempt.failure)
-            with suppress(SwarmError):
-                session(context).control().call(lambda stub: stub.AbandonDeployment, request, timeout=ABANDON_TIMEOUT)
+            # The user waits for the error, which may be that no manager answers.
+            with suppress(SwarmError), closing(session(context).without_retries()) as client:
+                client.control().call(lambda stub: stub.AbandonDeployment, request, timeout=ABANDON_TIMEOUT)
         raise
 
 
