@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import re
+from copy import deepcopy
 from typing import Any
 
 from swarm.errors import InvalidArgument
@@ -86,6 +87,18 @@ def read_init(body: Json) -> node.InitRequest:
             spec=spec,
             availability=_enum(types.Availability, body, "Availability"),
         )
+
+
+def recovered_spec(stored: types.ClusterSpec, asked: types.ClusterSpec) -> types.ClusterSpec:
+    """For `--force-new-cluster`: `stored` with the settings of `read_init` that an existing swarm can change."""
+    spec, asked = deepcopy(stored), deepcopy(asked)
+    for fixed in ("address_pools", "subnet_prefix_length", "data_path_port", "without_effect"):
+        asked.ClearField(fixed)
+    for duration in ("heartbeat_period", "node_certificate_validity"):
+        if asked.HasField(duration):
+            spec.ClearField(duration)  # a merge would mix the seconds of one with the fraction of the other
+    spec.MergeFrom(asked)
+    return spec
 
 
 def read_join(body: Json) -> node.LocalJoinRequest:

@@ -80,14 +80,9 @@ async def _recover(call: Call, request: InitRequest) -> str:
         recovered = await call.node.membership.Recover(recovery, timeout=MEMBERSHIP_TIMEOUT)
     except ManagerLocked as error:
         raise FailedPrecondition(f"{error}; `swarmctl swarm recover --force` asks for it") from error
-    for fixed in ("address_pools", "subnet_prefix_length", "data_path_port", "without_effect"):
-        request.spec.ClearField(fixed)
     cluster = (await call.managers.control.GetCluster(control.GetClusterRequest())).cluster  # waits until it leads
-    if request.spec.ByteSize():
-        cluster.spec.MergeFrom(request.spec)
-        await call.managers.control.UpdateCluster(
-            control.UpdateClusterRequest(spec=cluster.spec, version=cluster.meta.version)
-        )
+    if (spec := swarm_specs.recovered_spec(cluster.spec, request.spec)) != cluster.spec:
+        await call.managers.control.UpdateCluster(control.UpdateClusterRequest(spec=spec, version=cluster.meta.version))
     return recovered.node_id
 
 
