@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from swarm.errors import CommandNotExecutable, CommandNotFound, SwarmError
+import logging
+from collections.abc import Awaitable, Callable
+
+from swarm.errors import CommandNotExecutable, CommandNotFound, InternalError, SwarmError
 from swarm.v1 import types_pb2 as types
 
+from agent.host.disk import disk_error
 from agent.images.messages import ImageNotFound, RegistryDenied
 from agent.images.peers.acquisition import Undelivered
 from agent.session.mirror import NotOnNode
 from agent.tasks import events
 from agent.tasks.pre_start import StepFailed
+
+log = logging.getLogger(__name__)
 
 _CAUSES = {
     CommandNotExecutable: types.TASK_CAUSE_COMMAND_NOT_EXECUTABLE,
@@ -20,6 +26,18 @@ _CAUSES = {
     StepFailed: types.TASK_CAUSE_STEP_FAILED,
     Undelivered: types.TASK_CAUSE_IMAGE_UNDELIVERED,
 }
+
+
+async def guarded(task_id: str, job: Callable[[], Awaitable[None]], fail: Callable[[SwarmError], None]) -> None:
+    """If the job crashes, only its task fails, and the traceback is logged."""
+    try:
+        await job()
+    except SwarmError as error:
+        fail(error)
+    except Exception as error:
+        log.exception("task %s: a step failed unexpectedly", task_id)
+        sentence = f"the node daemon failed unexpectedly ({type(error).__name__}: {error}); its log says more"
+        fail(disk_error(error, "this node", InternalError(sentence)))
 
 
 def _cause(error: SwarmError) -> types.TaskCause.ValueType:

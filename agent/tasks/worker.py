@@ -33,7 +33,6 @@ from swarm.v1.containers_pb2 import LocalContainer
 from agent.containers import settings
 from agent.containers.states import State
 from agent.exec.files import ProcessView
-from agent.host.disk import disk_error
 from agent.host.layout import Owner
 from agent.runtime.interface import ContainerState
 from agent.runtime.observation import KILLED
@@ -588,17 +587,6 @@ class TaskWorker:
         """Runs a job in the background. If it fails, `failed` turns the error into an event.
 
         Each job has its own `failed`, because the phase does not show which of the jobs failed."""
-        running = asyncio.create_task(self._guarded(job, failed))
+        running = asyncio.create_task(failures.guarded(self.task_id, job, lambda error: self._post(failed(error))))
         self._jobs.add(running)
         running.add_done_callback(self._jobs.discard)
-
-    async def _guarded(self, job: Callable[[], Awaitable[None]], failed: Callable[[SwarmError], Event]) -> None:
-        """If the job crashes, only this task fails, and the traceback is logged."""
-        try:
-            await job()
-        except SwarmError as error:
-            self._post(failed(error))
-        except Exception as error:
-            log.exception("task %s: a step failed unexpectedly", self.task_id)
-            sentence = f"the node daemon failed unexpectedly ({type(error).__name__}: {error}); its log says more"
-            self._post(failed(disk_error(error, "this node", InternalError(sentence))))
