@@ -150,13 +150,17 @@ class PrimaryVolumes:
     async def make_last_copies(self, timeout: float) -> list[str]:
         """For a shutdown, after the containers have stopped. Returns the volumes whose copies may lack writes."""
         now = self.clock.monotonic()
-        rounds = [(each, self._progress.setdefault(each.id, ReplicationState())) for each in self.mine()]
-        rounds = [(volume, progress) for volume, progress in rounds if progress.due(volume) < NEVER]
-        for _, progress in rounds:
+
+        def copied() -> dict[str, ReplicationState]:
+            """Without those that have moved away meanwhile, or need no further round."""
+            mine = ((each, self._progress.setdefault(each.id, ReplicationState())) for each in self.mine())
+            return {volume.spec.name: progress for volume, progress in mine if progress.due(volume) < NEVER}
+
+        for progress in copied().values():
             progress.stopped_at = now
         self.changed()
-        await self._changed.wait_until(lambda: all(progress.covered >= now for _, progress in rounds), timeout)
-        return [volume.spec.name for volume, progress in rounds if progress.covered < now or progress.problem]
+        await self._changed.wait_until(lambda: all(each.covered >= now for each in copied().values()), timeout)
+        return [name for name, each in copied().items() if each.covered < now or each.problem or each.too_early]
 
     async def run(self) -> None:
         """Runs until cancelled."""

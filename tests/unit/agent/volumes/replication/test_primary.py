@@ -126,3 +126,26 @@ async def test_a_shutdown_makes_one_more_copy_whatever_came_of_the_last(
         assert await primaries.make_last_copies(30) == behind and not results
     finally:
         await cancelled(running)
+
+
+async def test_a_shutdown_needs_no_copy_after_the_last_round_of_a_move(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data, began, may_end = volume(1, keeps_own=True), asyncio.Event(), asyncio.Event()
+
+    async def copy_round(start, *arguments, **options) -> Mock:
+        if start.HasField("left_at"):
+            began.set()
+            await may_end.wait()
+        data.home.leaving_since.FromSeconds(1)
+        return Mock(problems={}, froze=0.0, ahead=())
+
+    monkeypatch.setattr(rounds, "copy_round", copy_round)
+    primaries = await primary_of(data, tmp_path)
+    running = asyncio.create_task(primaries.run())
+    try:
+        await asyncio.wait_for(began.wait(), 10)
+        may_end.set()
+        assert await primaries.make_last_copies(10) == []
+    finally:
+        await cancelled(running)
