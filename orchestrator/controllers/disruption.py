@@ -24,6 +24,7 @@ from orchestrator.controllers.service_view import NodeCondition, ServiceState, S
 from orchestrator.queries.lookup import name_of_task
 from orchestrator.queries.pods import main_of
 from orchestrator.queries.update_status import IN_PROGRESS
+from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.services.update_defaults import config_of
 from orchestrator.services.verdicts import failed_task
 from orchestrator.store import Snapshot
@@ -41,6 +42,10 @@ from orchestrator.store.task_table import SlotKey
 
 def serves(state: ServiceState, task: Task) -> bool:
     return is_healthy(task) and state.node_condition(task) not in (NodeCondition.LOST, NodeCondition.GONE)
+
+
+def _stays_down(state: ServiceState, task: Task) -> bool:
+    return is_stuck(task) or (not task.slot and state.node_condition(task) is NodeCondition.LOST)
 
 
 def _must_stop(state: ServiceState, task: Task) -> bool:
@@ -106,7 +111,7 @@ class Disruptions:
         return [Gap(slot.newest, _last_node(slot), self._is_starting(slot)) for slot in slots if self._is_missed(slot)]
 
     def _is_starting(self, slot: Slot) -> bool:
-        return not is_stuck(slot.newest) and not any(serves(self.state, task) for task in slot.current)
+        return not _stays_down(self.state, slot.newest) and not any(serves(self.state, task) for task in slot.current)
 
     def _is_missed(self, slot: Slot) -> bool:
         state, service = self.state, self.state.service
@@ -117,7 +122,10 @@ class Disruptions:
             return False  # the update's settings tolerate this failure, or it would have ended
         is_kept_off = is_unplaceable(slot.newest) and not _last_node(slot)
         if not slot.newest.slot and (is_kept_off or state.node_condition(slot.newest) is not NodeCondition.OK):
-            return False  # a global service runs only where it can
+            # A global service runs only where it can. But the data on a lost node may be part of its quorum.
+            is_lost = state.node_condition(slot.newest) is NodeCondition.LOST and bool(_last_node(slot))
+            if not is_lost or not any(local_volumes(state.snapshot, state.whole_spec, with_fresh=False)):
+                return False
         return slot.newest.status.state != TASK_STATE_COMPLETE
 
 
@@ -154,7 +162,7 @@ def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | Non
         is_drain = _is_drained(snapshot, old)
         is_due = is_drain or new.status.state == new.desired_state == TASK_STATE_READY or needs_old_address(new)
         holding = disruptions.holding(old) if is_due else []
-        if stuck := next(filter(is_stuck, holding), None):
+        if stuck := next((task for task in holding if _stays_down(state, task)), None):
             what = f"the drain of {snapshot.nodes.name_of(old.node_id)}" if is_drain else "the update"
             command = f"swarmctl service update --update-parallelism {len(holding) + 1} {service.spec.name}"
             return Hold(

@@ -78,7 +78,8 @@ def _missing_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
 def _missing_images(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
     for image in sorted(catalog.table(snapshot), key=lambda each: each.id):
         for variant in image.variants:
-            if missing := missing_holders(snapshot, image, variant):
+            can_return = any(each.confirmed and each.node_id in snapshot.nodes for each in variant.holders)
+            if can_return and (missing := missing_holders(snapshot, image, variant)):
                 name = catalog.used_as(snapshot, image) or min((each.name for each in image.names), default=image.id)
                 yield Shortage(
                     id=variant.image_id,

@@ -13,7 +13,7 @@ from swarm.v1.overview_pb2 import Maintenance
 from orchestrator.api.volumes.moves import follow_drain
 from orchestrator.controllers.slots import DRAIN_GRACE_PERIOD
 from orchestrator.forecast.maintenance import maintenance_of
-from orchestrator.store import Create, Update, copy_of, kinds
+from orchestrator.store import Create, Remove, Update, copy_of, kinds
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.test_forecast import managers, predicted
@@ -161,3 +161,24 @@ def test_a_drained_node_is_needed_until_others_have_its_copies_and_images() -> N
     assert state(world, holder).remains == ["volume data has 0 of 1 copies", "image app is on too few nodes"]
     world.run(70)
     assert state(world, holder).remains == ["image app is on too few nodes"]
+    world.commit("api", [Remove(kinds.NODE, holder)])
+    assert not state(world, world.volume.home.node_id).shortages, "no wait brings a lost image back"
+
+
+@pytest.mark.parametrize("defaults", [0, 8])
+def test_a_global_service_with_data_misses_the_member_of_a_lost_node(defaults: int) -> None:
+    world, spec = Members(defaults=defaults), service_spec(1)
+    getattr(spec.mode, "global").SetInParent()
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="etcd", target="/data")
+    etcd = world.create_service("etcd", spec)
+    world.run(30)
+    left = {task.id for task in world.serving(etcd) if task.node_id != "n3"}
+    world.lose("n3")
+    assert any(hold.startswith("etcd.") for hold in state(world, "n1").holds)
+    world.update_service(etcd, lambda spec: spec.task.container.env.append("A=1"))
+    world.run(60)
+    is_named = any((found.name, found.kind) == ("etcd", "held") for found in findings_of(world))
+    assert left.issubset(world.containers()) == is_named == bool(defaults)
+    world.remove_node("n3")
+    world.run(60)
+    assert left.isdisjoint(world.containers()) and len(world.serving(etcd)) == 2
