@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator, Sequence
 from swarm.clock import seconds_of, timestamp
 from swarm.ids import id_source
 from swarm.specs.containers.task_parts import image_users
+from swarm.task_causes import is_out_of_service
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.controllers import ControlCore
@@ -29,6 +30,8 @@ MIN_STEP = 0.05  # of the time played so far, so that a frequent job costs few r
 
 def marked_down(node: types.Node, now: float) -> Change:
     lost = copy_of(node)
+    if is_out_of_service(lost):  # its tasks still run, and hold back their successors
+        lost.status.ClearField("cause")
     if lost.status.state != types.NODE_STATE_DOWN:
         lost.status.state = types.NODE_STATE_DOWN
         lost.status.since.CopyFrom(timestamp(now))

@@ -12,6 +12,7 @@ from orchestrator.findings import Observed, all_findings
 from orchestrator.store import Update, copy_of
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.fitness import Hosts
+from tests.simulation.control_plane.test_forecast import predicted
 from tests.simulation.control_plane.world import World, service_spec
 from tests.unit.orchestrator.dispatcher.assignments.test_tracker import complete
 
@@ -168,3 +169,4 @@ def test_shared_storage_gets_no_second_writer() -> None:
     hosts.hang(task.node_id)
     world.run(120)
     assert hosts.out() == {agent.node_id for agent in world.agents.values() if agent.running} == {task.node_id}
+    assert predicted(world, without=[task.node_id])["db"].ready_after == 1, "turning the host off helps"
