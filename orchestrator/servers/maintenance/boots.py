@@ -37,10 +37,10 @@ def is_this_machine(boot: Boot) -> bool:
 
 
 def reboot(server: Server) -> None:
-    server.run(f"cat {BOOT_ID} >{RECORD}")
+    server.run(f"cat {BOOT_ID} >{RECORD}", check=False)  # the disk may be full or read-only
     with suppress(Unavailable):  # the shutdown may close the connection first
         server.run("systemctl reboot")
 
 
 def forget(server: Server) -> None:
-    server.run(f"rm -f {RECORD}")
+    server.run(f"rm -f {RECORD}", check=False)

@@ -15,7 +15,8 @@ from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.names import some_of
 from swarm.specs.https.proxies import ADDRESS_LABEL
 from swarm.specs.scheduling.constraints import parse_constraint
-from swarm.v1.overview_pb2 import Maintenance
+from swarm.task_causes import is_out_of_service
+from swarm.v1.overview_pb2 import Maintenance, Shortage
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
@@ -44,7 +45,12 @@ class Step:
 
 
 def is_down(node: Node) -> bool:
-    return node.status.state == NODE_STATE_DOWN
+    """An unfit node is not: it still has its data, and may run tasks."""
+    return node.status.state == NODE_STATE_DOWN and not is_out_of_service(node)
+
+
+def _unfit(node: Node) -> str:
+    return f"{name_of(node)} is unfit, but still runs; repair it so that its volumes can move, or turn it off"
 
 
 def _named(nodes: Iterable[Node], reference: str) -> list[Node]:
@@ -87,7 +93,9 @@ def inheritance(old: Node, new: Node) -> NodeSpec:
 
 
 def check_fits(old: Node, new: Node, nodes: Sequence[Node], services: Iterable[Service]) -> None:
-    """Raises FailedPrecondition if the new node cannot take the role, or a service would have no node left."""
+    """Raises FailedPrecondition if the old node is unfit, the new one cannot take its role, or a service has no node left."""
+    if is_out_of_service(old):
+        raise FailedPrecondition(_unfit(old))
     if new.behind_nat and old.spec.desired_role == NODE_ROLE_MANAGER:
         raise FailedPrecondition(f"{name_of(new)} is behind NAT, so it cannot replace a manager; name another host")
     successor = deepcopy(new)
@@ -109,10 +117,18 @@ def _unmet(service: Service, node: Node) -> list[str]:
     return [text for text in service.spec.task.placement.constraints if not parse_constraint(text).allows(node)]
 
 
+def tolerated(old: Node | None, state: Maintenance) -> list[Shortage]:
+    """What is broken anyway, and not worth a wait. `state` is that of the old node, or after its removal that of the new."""
+    is_in_service = old is not None and not is_down(old) and old.spec.availability != AVAILABILITY_DRAIN
+    return [each for each in state.shortages if is_in_service or not each.involves_node]
+
+
 def next_step(old: Node, new: Node, state: Maintenance, *, is_given_up: bool) -> Step:
     """`state` is that of the old node. `is_given_up`: the user has agreed to lose what only that node has."""
     if new.status.state != NODE_STATE_READY:
         return Step(f"Waiting: {name_of(new)} is not ready")
+    if is_out_of_service(old):
+        return Step(f"Waiting: {_unfit(old)}")
     if is_down(old) and not is_given_up:
         return Step(f"Waiting: {name_of(old)} has gone down; start it, or repeat the command to give it up")
     if new.spec.labels.get(OLD_ID) != old.id:

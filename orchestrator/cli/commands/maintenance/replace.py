@@ -58,11 +58,11 @@ def replace(
         _agree(context, swarm, replacement.find_old(swarm.nodes, reference, new), new, options)
     else:
         new = _join(context, swarm, reference, host, options)
-    node, before = replacement.find_old(swarm.nodes, reference, new), []
+    node = replacement.find_old(swarm.nodes, reference, new)
+    before = replacement.tolerated(node, read_state(context, (node or new).id))
     with HostProgress([old, name_of(new)]) as progress:
         waiter = Waiter(progress.say, timeout)
         if node is not None:
-            before = [each for each in read_state(context, node.id).shortages if not each.involves_node]
             _update_context(context, add=new if node.role == types.NODE_ROLE_MANAGER else None)
             waiter.until_done(old, partial(_take_step, context, node.id, new.id, is_given_up=is_down(node)))
             _update_context(context, drop=node)

@@ -6,7 +6,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.maintenance import replace
-from orchestrator.servers.maintenance import waiting
+from orchestrator.servers.maintenance import replacement, waiting
 from orchestrator.store import Create, Update, copy_of
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.api.test_findings import worker
@@ -59,3 +59,20 @@ def test_bad_input_changes_nothing(managers: ServedApi, run: Run) -> None:
     ):
         assert run("node", *line.split(), "--yes") == (code, ""), line
     assert list(managers.api.snapshot.nodes) == before
+
+
+def test_the_data_of_an_unfit_node_is_not_given_up(managers: ServedApi, run: Run) -> None:
+    unfit = copy_of(managers.api.snapshot.nodes["id-w1"])
+    unfit.status.state, unfit.status.cause = types.NODE_STATE_DOWN, types.NODE_CAUSE_UNFIT
+    managers.commit([Update(unfit)])
+    before = list(managers.api.snapshot.nodes)
+    assert run("node", "replace", "w1", "w2", "--yes", "--wait-timeout", "2s") == (10, "")
+    assert list(managers.api.snapshot.nodes) == before
+
+
+def test_a_service_that_is_broken_anyway_delays_no_repetition(managers: ServedApi, run: Run) -> None:
+    assert run("service", "scale", "--detach", "web=2")[0] == 0  # no agent starts the second task
+    new = copy_of(managers.api.snapshot.nodes["id-w2"])
+    new.spec.labels[replacement.OLD_NAME] = "w0"
+    managers.commit([Update(new)])
+    assert run("node", "replace", "w0", "w2", "--wait-timeout", "0s") == (0, "w2 has replaced w0.\n")

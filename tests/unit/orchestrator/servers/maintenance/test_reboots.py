@@ -1,12 +1,13 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
-from swarm.errors import DeadlineExceeded, Unavailable
+from swarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from swarm.v1.overview_pb2 import Forecast, Maintenance, Shortage
 
-from orchestrator.servers.maintenance import reboots
+from orchestrator.servers.maintenance import boots, reboots
 from orchestrator.servers.maintenance.boots import Boot
 from orchestrator.servers.maintenance.reboots import Reboots, in_order
 from orchestrator.servers.maintenance.waiting import Waiter
@@ -118,3 +119,12 @@ def test_only_downtime_that_was_named_happens(site: Site) -> None:
 def test_if_required_still_waits_for_the_host_of_an_interrupted_command() -> None:
     found = {"a": Boot("1", is_fresh=True), "b": Boot("1"), "c": Boot("1", is_required=True)}
     assert [node.name for node in in_order(NODES, found, if_required=True)] == ["a", "c"]
+
+
+def test_a_host_reboots_although_its_disk_takes_no_record() -> None:
+    def run(script: str, *, check: bool = True) -> None:
+        if check and str(boots.RECORD) in script:
+            raise FailedPrecondition("Read-only file system")
+
+    boots.reboot(server := Mock(run=Mock(side_effect=run)))
+    server.run.assert_called_with("systemctl reboot")
