@@ -114,10 +114,10 @@ class Bench:
     def replace(self) -> None:
         lab, old, new = self._lab, self.settled()["uploads"], "m4"
         self.suffer("power-cut", old, heals=False)
-        lab.remove(old)
         began = time.time()
         lab.add(new)
         isolate(lab, new)
+        lab.remove(old)  # not earlier, or the new manager could join with the address of a voter
         lab.swarmctl("node", "replace", old, new, "--yes", timeout=RELEASE)
         took, host = time.time() - began, self.settled()["uploads"]
         probes = [probe for own in self._clients.since(began, OF_SHOP).values() for probe in own]
