@@ -15,7 +15,6 @@ from functools import cached_property
 from swarm.clock import timestamp
 from swarm.specs.networking.ports import port_key
 from swarm.specs.scheduling.modes import MAX_REPLICAS
-from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.task_causes import is_out_of_service
 from swarm.v1.types_pb2 import (
@@ -209,8 +208,9 @@ class ServiceState:
 
     @cached_property
     def _writes_to_shared_storage(self) -> bool:
-        local = set(local_volumes(self.snapshot, self.whole_spec))
-        return any(not mount.read_only and mount.source not in local for mount in volume_mounts(self.whole_spec))
+        """A directory of the host counts too, because it may be on a file server."""
+        local, mounts = set(local_volumes(self.snapshot, self.whole_spec)), self.whole_spec.container.mounts
+        return any(mount.source and not mount.read_only and mount.source not in local for mount in mounts)
 
     def spec_is_old(self, revision_id: str) -> bool:
         """Whether the tasks of a revision must be replaced by tasks of the service's current revision."""

@@ -160,10 +160,13 @@ def test_the_lease_continues_if_no_copy_could_take_over() -> None:
     assert hosts.out() == set(world.users()) == {sick}
 
 
-def test_shared_storage_gets_no_second_writer() -> None:
+@pytest.mark.parametrize("is_bind", [False, True])
+def test_shared_storage_gets_no_second_writer(is_bind: bool) -> None:
     world, spec = World(1, nodes=3), service_spec(1)
     mount = spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="shared", target="/data")
     mount.volume.spec.options.update(type="nfs", device=":/data", o="addr=192.0.2.1")
+    if is_bind:
+        mount.CopyFrom(types.Mount(type=types.MOUNT_TYPE_BIND, source="/mnt/nfs", target="/data"))
     db, hosts = world.create_service("db", spec), Hosts(world)
     (task,) = world.serving(db)
     hosts.hang(task.node_id)
