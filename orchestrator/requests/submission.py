@@ -89,7 +89,7 @@ def roll_back(
     wanted.request, overtaken = entry.number, open_rehearsals(snapshot, name)
     changes = _opening(snapshot, name, entry, overtaken, ids)
     current, history = snapshot.with_changes(changes), History(snapshot, name, ids)
-    if not number and _was_not_released(history, now):
+    if not number and _was_not_released(history, entry.user, now):
         made = Submitted([], copy_of(history.last), is_new=False)
         made.release.restores = made.release.number
         del made.release.warnings[:]
@@ -168,7 +168,7 @@ def _held(snapshot: Snapshot, stack: Stack, wanted: Release, reason: str, now: f
     return Submitted(history.commits(candidates.added(snapshot, held)), held)
 
 
-def _was_not_released(history: History, now: float) -> bool:
+def _was_not_released(history: History, user: str, now: float) -> bool:
     """Whether the last request has left a release in place that serves."""
     snapshot = history.snapshot
     history.adopt(now)
@@ -183,5 +183,6 @@ def _was_not_released(history: History, now: float) -> bool:
         if (each.trigger, each.stage) != (StackRequest.TRIGGER_ROLLBACK, StackRequest.STAGE_UNCHANGED):
             # An earlier request may have been approved, or have passed its rehearsal, since this one failed.
             is_newer = seconds_of(each.created_at) >= seconds_of(history.last.meta.created_at)
-            return (each.stage == StackRequest.STAGE_FAILED and is_newer) or each.number in unreleased
+            counts = is_newer and (each.user == user or has_defaults(snapshot.cluster, REQUESTS))
+            return (each.stage == StackRequest.STAGE_FAILED and counts) or each.number in unreleased
     return bool(unreleased)

@@ -391,3 +391,16 @@ def test_a_team_at_its_quota_can_rehearse_beside_a_preview(world: RequestWorld) 
         check_quotas(world.snapshot, [Update(web)])
     world.run(110)
     assert world.stages() == ["served"]
+
+
+def test_without_the_new_defaults_a_failed_build_of_another_user_stops_no_rollback(world: RequestWorld) -> None:
+    world.set_level(8, defaults=0)
+    world.submit(files("B"))
+    world.finish()
+    git = Repository(world)
+    git.build_error = NotFound("no such image")
+    git.push(files("C", None))
+    world.run(5)
+    assert world.stages()[-1] == "failed"
+    world.ask(submission.roll_back)
+    assert world.production() == {"A"}
