@@ -17,7 +17,7 @@ from orchestrator.store.tables import node_name
 
 UNFIT = "unfit"
 _SPARED = {
-    Unfitness.SPARED_OLD_DEFAULTS: "this swarm has the defaults of an earlier release",
+    Unfitness.SPARED_OLD_DEFAULTS: "this swarm has the defaults of an earlier version",
     Unfitness.SPARED_TOO_MANY: "too few other nodes are fit",
     Unfitness.SPARED_LAST_PROXY: "it has the last proxy",
 }

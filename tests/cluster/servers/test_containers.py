@@ -34,7 +34,7 @@ import asyncio
 from orchestrator.sources import container, sandbox
 for runtime in container.RUNTIMES:
     container.RUNTIMES, box = [runtime], sandbox.Sandbox("git.test", 443, [])
-    assert asyncio.run(box.run("json.tool", {"runtime": runtime}, 0, 100)) == 0, box.output
+    assert asyncio.run(box.run("json.tool", {"runtime": runtime}, {}, 100)) == 0, box.output
     print(box.output.decode())
 """
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from swarm.addresses import join_address
 from swarm.errors import SwarmError
+from swarm.host.tls import client_context
 from swarm.http.client import HttpError, fetch
 from swarm.specs.https.proxies import ADDRESS_LABEL, THROWAWAY_ENDING, public_addresses
 from swarm.v1 import control_pb2 as control
@@ -77,7 +78,7 @@ class Site:
             return (await trial.stored("web")).published_ports[0].published_port, None
         await self._deploy(1, {"x-domains": [f"{self._domain},port=80"]})
         authority = await trial.call(lambda stub: stub.GetSiteAuthority, control.GetSiteAuthorityRequest())
-        return 443, ssl.create_default_context(cadata=authority.certificate_pem.decode())
+        return 443, client_context(pem=authority.certificate_pem.decode())
 
     async def _check_entrances(self, check: Check, nodes: Sequence[Node]) -> list[Entrance]:
         """Returns those that work."""
