@@ -6,7 +6,9 @@ from __future__ import annotations
 ONLY_SSH = """table bridge provider {
     chain between {
         type filter hook forward priority 0
-        meta l4proto { tcp, udp } th sport != 22 th dport != 22 drop
+        tcp sport 22 accept
+        tcp dport 22 accept
+        meta l4proto { tcp, udp } drop
     }
 }"""
 
