@@ -319,13 +319,12 @@ def test_a_new_password_of_the_database_can_be_pushed(world: RequestWorld, rehea
     world.ask_route = ask_route  # the database now refuses the password of A, also in clones
     git.push(files("B", ReleasePolicy(rehearse=rehearses, checks=POLICY.checks)))
     world.until_quiet()
-    if rehearses:
-        assert world.production() == {"A"} and "may be no way back" in git.newest.error
-        world.ask(submission.approve, git.newest.waiting_request)
+    assert world.production() == {"A"} and ("no way back" if rehearses else "rehearsals off") in git.newest.error
+    world.ask(submission.approve, git.newest.waiting_request)
     assert world.production() == {"B"}
     git.push(files("B"))
     world.until_quiet()
-    assert len(world.snapshot.releases.rehearsals_of("shop")) == rehearses
+    assert [each.rehearsal.is_skipped for each in world.snapshot.releases.rehearsals_of("shop")] == [not rehearses]
     assert stack_named(world.snapshot, "shop").policy == POLICY and git.newest.state == SourceDeployment.SERVED
 
 
