@@ -95,7 +95,8 @@ class Node:
             *(path for name in _TEMPORARY for path in (self.directory / name).glob("*")),
             *(path for path in entries if not (path / "entry.json").exists()),
             *(path for group in groups for path in group.glob("build-*")),
-            *(line for line in _command_lines() if str(self.directory) in line),
+            # The cache syncs in the background, whenever it has new entries.
+            *(line for line in _command_lines() if str(self.directory) in line and not line.startswith("sync ")),
         ]  # fmt: skip
 
 
