@@ -35,6 +35,10 @@ def completed_writes(device: int) -> int | None:
     return (int(columns[_WRITES]) + int(columns[_DISCARDS]) or None) if len(columns) > _DISCARDS else None
 
 
+def hang_at(place: Path) -> HostFault:
+    return HostFault(kind=HostFault.KIND_DISK_HANGS, detail=visible(str(place)))
+
+
 def _write_synced(file: IO[bytes]) -> None:
     os.pwrite(file.fileno(), b"1", 0)
     os.fdatasync(file.fileno())
@@ -62,7 +66,7 @@ class DiskProbe:
             before, self._completed = self._completed, self._count(self._device)
             self._stuck_rounds = self._stuck_rounds + 1 if self._completed == before else 1
             if self._stuck_rounds >= (UNCOUNTED_HUNG_ROUNDS if self._completed is None else HUNG_ROUNDS):
-                return HostFault(kind=HostFault.KIND_DISK_HANGS, detail=visible(str(self._place)))
+                return hang_at(self._place)
         else:
             self._idle_rounds += 1
             if self._error or self._idle_rounds >= WRITE_ROUNDS:  # a single error is withdrawn before a verdict

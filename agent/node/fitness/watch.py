@@ -13,7 +13,7 @@ from swarm.v1.types_pb2 import HostFault
 
 from agent.network.kernel.rtnetlink import mac_bytes
 from agent.network.overlay.tcp_echo import TcpEcho
-from agent.node.fitness.disks import DiskProbe
+from agent.node.fitness.disks import DiskProbe, hang_at
 from agent.node.fitness.tunnels import TunnelProbe
 from agent.node.paths import UNSUPPORTED, neighbours_of
 from agent.proxy.proxy import Proxy
@@ -57,19 +57,19 @@ class FitnessWatch:
                 if echo is not None and (name := bridge()):
                     of_tunnels = tunnels.round(echo.read(name))
                     echo.ask(tunnels.targets)
-                self._report(disk.round() or of_tunnels)
+                self._report(disk.round() or of_tunnels, state)
                 await self._obey()
 
     def _neighbours(self) -> dict[bytes, str]:
         nearest = neighbours_of(self._node_id, self._assigned.mirror.peers.values())
         return {mac_bytes(names.bridge_mac(peer.number)): peer.node_id for peer in nearest}
 
-    def _report(self, fault: HostFault | None) -> None:
+    def _report(self, fault: HostFault | None, state: Path) -> None:
         if fault == self.fault:
             return
         self.fault = fault
         self._session.describe()
-        if self._assigned.set_disk_hung(fault is not None and fault.kind == HostFault.KIND_DISK_HANGS):
+        if self._assigned.set_disk_hung(fault == hang_at(state)):  # a further disk does not have the assignments
             self._session.reopen()
 
     async def _obey(self) -> None:

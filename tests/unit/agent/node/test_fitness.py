@@ -74,6 +74,17 @@ async def test_a_hung_disk_holds_back_the_tasks_but_not_the_session(tmp_path, mo
     await node.close()
 
 
+@pytest.mark.parametrize(("place", "holds_back"), [("", True), ("volumes", False)])
+async def test_only_the_disk_with_the_assignments_holds_them_back(place, holds_back, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(watch, "INTERVAL", 0.001)
+    monkeypatch.setattr(disks.DiskProbe, "round", lambda _: disks.hang_at(tmp_path / place))
+    fitness = watch.FitnessWatch("n1", Mock(), assigned := Mock(), AsyncMock())
+    running = asyncio.create_task(fitness.run(tmp_path, str))
+    await until(lambda: fitness.fault)
+    assigned.set_disk_hung.assert_called_once_with(holds_back)
+    await cancelled(running)
+
+
 async def test_the_verdict_lapses_without_managers(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(watch, "INTERVAL", 0.001)
     session, proxy = Mock(connected_to="m1"), AsyncMock()
