@@ -87,7 +87,7 @@ def test_at_most_a_third_is_out_of_service_whatever_breaks_and_whoever_leads(see
 
 @pytest.mark.parametrize(
     ("nodes", "blocked", "level", "reason"),
-    [(2, 1, 8, "too few"), (6, 3, 8, "too few"), (6, 6, 8, "too few"), (3, 1, 7, "earlier release")],
+    [(2, 1, 8, "too few"), (6, 3, 8, "too few"), (6, 6, 8, "too few"), (3, 1, 7, "earlier version")],
 )
 def test_a_spared_node_is_only_reported(nodes: int, blocked: int, level: int, reason: str) -> None:
     hosts = Hosts(world := World(1, nodes=nodes), level)

@@ -14,7 +14,7 @@ from tests import ROOT
 def test_certificates_are_checked_but_not_strictly(monkeypatch: pytest.MonkeyPatch) -> None:
     as_in_python_3_13 = ssl.create_default_context()
     as_in_python_3_13.verify_flags |= ssl.VERIFY_X509_STRICT
-    monkeypatch.setattr(ssl, "create_default_context", lambda cafile: as_in_python_3_13)
+    monkeypatch.setattr(ssl, "create_default_context", lambda **_: as_in_python_3_13)
     context = client_context()
     assert not context.verify_flags & ssl.VERIFY_X509_STRICT
     assert context.check_hostname and context.verify_mode == ssl.CERT_REQUIRED
