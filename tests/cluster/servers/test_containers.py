@@ -30,9 +30,9 @@ def test_errors_and_pauses_are_the_same_with_each_runtime(swarm: Site) -> None:
 
 
 IN_SANDBOX = """
-import asyncio
+import asyncio, shutil
 from orchestrator.sources import container, sandbox
-for runtime in container.RUNTIMES:
+for runtime in filter(shutil.which, container.RUNTIMES):
     container.RUNTIMES, box = [runtime], sandbox.Sandbox("git.test", 443, [])
     assert asyncio.run(box.run("json.tool", {"runtime": runtime}, {}, 100)) == 0, box.output
     print(box.output.decode())
@@ -40,7 +40,7 @@ for runtime in container.RUNTIMES:
 
 
 def test_the_sandbox_of_a_source_starts_with_each_runtime(swarm: Site) -> None:
-    for host in swarm.hosts[:2]:
+    for host, runtime in zip(swarm.hosts, ("runc", "crun"), strict=False):  # the servers with Debian 12 have no crun
         printed = host.run("/usr/lib/swarmctl/current/bin/python -", stdin=IN_SANDBOX).stdout
-        assert '"crun"' in printed and '"runc"' in printed
+        assert f'"{runtime}"' in printed
         assert "sandbox" not in host.run("ls /sys/fs/cgroup").stdout
