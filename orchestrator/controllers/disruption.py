@@ -122,7 +122,7 @@ class Disruptions:
             return False  # the update's settings tolerate this failure, or it would have ended
         is_kept_off = is_unplaceable(slot.newest) and not _last_node(slot)
         if not slot.newest.slot and (is_kept_off or state.node_condition(slot.newest) is not NodeCondition.OK):
-            # A global service runs only where it can. But the data on a lost node may be part of its quorum.
+            # A global service misses a node only if that node is lost with data, which a quorum may need.
             is_lost = state.node_condition(slot.newest) is NodeCondition.LOST and bool(_last_node(slot))
             if not is_lost or not any(local_volumes(state.snapshot, state.whole_spec, with_fresh=False)):
                 return False

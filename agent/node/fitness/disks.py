@@ -50,7 +50,7 @@ class DiskProbe:
     def __init__(self, state: Path, count: Callable[[int], int | None] = completed_writes) -> None:
         self._state, self._count = state, count
         self._orders: queue.SimpleQueue[bool] = queue.SimpleQueue()
-        self._place, self._device = state, state.stat().st_dev  # where the thread writes
+        self._place, self._device = state, state.stat().st_dev  # of the thread's current write
         self._error = ""  # of the last write
         self._idle_rounds = self._stuck_rounds = 0
         self._completed: int | None = None

@@ -46,7 +46,7 @@ class Plan:
     ssh_hosts: Mapping[str, str] = field(default_factory=dict)  # by node id
 
     def address_of(self, node: Node) -> str:
-        """Where this machine reaches the node, which may advertise a private address. Empty if clients cannot."""
+        """The node's address for clients, or empty if it has none. The advertised one may be private."""
         if public := public_addresses(node):
             return public[0]
         return "" if node.behind_nat else self.ssh_hosts.get(node.id) or node.description.address

@@ -71,7 +71,7 @@ def completed(results: Sequence[Result], planned: Iterable[tuple[Check, str]]) -
 
 
 def rows(results: Sequence[Result]) -> Iterator[tuple[str, Outcome, str]]:
-    """For each check: its worst outcome, and where that applies."""
+    """For each check: its worst outcome, and the nodes that have it."""
     for check in dict.fromkeys(each.check for each in results):
         nodes: dict[Outcome, list[str]] = {}
         for outcome in (Outcome.FAILED, Outcome.NOT_CHECKED, Outcome.PASSED):
