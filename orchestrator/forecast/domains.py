@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from swarm.forecast_outcomes import NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
 from orchestrator.findings.proxies import proxy_nodes
-from orchestrator.forecast.outcomes import NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit
 from orchestrator.forecast.playing import Play
 from orchestrator.forecast.volumes import MORE_MANAGERS
 from orchestrator.https.records import dns_names

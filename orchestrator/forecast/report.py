@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNKNOWN, rank
 from swarm.names import some_of
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Forecast
@@ -12,7 +13,6 @@ from swarm.v1.overview_pb2 import Forecast
 from orchestrator.consensus import ConsensusStatus
 from orchestrator.findings.managers import lost_managers, voters
 from orchestrator.forecast.domains import domain_effects
-from orchestrator.forecast.outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNKNOWN, rank
 from orchestrator.forecast.playing import Play, marked_down
 from orchestrator.forecast.services import service_effects
 from orchestrator.store import Change, Snapshot, Update, copy_of

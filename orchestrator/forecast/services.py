@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from math import ceil
 
+from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
@@ -12,7 +13,6 @@ from swarm.v1.overview_pb2 import Effect
 from orchestrator.controllers.disruption import lasting_hold
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.controllers.volumes.copies import can_run
-from orchestrator.forecast.outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit
 from orchestrator.forecast.playing import Play, missing_image
 from orchestrator.forecast.volumes import MORE_MANAGERS, lost_volumes
 from orchestrator.scheduler.filters import whole_demand

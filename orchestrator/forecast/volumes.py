@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, UNKNOWN
 from swarm.specs.storage.backups import left_behind
 from swarm.specs.templates import in_slot
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
-from orchestrator.forecast.outcomes import LOSES_DATA, NEEDS_PERSON, UNKNOWN
 from orchestrator.forecast.playing import Play
 from orchestrator.scheduler.volumes.placement import Copy, is_lost, newest_copy, report_of
 from orchestrator.scheduler.volumes.primaries import local_volumes, primary_of

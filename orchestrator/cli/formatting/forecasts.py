@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from swarm.errors import SwarmError
+from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN
 from swarm.names import some_of
 from swarm.specs.scheduling.schedules import show_time
 from swarm.v1.overview_pb2 import Effect, Finding, Forecast, ForecastRequest, ForecastResponse
@@ -19,13 +20,13 @@ from orchestrator.wording.words import wrapped
 TIMEOUT = 60.0  # seconds
 BRIEF_TIMEOUT = 3.0
 _VERBS = {
-    "needs-person": "needs a person",
-    "loses-data": "is back by itself",
-    "unknown": "has an unknown outcome",
-    "returns": "is back by itself",
-    "unaffected": "keeps serving",
+    NEEDS_PERSON: "needs a person",
+    LOSES_DATA: "is back by itself",
+    UNKNOWN: "has an unknown outcome",
+    RETURNS: "is back by itself",
+    UNAFFECTED: "keeps serving",
 }
-_BAD = ("needs-person", "loses-data")
+_BAD = (NEEDS_PERSON, LOSES_DATA)
 
 
 def get_forecast(managers: Caller[OverviewStub], request: ForecastRequest) -> ForecastResponse:
@@ -69,10 +70,10 @@ def forecast_lines(forecast: Forecast, columns: int) -> Iterator[str]:
 
 def _sentence(effect: Effect) -> str:
     text = _VERBS.get(effect.outcome, effect.outcome)
-    if effect.seconds and effect.outcome != "unknown":
+    if effect.seconds and effect.outcome != UNKNOWN:
         text += f" after {effect.seconds} s"
     if effect.HasField("data_since"):
         text += f", and loses at most the data since {show_time(effect.data_since.seconds, '')}"
-    elif effect.outcome == "loses-data":
+    elif effect.outcome == LOSES_DATA:
         text += ", and loses all data"
     return f"{text}: {effect.reason}"

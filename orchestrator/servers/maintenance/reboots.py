@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from swarm.errors import FailedPrecondition, Unavailable
+from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNKNOWN
 from swarm.names import some_of
 from swarm.v1.overview_pb2 import Forecast, Maintenance, Shortage
 
@@ -40,15 +41,15 @@ def _having(forecast: Forecast, *outcomes: str) -> list[str]:
 
 def down_with(forecast: Forecast) -> list[str]:
     """The services and domains that are down for more than a moment."""
-    return _having(forecast, "needs-person", "loses-data")
+    return _having(forecast, NEEDS_PERSON, LOSES_DATA)
 
 
 def downtime(forecast: Forecast) -> Iterator[str]:
     """The last copy of a shutdown saves what a dead host would lose."""
     for text, outcomes in (
-        ("Down until it is back", ["needs-person"]),
-        ("Down until it is back or a copy takes over", ["loses-data"]),
-        ("May be interrupted", ["returns", "unknown"]),
+        ("Down until it is back", [NEEDS_PERSON]),
+        ("Down until it is back or a copy takes over", [LOSES_DATA]),
+        ("May be interrupted", [RETURNS, UNKNOWN]),
     ):
         if names := _having(forecast, *outcomes):
             yield f"{text}: {', '.join(names)}"
