@@ -1,7 +1,7 @@
 """The leader's loop that follows repositories.
 
 Each source has a task, which polls and deploys in turn. A change of its spec restarts that, except for a sync
-while the newest commit builds. The store has each step before it is taken, so the
+while the newest commit builds or is rehearsed. The store has each step before it is taken, so the
 next leader repeats a deployment exactly if that has made no release.
 """
 
@@ -85,25 +85,28 @@ class SourceFollower:
                     before, source = source, await self._edit(source_id, settle)
                     if not (following and before and source) or before.spec == source.spec:
                         continue
-                    if _settings(before) != _settings(source) or not await self._joins_build(source):
+                    if _settings(before) != _settings(source) or not await self._joins(before, source):
                         await cancelled(following)
                         return  # the job begins again
 
-    async def _joins_build(self, source: Source) -> bool:
-        """Lets a running build count for a sync, if the repository has no newer commit."""
-        building = next(iter(source.status.deployments), SourceDeployment())
-        if building.state != SourceDeployment.BUILDING:
+    async def _joins(self, before: Source, source: Source) -> bool:
+        """Lets a running build or rehearsal count for a sync, if the repository has no newer commit."""
+        running = next(iter(source.status.deployments), SourceDeployment())
+        if running.state not in (SourceDeployment.BUILDING, SourceDeployment.REHEARSING):
+            return False
+        if running.generation < before.spec.generation:  # a rehearsal outlasts a change of the settings
             return False
         with tempfile.TemporaryFile(dir=self.directory) as archive:
             async with self._polls_of[source.team_id], self._polls:
-                polled = await self.workers.poll(source, building.commit, archive.fileno())
-        if polled.commit != building.commit:
+                polled = await self.workers.poll(source, running.commit, archive.fileno())
+        if polled.commit != running.commit:
             return False
 
         def join(_: Snapshot, current: Source) -> None:
             for each in current.status.deployments:
-                if each.id == building.id and each.state != SourceDeployment.SUPERSEDED:
+                if each.id == running.id and each.state != SourceDeployment.SUPERSEDED:
                     each.generation = current.status.generation = source.spec.generation
+                    current.status.ClearField("error")  # of an earlier poll
 
         joined = await self._edit(source.id, join)
         return joined is not None and joined.status.generation == source.spec.generation

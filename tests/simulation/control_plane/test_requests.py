@@ -9,7 +9,7 @@ import pytest
 from swarm.clock import duration
 from swarm.errors import FailedPrecondition, NotFound, PermissionDenied
 from swarm.feature_levels import needed_level
-from swarm.v1.sources_pb2 import SourceDeployment
+from swarm.v1.sources_pb2 import SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleaseCheck, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, RouteCheck
@@ -294,6 +294,33 @@ def test_a_sync_shares_a_running_build_of_the_same_files_and_settings(
     assert world.stages() == ["served"], "an outdated build becomes no request"
     sync()
     assert git.builds == builds + 1
+
+
+@pytest.mark.parametrize(("meanwhile", "builds"), [("nothing", 1), ("failed poll", 1), ("push", 2), ("setting", 2)])
+def test_a_sync_shares_a_running_rehearsal_of_the_same_files_and_settings(
+    world: RequestWorld, meanwhile: str, builds: int
+) -> None:
+    git = Repository(world, interval=duration(3600))
+    git.push(files("B"))
+    world.run(3)
+    if meanwhile == "push":
+        git.push(files("C"))
+    elif meanwhile != "nothing":
+        source, commits, git.commits = copy_of(git.source), git.commits, {}
+        source.spec.MergeFrom(
+            SourceSpec(prune=True, generation=1) if meanwhile == "setting" else SourceSpec(username="u")
+        )
+        world._api([Update(source)])
+        world.run(2)
+        assert git.source.status.error
+        git.commits = commits
+    assert git.newest.state == SourceDeployment.REHEARSING
+    source = copy_of(git.source)
+    source.spec.generation += 1
+    world._api([Update(source)])
+    world.until_quiet()
+    assert (git.newest.state, git.newest.generation) == (SourceDeployment.SERVED, source.spec.generation)
+    assert (git.builds, len(world.stages()), git.source.status.error) == (builds, builds, "")
 
 
 def test_a_rollback_that_changes_nothing_stops_a_push_that_still_builds(world: RequestWorld) -> None:
