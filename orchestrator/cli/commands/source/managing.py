@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import re
 import secrets
 import sys
 import time
@@ -181,6 +182,7 @@ def show_deployment(managers: Managers, source: Source) -> None:
                 output.line(f"Deploying commit {newest.commit[:7]}: {newest.subject}")
                 shown, printed = newest.id, 0
             if newest.id == shown:
+                source.status.log = _without_error(source.status.log, newest)
                 printed = _print_log(source, printed)
             if newest.state not in _UNFINISHED:
                 break
@@ -214,6 +216,14 @@ def show_images(managers: Managers, source: Source) -> None:
         source = SOURCES.get(managers, source.id)
     for line in image_lines(source):
         output.line(line)
+
+
+def _without_error(log: str, deployment: SourceDeployment) -> str:
+    """Leaves out the error that the command will end with. The log has it before the deployment has its outcome."""
+    if deployment.state in _UNFINISHED:
+        return re.split("^Error: ", log, maxsplit=1, flags=re.MULTILINE)[0]
+    repeated = rf"^Error: .*{re.escape(deployment.error)}\n(  .*\n)?"  # advice may follow it
+    return re.sub(repeated, "", log, flags=re.MULTILINE) if deployment.error else log
 
 
 def _print_log(source: Source, printed: int) -> int:
