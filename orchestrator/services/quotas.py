@@ -16,6 +16,7 @@ from typing import Any
 
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.feature_levels import YIELDING_CLONES, has_defaults
+from swarm.names import CLONE_LABEL
 from swarm.specs.containers.log_drivers import file_limit
 from swarm.specs.services import check_service_spec
 from swarm.specs.teams.limits import LIMITS, limits_of, quota_of, task_limits
@@ -90,7 +91,7 @@ def foreseen_obstacles(
     """What `check_quotas` would refuse next, for a request that the team's rights have refused already.
 
     `files` has the kind, name and size of each secret and config."""
-    total = Counter[str]()
+    total, use = Counter[str](), _Use.PRODUCTION
     for kind, name, size in files:
         replaced = snapshot.table(kind).by_name(name)
         total["file_bytes"] += size - (len(replaced.spec.data) if replaced else 0)
@@ -99,6 +100,9 @@ def foreseen_obstacles(
             check_service_spec(spec)
         except InvalidArgument:
             continue  # its numbers may mean nothing
+        use = _use_of(snapshot, spec.name)
+        if use is _Use.PRODUCTION and CLONE_LABEL in spec.labels:  # a new preview is not stored yet
+            use = _Use.PREVIEW
         old = snapshot.services.by_name(spec.name)
         new = Service(id=old.id if old else "", spec=spec)
         growth = _usage(snapshot, new)
@@ -106,7 +110,7 @@ def foreseen_obstacles(
         total.update(growth)
         yield from _missing_limits(team, new, growth)
         yield from _exceeded_limits(snapshot, team, old or Service(), new)
-    yield from _exceeded_quotas(snapshot, team, _Use.PRODUCTION, total, unstored=total)
+    yield from _exceeded_quotas(snapshot, team, use, total, unstored=total)
 
 
 def team_usage(snapshot: Snapshot, team: TeamSpec) -> TeamUsage:

@@ -38,6 +38,20 @@ def test_clones_take_no_quota_from_production_and_are_still_bounded(swarm: Swarm
     assert "ann failed" in swarm.run("ann", "stack history --requests shop")
 
 
+@pytest.mark.parametrize(("name", "needed"), [("shop", 3), ("shop-pr", 4), ("shop-new", 5)])
+def test_a_refusal_advises_the_quota_that_a_preview_needs(swarm: Swarm, name: str, needed: int) -> None:
+    swarm.run("admin", "swarm update --defaults-level 8")
+    swarm.run("admin", "team update shop --quota-replicas 2")
+    swarm.run("ann", deploy(swarm, "shop"))
+    swarm.run("ann", deploy(swarm, "shop-pr", "--data-from shop"))
+    flags = "--data-from shop" if name == "shop-new" else ""
+    line = deploy(swarm, name, flags, "x-domains: ['app.test,port=80'], deploy: {replicas: 3}")
+    advice = swarm.refused("ann", line).rpartition("swarmctl ")[2]
+    assert "--domain-add" in advice and f"--quota-replicas {needed} " in advice
+    swarm.run("admin", advice)
+    swarm.run("ann", line)
+
+
 def test_no_command_takes_a_clone_out_of_its_isolation(swarm: Swarm) -> None:
     web = "ports: ['8000:80'], volumes: ['/srv:/srv']"
     swarm.run("admin", deploy(swarm, "shop", web=web))
