@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Protocol
@@ -41,11 +41,14 @@ class Reached:
 
 
 @contextmanager
-def reach(swarm: Swarm, given: Sequence[str], assumed: Mapping[str, str], *, force: bool) -> Iterator[Reached]:
-    """Logs in to the `given` destinations, and to the `assumed` one of every other node.
+def reach(
+    swarm: Swarm, given: Sequence[str], assumed: Mapping[str, str], *, force: bool, only: Collection[str] = ()
+) -> Iterator[Reached]:
+    """Logs in to the `given` destinations, and to the `assumed` one of every other node. `only` limits the nodes, by id.
 
     Raises an error that names each server that fails. With `force`, assumed servers that fail are left out."""
     names = {node.id: node.name for node in swarm.nodes}
+    nodes = [node for node in swarm.nodes if not only or node.id in only]
     servers: dict[str, Server] = {}
     hosts: dict[str, Host] = {}
     with ExitStack() as stack:
@@ -54,18 +57,22 @@ def reach(swarm: Swarm, given: Sequence[str], assumed: Mapping[str, str], *, for
             failures = stack.enter_context(connected(list(expected)))
             found, failed = each([server for server in expected if server not in failures], host.look)
             for server, seen in found.items():
-                if seen.node_id in names and expected[server] in ("", seen.node_id):
-                    servers[seen.node_id], hosts[seen.node_id] = server, seen
-                else:
+                if seen.node_id not in names or expected[server] not in ("", seen.node_id):
                     wanted = f"the node {names[expected[server]]}" if expected[server] else "a node of this swarm"
                     failed[server] = FailedPrecondition(f"this host is not {wanted}")
+                elif only and seen.node_id not in only:
+                    failed[server] = FailedPrecondition(
+                        f"this host is the node {names[seen.node_id]}; name that node too, or leave this --ssh out"
+                    )
+                else:
+                    servers[seen.node_id], hosts[seen.node_id] = server, seen
             return failures | failed
 
         fail(connect({Server(name): "" for name in given}), "nothing was changed, because of these hosts of --ssh:")
-        failures = connect({Server(assumed[node_id]): node_id for node_id in names if node_id not in servers})
+        failures = connect({Server(assumed[node.id]): node.id for node in nodes if node.id not in servers})
         if not (force and servers):
             advice = "name the right destinations with --ssh [USER@]HOST, or leave these hosts out with --force"
-            if down := [node.name for node in swarm.nodes if not node.is_up and node.id not in servers]:
+            if down := [node.name for node in nodes if not node.is_up and node.id not in servers]:
                 advice = f"start {some_of(down)}, {advice}"
             fail(failures, f"nothing was changed; {advice}:")
         yield Reached(servers, hosts)

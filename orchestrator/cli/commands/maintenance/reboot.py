@@ -62,8 +62,8 @@ def reboot(
         raise PermissionDenied("only administrators can reboot nodes")
     named = {get_node(client.control(), resolve_self(client.control(), one)).id for one in nodes or ()}
     swarm = Managers(context).read()
-    swarm = replace(swarm, nodes=[node for node in swarm.nodes if options.all_ or node.id in named])
-    with reach(swarm, options.ssh or (), destinations(target, swarm), force=options.force) as reached:
+    with reach(swarm, options.ssh or (), destinations(target, swarm), force=options.force, only=named) as reached:
+        swarm = replace(swarm, nodes=[node for node in swarm.nodes if options.all_ or node.id in named])
         show_warnings(f"ssh does not reach {node.name}" for node in swarm.nodes if node.id not in reached.servers)
         _run(context, swarm, reached, options, timeout)
 

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from unittest.mock import Mock
+
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.maintenance import replace
+from orchestrator.cli import main
+from orchestrator.cli.commands.maintenance import reboot, replace
 from orchestrator.servers.maintenance import replacement, waiting
+from orchestrator.servers.upgrade import host, rollout
 from orchestrator.store import Create, Update, copy_of
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.api.test_findings import worker
@@ -76,3 +81,16 @@ def test_a_service_that_is_broken_anyway_delays_no_repetition(managers: ServedAp
     new.spec.labels[replacement.OLD_NAME] = "w0"
     managers.commit([Update(new)])
     assert run("node", "replace", "w0", "w2", "--wait-timeout", "0s") == (0, "w2 has replaced w0.\n")
+
+
+@pytest.mark.parametrize(("ssh", "error"), [("w1", ""), ("w2", "is the node w2;"), ("w9", "not a node of this swarm")])
+def test_a_reboot_says_which_node_a_destination_is(
+    managers: ServedApi, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], ssh: str, error: str
+) -> None:
+    reached: list[str] = []
+    monkeypatch.setattr(rollout, "connected", lambda _: nullcontext({}))
+    monkeypatch.setattr(host, "look", lambda server: Mock(node_id=f"id-{server.name}"))
+    monkeypatch.setattr(reboot, "_run", lambda _context, _swarm, found, *_: reached.extend(found.servers))
+    code = main.run(["--host", managers.host, "node", "reboot", "w1", "--ssh", ssh])
+    assert (code, reached) == ((10, []) if error else (0, ["id-w1"]))
+    assert error in " ".join(capsys.readouterr().err.split())
