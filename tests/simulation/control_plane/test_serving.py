@@ -212,3 +212,19 @@ def test_before_level_8_a_new_constraint_leaves_no_task_for_an_older_leader_to_r
     world.update_service(web, lambda spec: spec.task.placement.constraints.append("node.hostname!=other"))
     world.run(30)
     assert [task.revision_id for task in world.serving(web)] == [world.snapshot.services[web].revision_id]
+
+
+def test_rebalancing_waits_for_a_task_that_is_not_ready() -> None:
+    world = Members()
+    world.lose("n3")
+    web = world.create_service("web", service_spec(6))
+    world.run(30)
+    before = world.serving(web)
+    world.set_ready(before[0], False)
+    world.update_service(web, lambda spec: setattr(spec, "rebalance", types.REBALANCE_AUTO))
+    world.heal("n3")
+    world.run(300)
+    assert {task.id for task in world.tasks(web)} == {task.id for task in before}
+    world.set_ready(before[0], True)
+    world.run(300)
+    assert sum(task.node_id == "n3" for task in world.serving(web)) == 2

@@ -9,6 +9,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+import typer
 from swarm.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import GetJoinTokensResponse
@@ -111,3 +112,12 @@ def test_the_firewall_admits_only_the_router_of_a_host_behind_nat_while_it_joins
     assert seen == changes
     setup.join(managers, contexts.DEFAULT)
     assert seen == changes * 2
+
+
+@pytest.mark.parametrize("ending", [None, typer.Exit(1)])
+def test_setup_recommends_the_full_doctor_whatever_the_plain_one_finds(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], ending: typer.Exit | None
+) -> None:
+    monkeypatch.setattr(over_ssh, "diagnose", Mock(side_effect=ending))
+    over_ssh._examine(Mock(), [])
+    assert capsys.readouterr().out.endswith("swarmctl doctor --full\n")

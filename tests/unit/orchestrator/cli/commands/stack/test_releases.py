@@ -29,7 +29,7 @@ from orchestrator.cli.progress.flags import WaitFlags
 from orchestrator.cli.progress.tracker import Tracker
 from orchestrator.client.caller import Caller
 from orchestrator.controllers import ControlCore
-from orchestrator.store import SetTaskStatus, Update, copy_of, features, kinds
+from orchestrator.store import Create, SetTaskStatus, Update, copy_of, features, kinds
 from orchestrator.store.states import is_ended, is_serving, is_wanted
 from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
 
@@ -435,3 +435,11 @@ def test_a_domain_that_no_service_keeps_is_a_warning(swarm: Swarm) -> None:
     for text, is_lost in ((COMPOSE.replace("'app:1'", f"'app:1'{domain}"), False), (COMPOSE, True)):
         swarm.file.write_text(text)
         assert ("s_web no longer has the domain shop.test" in swarm.run(f"stack diff -c {swarm.file} s")) == is_lost
+
+
+def test_a_deployment_ends_with_the_forecast_of_its_stack(swarm: Swarm) -> None:
+    paused = types.NodeSpec(name="w1", availability=types.AVAILABILITY_PAUSE)
+    swarm.served.commit([Create(types.Node(id="w1", number=2, spec=paused))])
+    swarm.run("service create --quiet --update-monitor 1ms --name other web:1")
+    assert "Forecast: without host1, s_web" in swarm.deploy(COMPOSE, "")
+    assert "Forecast" not in swarm.deploy(SECOND, "--quiet")
