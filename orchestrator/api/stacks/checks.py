@@ -9,6 +9,7 @@ import hmac
 
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.ids import IdSource
+from swarm.names import STACK_LABEL
 from swarm.packing import packed
 from swarm.specs.containers.files import keyed_digest
 from swarm.specs.https.routes import take_labels
@@ -61,7 +62,8 @@ def check_stack(
         elif not hmac.compare_digest(keyed_digest(request.key, stored.spec.data), file.digest):
             response.changed.append(f"{file.kind} {file.spec.name}")
     for network in request.networks:
-        attempt(network)
+        if not _is_deployed(snapshot, network):
+            attempt(network)
         if snapshot.networks.by_name(network.name) is None:  # a stand-in, so that its services are not refused as well
             snapshot = snapshot.with_changes(
                 [Create(types_pb2.Network(id=ids(), spec=types_pb2.NetworkSpec(name=network.name)))]
@@ -81,6 +83,12 @@ def check_stack(
     except FailedPrecondition as error:
         response.problems.extend(str(error).splitlines())
     return response
+
+
+def _is_deployed(snapshot: Snapshot, network: types_pb2.NetworkSpec) -> bool:
+    """Another deployment of the stack may have created it since the caller made its plan."""
+    stored, stack = snapshot.networks.by_name(network.name), network.labels.get(STACK_LABEL)
+    return bool(stored and stack and stored.spec.labels.get(STACK_LABEL) == stack)
 
 
 def _left_by(snapshot: Snapshot, network: types_pb2.Network, names: set[str]) -> Snapshot:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import pytest_asyncio
 from swarm.identity.peers import LOCAL_PEER
+from swarm.names import STACK_LABEL
 from swarm.specs.containers.files import keyed_digest
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -50,6 +51,13 @@ async def test_parts_may_need_each_other(api: Api) -> None:
     assert not (await check(api, services=[service], networks=[network], files=[file("s_key", b"x")])).problems
     missing = (await check(api, services=[service], files=[file("s_key", b"x")])).problems
     assert len(missing) == 1 and "s_net" in missing[0]
+
+
+@pytest.mark.parametrize(("owner", "count"), [("s", 0), ("other", 1)])
+async def test_another_deployment_may_have_created_the_network_meanwhile(api: Api, owner: str, count: int) -> None:
+    stored, planned = (types.NetworkSpec(name="s_net", labels={STACK_LABEL: each}) for each in (owner, "s"))
+    await api.transactions.commit([Create(types.Network(id="net", spec=stored))])
+    assert len((await check(api, networks=[planned])).problems) == count
 
 
 async def test_all_reasons_are_reported_at_once(api: Api) -> None:
