@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from math import ceil
 
-from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit
+from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit, rank
+from swarm.names import STACK_LABEL
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
@@ -16,7 +17,7 @@ from orchestrator.controllers.volumes.copies import can_run
 from orchestrator.forecast.playing import Play, missing_image
 from orchestrator.forecast.volumes import MORE_MANAGERS, lost_volumes
 from orchestrator.scheduler.filters import whole_demand
-from orchestrator.services.update_defaults import clients_of
+from orchestrator.services.update_defaults import clients_of, open_ports
 from orchestrator.store import Snapshot
 
 
@@ -103,10 +104,12 @@ def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], 
         needed = affected.pop()
         if is_job(needed.spec):
             continue  # running tasks no longer need it
-        for client in _clients(snapshot, services, needed):
+        known = _clients(snapshot, services, needed)
+        follow = inherit if known else _doubt
+        for client in known or _possible_clients(snapshot, services, needed):
             effect = effects.get(client.spec.name)
             is_active = effect is not None and (effect.ready_before or client.spec.schedule.cron)
-            if effect is not None and is_active and inherit(effect, effects[needed.spec.name]):
+            if effect is not None and is_active and follow(effect, effects[needed.spec.name]):
                 affected.append(client)
 
 
@@ -118,3 +121,23 @@ def _clients(snapshot: Snapshot, services: Sequence[types.Service], needed: type
 
     direct = [*dependents({needed.spec.name}), *clients_of(snapshot, needed)]
     return [*direct, *dependents({each.spec.name for each in direct if is_job(each.spec)})]
+
+
+def _possible_clients(
+    snapshot: Snapshot, services: Sequence[types.Service], needed: types.Service
+) -> list[types.Service]:
+    """A service that listens only inside the swarm has some client there, whose image may hold its address."""
+    if needed.spec.routes or needed.spec.ports or not open_ports(snapshot, needed):
+        return []
+    stack, networks = needed.spec.labels.get(STACK_LABEL), {each.network for each in needed.spec.task.networks}
+    neighbours = [each for each in services if each.spec.labels.get(STACK_LABEL) == stack]
+    return [each for each in neighbours if any(one.network in networks for one in each.spec.task.networks)]
+
+
+def _doubt(effect: Effect, cause: Effect) -> bool:
+    """Like `inherit`, for a service that may not need the cause."""
+    if effect.outcome not in (UNAFFECTED, RETURNS) or rank(effect) <= rank(cause):
+        return False
+    effect.outcome, effect.reason = UNKNOWN, f"it may need the service {cause.name}"
+    effect.advice = f"name {cause.name} in `depends_on` of its clients"
+    return True

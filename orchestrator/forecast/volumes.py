@@ -15,7 +15,7 @@ from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store.states import is_wanted
 from orchestrator.store.tables import node_name
 
-MORE_MANAGERS = "keep three managers running: swarmctl node promote NODE"
+MORE_MANAGERS = "add managers, so that a majority is left: swarmctl node promote NODE"
 
 
 def lost_volumes(play: Play, service: types.Service) -> list[Effect]:

@@ -192,6 +192,28 @@ def test_a_domain_needs_its_address_its_service_and_what_that_depends_on() -> No
     assert predicted(world, without=["n1"])["migrate"].outcome == "unaffected", "it has completed"
 
 
+@pytest.mark.parametrize(
+    ("ports", "is_declared", "outcomes"),
+    [([80], False, ["unknown"] * 2), ([80], True, ["needs-person", "unaffected"]), ([], False, ["unaffected"] * 2)],
+)
+def test_a_server_without_known_clients_may_be_needed_by_its_neighbours(ports, is_declared, outcomes) -> None:
+    world = World(1, nodes=3)
+    specs = {name: service_spec(3) for name in ("store", "web", "worker", "stranger")}
+    network = world.create_network("shop")
+    for name in ("store", "web", "worker"):
+        specs[name].task.networks.add(network=network)
+    specs["store"].task.placement.constraints.append("node.hostname==n1")
+    if is_declared:
+        specs["web"].depends_on.add(service="store")
+    ids = {name: world.create_service(name, spec) for name, spec in specs.items()}
+    world.run(60)
+    for task in map(copy_of, world.tasks(ids["store"])):
+        task.status.open_ports[:] = ports
+        world.commit("dispatcher", [Update(task)])
+    effects = predicted(world, without=["n1"])
+    assert [effects[name].outcome for name in specs] == ["needs-person", *outcomes, "unaffected"]
+
+
 def test_a_backup_that_is_ahead_of_the_reported_copy_leaves_the_failover_open() -> None:
     world = VolumeWorld(1, {"data": {"copies", "failover", "backups"}}, first="n3")
     world.run(111)
