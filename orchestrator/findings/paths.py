@@ -42,7 +42,7 @@ _MESH_FINDINGS = {
     ),
     MESH_MTU: (
         "exchanges small encrypted packets with {}, but large ones are lost",
-        "swarmctl swarm update --path-mtu BYTES, with the MTU that the network between the hosts can carry",
+        "swarmctl swarm update --path-mtu BYTES, with the MTU of the network between the hosts; if unsure, try 1400",
     ),
 }
 

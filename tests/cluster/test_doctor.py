@@ -105,6 +105,11 @@ def test_a_healthy_swarm_passes_all_and_the_report_says_so(swarm: Swarm, tmp_pat
     def images() -> list[set[str]]:
         return [set(swarm.lab.swarmctl("image", "ls", "-q", node=name).split()) for name in HOSTS]
 
+    lab = swarm.lab
+    lab.swarmctl(
+        "service", "create", "--quiet", "--name=shop", "--mode=global", "--init", "base", "busybox", "sleep", "1d"
+    )
+    production = set(lab.running("shop"))
     before, report = images(), tmp_path / "report"
     asked = ("--pull=base", f"--certificate={DOMAIN}", f"--backup-to={tmp_path}", "--backup-secret=vault")
     assert swarm.doctor(*asked, "--timeout=1m", f"--report={report}").returncode == 0
@@ -113,7 +118,10 @@ def test_a_healthy_swarm_passes_all_and_the_report_says_so(swarm: Swarm, tmp_pat
     assert [each for each in results if each["outcome"] != "passed"] == []
     assert {each["check"] for each in results} == set(Check)
     assert "planted" not in str(files)
-    assert swarm.is_clean() and images() == before
+    assert set(lab.running("shop")) == production and images() == before
+    lab.swarmctl("service", "rm", "shop")
+    eventually(lambda: not lab.containers())
+    assert swarm.is_clean()
 
 
 def test_faults_of_hosts_and_closed_ports(swarm: Swarm, tmp_path: Path) -> None:
@@ -147,6 +155,7 @@ def test_faults_between_hosts_and_a_killed_client(swarm: Swarm) -> None:
         failed = swarm.failures()
     assert set(failed) == {"tcp w1", "tcp w2", "volume-copy"}
     assert "MTU" in failed["tcp w1"] and "no TCP connection to w3" in failed["tcp w2"]
+    assert "within 30 s: " in failed["volume-copy"], "the node's own reason follows"
     eventually(swarm.is_clean, timeout=240, period=5)
 
 

@@ -54,7 +54,7 @@ def reboot(
 
     Run the command again to continue after an interruption."""
     if bool(nodes) == options.all_:
-        raise InvalidArgument("name the nodes to reboot, or give --all")
+        raise InvalidArgument("either name the nodes to reboot, or give --all")
     timeout, target, client = options.timeout(), context.find_root().obj, session(context)
     if target.find().lab:
         raise FailedPrecondition("the hosts of a lab have no ssh; `swarmctl lab kill` turns one off")

@@ -128,7 +128,10 @@ def test_port_80_and_names_without_a_site(node: Node) -> None:
     assert node.http(HEALTH_PATH, {}).status == 503
     node.apply(snapshot(services))
     assert node.http(HEALTH_PATH, {}).status == 503
+    node.call(node.proxy.set_unfit(True))
     node.call(node.proxy.fail_health_checks(False))
+    assert node.http(HEALTH_PATH, {}).status == 503
+    node.call(node.proxy.set_unfit(False))
     assert node.http(HEALTH_PATH, {}).status == 200
 
 

@@ -22,9 +22,10 @@ from orchestrator.cli.commands.system.acceptance.trial import TRANSFER, Trial
 from orchestrator.stacks.states import has_outcome, has_served
 
 PAUSE = 0.05  # seconds between two rounds of requests
+_FIREWALLS = "the provider's firewall and in the host's own (`nft list ruleset`)"
 _ADVICE = {
-    Check.PORT: "if `tcp` passed, open this port in the provider's firewall, or name an open one with --port",
-    Check.ROUTE: "if `tcp` passed, open TCP port 443 in the provider's firewall, and stop other programs that use it",
+    Check.PORT: f"if `tcp` passed, open this port in {_FIREWALLS}, or name an open one with --port",
+    Check.ROUTE: f"if `tcp` passed, open TCP port 443 in {_FIREWALLS}, and stop other programs that use it",
 }
 _PRIVATE = (
     ". If this machine cannot reach that address at all, run the command on a manager, or: "

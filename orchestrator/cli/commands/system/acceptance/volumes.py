@@ -16,7 +16,7 @@ from orchestrator.cli.commands.system.acceptance.results import Check, Problem
 from orchestrator.cli.commands.system.acceptance.trial import TRANSFER, Trial
 
 BACKED_UP = "backup"  # the name of that volume in the stack
-_ADVICE = "open TCP port 7946 between these hosts, and check that both have rsync and free disk space"
+_ADVICE = "open TCP port 7946 between these hosts, and check `rsync --version` and the free disk space on both"
 
 
 async def check_copy_and_move(trial: Trial, source: Node, target: Node) -> None:
@@ -45,7 +45,10 @@ class Data:
             for volume in (await trial.call(lambda stub: stub.ListVolumes, request)).volumes:
                 if volume.copies and volume.copies[0].contents_at.seconds:
                     return volume.copies[0]
-            raise Problem(f"a volume was not copied {way} within {trial.timeout:g} s")
+            source = (await trial.call(lambda stub: stub.GetNode, control.GetRequest(reference=self._node.id))).node
+            reasons = [held.problem for held in source.description.volumes if held.name == self._full_name]
+            problem = f"a volume was not copied {way} within {trial.timeout:g} s"
+            raise Problem(": ".join([problem, *filter(None, reasons)]))
 
         copy = await trial.until(made)
 
