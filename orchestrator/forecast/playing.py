@@ -138,7 +138,7 @@ class Play:
         return SetTaskStatus(task.id, status)
 
     def _move_report(self) -> list[Change]:
-        """The target of one moving volume reports a complete copy."""
+        """The target of one moving volume reports a complete copy. Its source no longer reports a failed one."""
         for volume in self.after.table(kinds.VOLUME):
             name, home = volume.spec.name, volume.home
             if not _is_up(self.after, home.next_node_id) or not _is_up(self.after, home.node_id):
@@ -159,7 +159,9 @@ class Play:
                     copied = target.description.contents[-1]
                     copied.volume_id, copied.generation = volume.id, home.generation
                     copied.contents_at.CopyFrom(held.contents_at)
-            return [Update(target)]
+            sender = copy_of(self.after.nodes[home.node_id])
+            report_of(sender, volume).ClearField("problem")
+            return [Update(target), Update(sender)]
         return []
 
     def _expired_leases(self) -> Iterator[Change]:

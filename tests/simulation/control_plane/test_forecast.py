@@ -16,6 +16,8 @@ from swarm.v1.overview_pb2 import Effect, ForecastRequest
 from orchestrator.api.forecasts import Forecasts, scenarios
 from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.forecast.report import forecast
+from orchestrator.scheduler.volumes.placement import report_of
+from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Create, Decision, Update, copy_of
 from tests.simulation.control_plane.copying import CopyingWorld
 from tests.simulation.control_plane.world import DOWN_AFTER, World, service_spec
@@ -162,6 +164,17 @@ def test_the_same_with_the_agents_own_reports_of_volumes(action: str, volume: se
     world.commit("api", scenarios(world.snapshot, ForecastRequest(**request), managers(), world.now)[0].changes)
     world.run(120)
     assert serving(world, "db") == effect.ready_after == (outcome != "needs-person")
+
+
+def test_a_drain_moves_a_volume_whose_copy_is_on_a_dead_host() -> None:
+    world = VolumeWorld(1, {"data": {"copies"}}, first="n3")
+    world.run(130)
+    world.crash(volume_named(world.snapshot, "data").copies[0].node_id)
+    world.run(130)
+    primary = copy_of(world.snapshot.nodes["n3"])
+    report_of(primary, volume_named(world.snapshot, "data")).problem = "the copy's node cannot be reached"
+    world.commit("dispatcher", [Update(primary)])
+    assert predicted(world, drain="n3")["db"].outcome == "returns"
 
 
 def test_a_domain_needs_its_address_its_service_and_what_that_depends_on() -> None:
