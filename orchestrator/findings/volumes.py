@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.volume_versions import Relation, compare
 
-from orchestrator.controllers.volumes.copies import can_receive
+from orchestrator.controllers.volumes.copies import DOWN_GRACE_PERIOD, can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
@@ -42,7 +42,6 @@ MENTIONED_FOR = 86400.0  # seconds for which the promotion of a copy is mentione
 MAX_NAMED = 5  # volumes in one finding
 _CONFLICT = "contents-conflict"
 _NODES = "swarmctl node ls shows which nodes are up"
-_RETRIED = "remove the cause; the node tries again by itself"
 
 
 def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
@@ -96,6 +95,7 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
     fails_over = copy is not None and volume.spec.copies.HasField("failover") and is_leased
     if copy is not None and fails_over:
         where += f"; the copy on {node_name(copy.node)} will take over"
+        advice = f"wait for that, or {advice}"
         if since:
             where += f" at {show_time(since + max(TAKEOVER_DELAY, seconds_of(volume.spec.copies.failover)), '')}"
     severity = WARNING if fails_over else CRITICAL
@@ -121,10 +121,11 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
     wanted, copies = volume.spec.copies.count, copies_of(snapshot, volume)
     recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < max_age]
     age, problem = now - seconds_of(volume.home.since), _problem(snapshot, volume)
+    remedy = _after_failed_copy(snapshot, volume, now)
     if len(recent if age >= max_age else copies) >= wanted or age < FIRST_COPY_GRACE_PERIOD:
         if not problem or volume.home.next_node_id:
             return None
-        return finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", _RETRIED)
+        return finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", remedy)
     reason = f": {problem}" if problem else "" if len(volume.copies) >= wanted else ": no other node can hold one"
     is_busy = not reason and all(can_receive(snapshot.nodes.get(copy.node_id)) for copy in volume.copies)
     newest = f", the newest of {_time(copies[0])} on {node_name(copies[0].node)}" if copies else ""
@@ -133,9 +134,21 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
         volume.spec.name,
         "copies-late",
         f"has {len(recent)} of {wanted} recent copies{newest}{reason}",
-        _RETRIED if problem else "a copy is under way; a large volume takes long" if is_busy else _NODES,
+        remedy if problem else "a copy is under way; a large volume takes long" if is_busy else _NODES,
         severity=WARNING if problem or age >= LATE else NOTE,
     )
+
+
+def _after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: float) -> str:
+    for node in filter(None, (snapshot.nodes.get(copy.node_id) for copy in volume.copies)):
+        until = seconds_of(node.status.since) + DOWN_GRACE_PERIOD
+        is_awaited = node.status.state == types.NODE_STATE_DOWN and node.spec.availability != types.AVAILABILITY_DRAIN
+        if is_awaited and now < until:
+            return (
+                f"its copy waits for {node_name(node)} until {show_time(until, '')}. To give it to another node now: "
+                f"swarmctl node update --availability drain {reference(snapshot, node)}"
+            )
+    return "remove the cause; the node tries again by itself"
 
 
 def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:

@@ -62,7 +62,7 @@ def test_a_failover_is_announced_if_the_lost_node_had_a_lease() -> None:
     assert (lost.severity, lost.problem) == ("critical", "is on w1, which is down")
     primary.description.volumes.add(name="rows", leased=True)
     (lost,) = found(primary, node("w2", copied=90), volume(failover=True))
-    assert lost.severity == "warning"
+    assert lost.severity == "warning" and lost.advice.startswith("wait for that")
     assert lost.problem == "is on w1, which is down; the copy on w2 will take over at 2023-11-14 22:13 UTC"
 
 
@@ -101,6 +101,12 @@ def test_the_advice_knows_whether_the_lost_node_is_back() -> None:
 def test_a_failed_copy_is_reported_before_copies_are_late() -> None:
     (failed,) = found(node("w1", problem="the command ended with 3"), node("w2", copied=20), volume())
     assert failed.severity == "warning" and failed.problem == "was not copied: the command ended with 3"
+
+
+def test_a_copy_on_a_dead_node_says_when_and_how_it_is_replaced() -> None:
+    primary, dead, spare = node("w1", problem="w2 cannot be reached"), node("w2", down=True, copied=70), node("w3")
+    (failed,) = found(primary, dead, spare, volume())
+    assert "until 2023-11-14 22:22 UTC" in failed.advice and failed.advice.endswith("--availability drain w2")
 
 
 def test_contents_that_were_set_aside_are_a_note_with_their_size() -> None:
