@@ -30,7 +30,7 @@ from orchestrator.servers.maintenance.shortages import new_shortages
 from orchestrator.servers.maintenance.waiting import SETTLE_TIME, Waiter
 from orchestrator.servers.remote import fail
 from orchestrator.servers.setup.checks import Swarm
-from orchestrator.servers.setup.wishes import WORKER, Wish, parse_wish
+from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish, parse_wish
 from orchestrator.wording.objects import name_of
 
 
@@ -108,7 +108,8 @@ def _agree(
     if old is not None:
         replacement.check_fits(old, new, swarm.nodes, list_services(session(context).control()))
         name, state = name_of(old), read_state(context, old.id)
-        show(f"{name_of(new)} gets the role and labels of {name}, which is removed for good.")
+        role = MANAGER if old.role == types.NODE_ROLE_MANAGER else WORKER
+        show(f"{name_of(new)} gets the role ({role}) and labels of {name}, which is removed for good.")
         if is_down(old):
             notes = [f"{name} is down. Make sure that it is off, or its tasks may still run", *state.losses]
         else:

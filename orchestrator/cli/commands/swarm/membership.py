@@ -60,6 +60,8 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
     if options.name or options.package or options.dry_run:
         raise InvalidArgument("--name, --package and --dry-run are for servers over ssh; name these with --ssh")
     if options.force_new_cluster:
+        if options.spec() != InitFlags().spec():
+            output.alert("Warning", "a recovered swarm keeps its settings; change them with `swarmctl swarm update`")
         recover_here(
             session(context),
             node.RecoverRequest(advertise_address=options.advertise_addr, data_path_address=options.data_path_addr),

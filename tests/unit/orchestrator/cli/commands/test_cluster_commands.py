@@ -260,6 +260,12 @@ def test_bad_network_flags(script: Script, swarmctl: Run, words: list[str]) -> N
     assert not script.requests
 
 
+def test_a_forced_new_cluster_says_that_settings_have_no_effect(script: Script, swarmctl: Run) -> None:
+    script.answers["Recover"] = node.RecoverResponse(node_id="n1")
+    assert not swarmctl("swarm", "init", "--force-new-cluster").err
+    assert "keeps its settings" in swarmctl("swarm", "init", "--force-new-cluster", "--task-history-limit=7").err
+
+
 def test_init_prints_how_to_join(script: Script, swarmctl: Run) -> None:
     script.answers["Init"] = node.InitResponse(
         node_id="n1", worker_token="SWMTKN-w", manager_token="SWMTKN-m", address="10.0.0.1:2377"
