@@ -73,7 +73,11 @@ def start():
         LAST_RESTORE.write_text(str(restore_id))
         os.sync()
     patroni = os.getpid()
-    if not IS_CLONE and os.fork() == 0:
+    if IS_CLONE:
+        # Before a crash recovery, Patroni would send these parts of the log to the original's archive.
+        for mark in DATA.glob("pg_wal/archive_status/*.ready"):
+            mark.unlink()
+    elif os.fork() == 0:
         watch_disk(patroni)
     os.execvp("patroni", ["patroni", settings_of_clone() if IS_CLONE else SETTINGS])
 
