@@ -6,6 +6,7 @@ so it must be idle.
 
 With `--git`, both also deploy from a new clone, as in CI; cloning is not measured. Our swarm then follows a Gitea on this
 machine, and the time of a push runs from its webhook. Docker has nothing like that, so that row repeats its fresh checkouts.
+A worker builds the pushes, on a base of its own that all hosts store with the first push. The disk is still the manager's.
 """
 
 from __future__ import annotations
@@ -159,7 +160,7 @@ def main(
                     figures = _release(swarm, line, partial(swarm.run, project, *swarm.deployment))
                     _note(values, "one line" if number else "first", swarm, figures)
             if with_git:
-                lines = [f"{layout} commit {number}" for number in range(2 * runs)]
+                lines = [f"{layout} commit {number}" for number in range(2 * runs + 1)]
                 _from_checkouts(swarms, repository, lines[:runs], values)
                 _by_pushes(lab, swarms[0], repository, lines[runs:], values)
                 values["push: seconds", "docker"] = values["checkout: seconds", "docker"]
@@ -201,10 +202,10 @@ def _by_pushes(lab: TestLab, swarm: Swarm, repository: Repository, lines: Sequen
     def call_webhook() -> None:
         assert Site(CONSOLE, lab.host("m1").address).request(path, b"").status == 202
 
-    for line in lines:
+    for number, line in enumerate(lines):
         commit = repository.push({PAGE: line})
         time.sleep(REST)  # Gitea still works on the push
-        _note(values, "push", swarm, _release(swarm, line, call_webhook))
+        _note(values, "push" if number else "first push", swarm, _release(swarm, line, call_webhook))
         wait_for(lab, "shop", commit, "served")
     lab.swarmctl("source", "rm", "shop")
 
@@ -217,7 +218,7 @@ def _compare_with_working_copy(values: Values, swarm: Swarm) -> None:
 
 
 def _note(values: Values, way: str, swarm: Swarm, figures: Figures) -> None:
-    say(f"{way:9}{swarm.name:9}" + "".join(f"{value:9.2f}" for value in figures.values()))
+    say(f"{way:11}{swarm.name:9}" + "".join(f"{value:9.2f}" for value in figures.values()))
     for figure, value in figures.items():
         values[f"{way}: {figure}", swarm.name].append(value)
 
@@ -260,7 +261,7 @@ def _counters(swarm: Swarm) -> Figures:
 
 
 def _megabytes_in(directory: Path) -> float:
-    words = ["du", "--summarize", "--block-size=1", "--exclude=merged", directory]  # without the containers' mounts
+    words = ["du", "--summarize", "--block-size=1", "--exclude=merged", str(directory)]  # without containers' mounts
     return int(subprocess.run(words, capture_output=True, check=False).stdout.split()[0]) / 1e6  # files may vanish
 
 
