@@ -141,7 +141,7 @@ def main() -> None:
     elif options.database:
         database.main(options.runs)
     elif options.hosts_fail is not None:
-        hosts_fail.main(options.hosts_fail or hosts_fail.PARTS)
+        hosts_fail.main(options.hosts_fail or hosts_fail.PARTS, options.runs)
     elif options.autoscaling:
         availability.autoscaling()
     elif options.uploads:

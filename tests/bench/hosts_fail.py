@@ -2,6 +2,7 @@
 
 The lab, the shop with standbys, its visitors and the faults are those of `tests.soak`, but with the default heartbeat period.
 A figure is the time from the fault until the end of the last failed request. Hosts with uploads need their failover.
+A fault hits the host of each role in turn; `--runs` limits their number.
 """
 
 from __future__ import annotations
@@ -37,12 +38,13 @@ AIMS = {
     "read-only-disk": ([ORDERS], 60),
     "power-cut": (OF_SHOP, 60),
 }
+FIRST_ROLES = {"tunnel": "uploads", "tunnel-tcp": "address", "hung-disk": "database", "read-only-disk": "database"}
 PARTS = (*AIMS, "replace", "forecast")
 WATCHED = 45.0  # seconds at least, because the cure may interrupt clients that the fault did not
 CALM = 10.0  # seconds without a failed request, after which a client counts as served
 
 
-def main(parts: Sequence[str]) -> None:
+def main(parts: Sequence[str], runs: int) -> None:
     usable()
     os.environ["SWARM_CONTEXT"] = "default"  # no command may reach the swarm that the developer uses
     if set(parts) - {"forecast"}:
@@ -53,7 +55,7 @@ def main(parts: Sequence[str]) -> None:
                 elif part == "power-cut":
                     bench.suffer(part, bench.settled()["uploads"])
                 elif part in AIMS:
-                    bench.suffer_in_each_role(part)
+                    bench.suffer_in_each_role(part, runs)
     if "forecast" in parts:
         forecast()
 
@@ -83,12 +85,15 @@ class Bench:
         }
         return self._roles
 
-    def suffer_in_each_role(self, kind: str) -> None:
+    def suffer_in_each_role(self, kind: str, runs: int) -> None:
         tried: set[str] = set()
-        while not tried or self._roles.keys() - tried:
-            host = next(host for role, host in self.settled().items() if role not in tried)
+        for _ in range(runs):
+            roles = self.settled()
+            host = next(roles[role] for role in (FIRST_ROLES[kind], *roles) if role not in tried)
             tried.update(self._roles_of(host))
             self.suffer(kind, host)
+            if tried == set(roles):
+                break
 
     def suffer(self, kind: str, host: str, *, heals: bool = True) -> None:
         clients, fault, (judged, aim) = self._clients, Fault(Kind(kind), host), AIMS[kind]
