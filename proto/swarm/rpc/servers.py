@@ -44,6 +44,7 @@ from swarm.errors import (
     NodeRemoved,
     SwarmError,
     Unauthenticated,
+    Unavailable,
     to_status,
 )
 from swarm.identity.authorization import Action, allowed, authorize
@@ -478,7 +479,9 @@ class _ErrorHandler:
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if not isinstance(error, Exception) or isinstance(error, grpc.aio.AbortError):
             return
-        if not isinstance(error, SwarmError):
+        if isinstance(error, grpc.aio.InternalError):  # a write can fail before gRPC cancels its handler
+            error = Unavailable(f"{self.method} lost its connection")
+        elif not isinstance(error, SwarmError):
             log.error("%s failed", self.method, exc_info=error)
             error = InternalError(
                 f"{self.method} failed unexpectedly ({type(error).__name__}); the log of process {os.getpid()} says more"

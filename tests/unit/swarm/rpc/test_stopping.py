@@ -40,3 +40,18 @@ def test_cancelled_calls_end_before_the_event_loop(tmp_path: Path, caplog: pytes
         asyncio.run(serve(service))
     assert not caplog.text
     assert all(service.has_ended for service in services)
+
+
+async def test_a_write_to_a_lost_caller_logs_no_error(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    class Writing(ControlServicer):
+        async def UpdateService(self, request, context):
+            raise grpc.aio.InternalError('Failed "execute_batch"')
+
+    server = RpcServer()
+    add_ControlServicer_to_server(Writing(), server.server)
+    server.listen_unix(tmp_path / "s")
+    await server.start()
+    async with grpc.aio.insecure_channel(f"unix:{tmp_path}/s") as channel:
+        code = await channel.unary_unary("/swarm.v1.Control/UpdateService")(b"", timeout=60).code()
+    await server.stop(grace=0)
+    assert code == grpc.StatusCode.UNAVAILABLE and not caplog.text
