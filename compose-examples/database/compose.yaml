@@ -11,7 +11,7 @@ services:
     healthcheck:
       test: pg_isready -h 127.0.0.1
       interval: 2s
-      start_period: 60s
+      start_period: 10m
 
   backup:
     image: examples
