@@ -180,6 +180,8 @@ def updated_spec(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.Se
     """Restores the fields that the client did not change. Any difference in the spec of tasks would replace them, and
     run jobs again."""
     unchanged = as_sent_back(before)
+    if spec.task.container.image_digest and spec.task.container.image == f"{before.task.container.image}:latest":
+        spec.task.container.image = unchanged.task.container.image  # Docker's command line has only added the tag
     mounts, read = spec.task.container.mounts, list(unchanged.task.container.mounts)
     if len(mounts) == len(read) and all(mount in read for mount in mounts):  # Docker's command line sorts them
         del mounts[:]

@@ -288,6 +288,12 @@ async def test_a_client_reads_the_untagged_image_that_it_sent(client: SwarmClien
     status, _ = await client.ask("POST", "/services/web/update", found["Spec"], version=str(found["Version"]["Index"]))
     assert status == 200 and served.api.snapshot.services[found["ID"]].spec.task == before
 
+    _, found = await client.ask("GET", "/services/web")
+    container = found["Spec"]["TaskTemplate"]["ContainerSpec"]
+    container["Image"] = container["Image"].replace("@", ":latest@")  # as `docker service update --image web` does
+    status, _ = await client.ask("POST", "/services/web/update", found["Spec"], version=str(found["Version"]["Index"]))
+    assert status == 200 and served.api.snapshot.services[found["ID"]].spec.task == before
+
 
 async def test_platforms_are_found_and_kept_as_dockers_command_line_does_it(
     client: SwarmClient, served: ServedApi
