@@ -180,8 +180,10 @@ def updated_spec(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.Se
     """Restores the fields that the client did not change. Any difference in the spec of tasks would replace them, and
     run jobs again."""
     unchanged = as_sent_back(before)
-    if spec.task.container.image_digest and spec.task.container.image == f"{before.task.container.image}:latest":
-        spec.task.container.image = unchanged.task.container.image  # Docker's command line has only added the tag
+    sent = spec.task.container
+    adds_tag = bool(sent.image_digest) and sent.image == f"{before.task.container.image}:latest"
+    if adds_tag:  # Docker's command line does that by itself
+        sent.image = unchanged.task.container.image
     mounts, read = spec.task.container.mounts, list(unchanged.task.container.mounts)
     if len(mounts) == len(read) and all(mount in read for mount in mounts):  # Docker's command line sorts them
         del mounts[:]
@@ -191,7 +193,7 @@ def updated_spec(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.Se
     versions = {secret.name: secret.id for secret in route_secrets(before.routes)}
     for secret in route_secrets(route for route in spec.routes if route in unchanged.routes):
         secret.id = secret.id or versions.get(secret.name, "")  # another route changed
-    spec.hides_platforms = not names_platforms
+    spec.hides_platforms = before.hides_platforms if adds_tag and spec.task == before.task else not names_platforms
     is_new = spec.task.container.image_digest != before.task.container.image_digest
     if is_new and spec.hides_platforms and spec.task.placement.platforms:
         del spec.task.placement.platforms[:]  # they belong to the old image
