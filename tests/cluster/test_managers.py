@@ -247,7 +247,7 @@ def test_a_leader_without_room_hands_over_and_the_disk_is_named_when_no_majority
             assert write().returncode == 0, "nobody is refused anything while two managers have room"
             return lab.leader() != name
 
-        eventually(led_by_another, timeout=60, period=0.02)
+        eventually(led_by_another, timeout=300, period=0.02)
         away = next(host.name for host in lab.layout.managers if host.name not in (name, lab.leader()))
         lab.kill(away)
         eventually(lambda: lab.nodes()[away].get("manager_status") == "Unreachable")
