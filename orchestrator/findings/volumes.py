@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.volume_versions import Relation, compare
 
-from orchestrator.controllers.volumes.copies import DOWN_GRACE_PERIOD, can_receive
+from orchestrator.controllers.volumes.copies import awaited_until, can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
@@ -141,7 +141,7 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
 
 def _after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: float) -> str:
     for node in filter(None, (snapshot.nodes.get(copy.node_id) for copy in volume.copies)):
-        until = seconds_of(node.status.since) + DOWN_GRACE_PERIOD
+        until = awaited_until(node)
         is_awaited = node.status.state == types.NODE_STATE_DOWN and node.spec.availability != types.AVAILABILITY_DRAIN
         if is_awaited and now < until:
             return (

@@ -34,7 +34,7 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
     """The nodes that should hold copies of the volume. `now` is the wall-clock time."""
     wanted, primary = volume.spec.copies.count, volume.home.node_id
     present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
-    returns_by = {node_id: _returns_by(snapshot.nodes[node_id]) for node_id in present}
+    returns_by = {node_id: awaited_until(snapshot.nodes[node_id]) for node_id in present}
     good = [
         node_id
         for node_id in present
@@ -113,6 +113,6 @@ def can_run(node: Node, demands: Sequence[Demand]) -> bool:
     return not any(demand.static_refusal(node, Refusals(), has_data=True) for demand in demands)
 
 
-def _returns_by(node: Node) -> float:
+def awaited_until(node: Node) -> float:
     """Until when a node that is down may come back and keep its copy. Infinite if it is up."""
     return float("inf") if node.status.state == NODE_STATE_READY else seconds_of(node.status.since) + DOWN_GRACE_PERIOD
