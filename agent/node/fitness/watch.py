@@ -58,6 +58,7 @@ class FitnessWatch:
                     of_tunnels = tunnels.round(echo.read(name))
                     echo.ask(tunnels.targets)
                 self._report(disk.round() or of_tunnels, state)
+                self._proxy.floating.hears_nobody = of_tunnels is not None and not self._session.connected_to
                 await self._obey()
 
     def _neighbours(self) -> dict[bytes, str]:

@@ -5,6 +5,10 @@ pass multicast. An active proxy keeps the addresses until it fails, because each
 
 An advert lists addresses of its own family only, and nodes ignore one whose list differs from theirs. So adverts list only a
 fixed token address on the loopback interface. The real ones can then be of both families, and can change node by node.
+
+A host whose packets pass only one way stays active by the rules of VRRP, and its adverts and announcements would keep the
+clients from all others. It cannot tell that from being the last proxy alive. So an active proxy that hears nobody keeps the
+addresses, but goes *silent*: any other one then takes over, and only that one is announced.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ CLAIM_PID, CLAIM_RESULT, CLAIM_LOG = "claim.pid", "claim.result", "command.log" 
 SHELL = "/usr/bin/bash"  # it opens TCP connections itself; keepalived 2.3 refuses a path through the symlink /bin
 TOKENS = {4: "127.0.0.83", 6: "fe80::83"}
 ADVERT_INTERVAL = 0.3  # seconds; another node takes over after three to four of them
+ANNOUNCEMENT_PERIOD = 10  # seconds; a router may miss the first announcements
 STARTUP_DELAY = 2  # seconds in which the active proxy can learn of a new candidate, and the firewall can open
 COMMAND_TIMEOUT, COMMAND_PERIOD, COMMAND_RETRY = 60, 30, 5  # seconds
 _HIGHEST_PRIORITY = 250
@@ -46,18 +51,20 @@ class Interfaces:
         return max(around, default=(0, self.default))[1]
 
 
-def files_of(election: Election, interfaces: Interfaces, directory: Path) -> dict[str, bytes]:
+def files_of(
+    election: Election, interfaces: Interfaces, directory: Path, *, is_silent: bool = False
+) -> dict[str, bytes]:
     """By name. Raises FailedPrecondition if this host cannot take part."""
     texts = {
         HEALTH: _health_script(election),
         CLAIM: _claim_script(election),
         "command": election.command,
-        MAIN: _main(election, interfaces, directory),
+        MAIN: _main(election, interfaces, directory, is_silent=is_silent),
     }
     return {"secret": election.secret, **{name: text.encode() for name, text in texts.items()}}
 
 
-def _main(election: Election, interfaces: Interfaces, directory: Path) -> str:
+def _main(election: Election, interfaces: Interfaces, directory: Path, *, is_silent: bool) -> str:
     own = election.own_address
     if not (interface := interfaces.having(own)):
         raise FailedPrecondition(
@@ -68,7 +75,7 @@ def _main(election: Election, interfaces: Interfaces, directory: Path) -> str:
     # Different priorities give different timeouts, so two nodes do not take over at the same moment.
     priority = _HIGHEST_PRIORITY - 200 * candidates.index(own) // len(candidates)
     # Without any peer, keepalived would send multicast, and could disturb the network's routers.
-    peers = [each for each in candidates if each != own] or [TOKENS[version]]
+    peers = [each for each in candidates if each != own and not is_silent] or [TOKENS[version]]
     # Without a subnet, the host never chooses such an address as the source of its own connections.
     addresses = [f"{ip_interface(each)} dev {interfaces.leading_to(each)}" for each in election.addresses]
     return _lines(
@@ -77,7 +84,7 @@ def _main(election: Election, interfaces: Interfaces, directory: Path) -> str:
             "vrrp_version 3",
             "vrrp_check_unicast_src",
             f"vrrp_startup_delay {STARTUP_DELAY}",
-            "vrrp_garp_master_refresh 10",  # a router may miss the first announcements
+            f"vrrp_garp_master_refresh {0 if is_silent else ANNOUNCEMENT_PERIOD}",
             "vrrp_priority -20",  # on a busy host, late adverts would move the addresses
             "max_auto_priority -1",
             "enable_script_security",

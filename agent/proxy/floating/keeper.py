@@ -65,7 +65,7 @@ def read_interfaces() -> Interfaces:
 
 
 class FloatingAddresses:
-    """`held` and `problems` are the results of the last look."""
+    """`held` and `problems` are the results of the last look. The next one applies `hears_nobody`."""
 
     def __init__(self, proxy_directory: Path) -> None:
         self._path = proxy_directory / "floating"
@@ -73,6 +73,7 @@ class FloatingAddresses:
         self._wanted: Election | None = None  # None: no manager has said it yet
         self._is_withdrawn = False
         self._pid = 0  # of a process that may not have written its pid file yet
+        self.hears_nobody = False
         self.held: list[str] = []
         self.problems: list[HostProblem] = []
 
@@ -139,7 +140,9 @@ class FloatingAddresses:
             for address in set(wanted.addresses).difference(stored.addresses):
                 if name := interfaces.having(address):  # keepalived would remove it, and might cut the host off
                     raise FailedPrecondition(f"{address} is already on its interface {name}; remove it there")
-            files = {_ELECTION: wanted.SerializeToString(), **files_of(wanted, interfaces, self._path)}
+            is_silent = self.hears_nobody and bool(self.held)  # any other node would become active without its peers
+            files = {_ELECTION: wanted.SerializeToString()}
+            files |= files_of(wanted, interfaces, self._path, is_silent=is_silent)
             if process is None or text_or_empty(self._path / _APPLIED) != _digest(files):
                 await self._load(files, process)
         if self.held and wanted.command:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import signal
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from agent.host.processes import command_line
+from agent.proxy.floating.configuration import ANNOUNCEMENT_PERIOD
 from orchestrator.lab import hosts
 from tests.cluster.ipv6.support import connect, on
 from tests.cluster.test_own_images import isolate
@@ -157,6 +159,25 @@ def test_two_holders_are_reported_and_a_killed_keepalived_leaves_no_address(swar
     swarm.holder(other_than=holder)
     eventually(lambda: swarm.pids(holder, "keepalived.conf"))
     eventually(lambda: swarm.address not in swarm.status())
+
+
+@pytest.mark.parametrize("fault", ["incoming", "outgoing"])
+def test_a_proxy_whose_packets_pass_one_way_leaves_the_clients_to_another(swarm: Swarm, fault: str) -> None:
+    lab, site = swarm.lab, Site("shop.test", swarm.address, timeout=2)
+    sick = swarm.holder() if fault == "outgoing" else "m1"  # a deaf one becomes active, and m1 has the top priority
+    lab.swarmctl("lab", "break", fault, sick)
+    eventually(lambda: sick in swarm.holders() and len(swarm.holders()) == 2, timeout=90)
+
+    def is_served_through_two_announcements() -> bool:
+        for _ in range(2 * ANNOUNCEMENT_PERIOD):
+            assert site.request().body == b"served\n"
+            time.sleep(1)
+        return True
+
+    eventually(is_served_through_two_announcements, timeout=120)
+    lab.heal(sick)
+    lab.wait_ready()
+    swarm.holder()
 
 
 def test_the_addresses_outlive_their_holder_and_end_with_the_last_proxy(swarm: Swarm) -> None:
