@@ -24,23 +24,27 @@ _NEEDS_INPUT = re.compile(r"[<>|]|\b[A-Z]{2,}\b|^stack deploy")
 _OVERRIDE = "To accept"  # what follows announces its harm
 
 
-def command_in(advice: str, node: str) -> str:
-    """The first command that changes something, with `node` for NODE. Empty if each needs a file or a decision."""
+def command_in(advice: str, node: str, spare: str = "") -> str:
+    """The first command that changes something. Empty if each needs a file or a decision.
+
+    `node` stands for NODE, and `spare` for a new HOST. The command that takes one also asks for a confirmation."""
     for found in _COMMAND.findall(advice.partition(_OVERRIDE)[0]):
         command, words = found.replace("NODE", node), found.split()
+        if spare:
+            command = command.replace("HOST", f"{spare} --yes")
         if len(words) > 2 and words[1] not in _READING and not _NEEDS_INPUT.search(command):
             return command
     return ""
 
 
-def follow(lab: TestLab, clients: Clients, problem: Problem, limits: Limits) -> Iterator[Trial]:
+def follow(lab: TestLab, clients: Clients, problem: Problem, limits: Limits, spare: str = "") -> Iterator[Trial]:
     """Does nothing if the problem has ended meanwhile, or if its advice has no command."""
 
     def remaining() -> list[Problem]:
         return [each for each in observing.problems(lab, clients.manager) if each.key == problem.key]
 
     current = remaining()
-    command = command_in(current[0].advice, clients.manager) if current else ""
+    command = command_in(current[0].advice, clients.manager, spare) if current else ""
     if not command:
         return
     began = time.time()

@@ -17,7 +17,6 @@ from tests.support.lab import TestLab
 
 def inject(lab: TestLab, faults: Sequence[Fault]) -> None:
     _at_once(_inject, lab, faults)
-    lab.layout = layout.load(lab.name)
 
 
 def heal(lab: TestLab, faults: Sequence[Fault]) -> None:
@@ -44,12 +43,9 @@ async def _inject(lab: TestLab, fault: Fault) -> None:
             hosts.kill(hosts.processes(host).all)
             await process.run(["sync", "--file-system", host.state_directory])
             await labs.kill(lab.layout, host)
-        case Kind.POWER_CUT:
+        case Kind.POWER_CUT | Kind.LOST:
             await labs.cut(lab.layout, host)  # or its kernel would close the connections of the killed processes
             await labs.kill(lab.layout, host)
-        case Kind.LOST:
-            await labs.cut(lab.layout, host)
-            await labs.remove(lab.layout, host)
         case _:
             await labs.break_host(lab.layout, host, layout.Fault(fault.kind))
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import subprocess
+from pathlib import Path
 
+from orchestrator.lab.monitoring import IMPORT_FLAGS, image_archive
 from tests.cluster.test_own_images import isolate
 from tests.soak import faults
 from tests.soak.limits import CONVERGENCE
@@ -17,6 +19,11 @@ def seal(lab: TestLab) -> None:
     rule = f'add rule ip {lab.layout.firewall_table} leaving iifname "{lab.layout.uplink}" reject'
     subprocess.run(["nft", rule], check=True, timeout=60)
     isolate(lab, *(host.name for host in lab.layout.hosts))
+
+
+def enable_monitoring(lab: TestLab, directory: Path) -> None:
+    lab.swarmctl("image", "import", *IMPORT_FLAGS, str(image_archive(directory)), "prometheus", timeout=CONVERGENCE)
+    lab.swarmctl("monitoring", "enable", "--quiet", "--image=prometheus", timeout=CONVERGENCE)
 
 
 class Maintenance:
@@ -34,18 +41,17 @@ class Maintenance:
         self._run("node", "update", "--availability=active", host)
 
     def replace(self, host: str) -> None:
-        self.add_successor(host)
-        self._drain(host)
-        self._lab.swarmctl("swarm", "leave", node=host, timeout=CONVERGENCE)
+        self._run("node", "replace", "--yes", host, self.add_successor(host))
         self._lab.remove(host)
-        self._run("node", "rm", "--force", host)
 
-    def add_successor(self, host: str) -> None:
+    def add_successor(self, host: str) -> str:
+        """While the lab still has the old host, or a new manager could join with the address of a voter."""
         self._number += 1
         new = f"{host[0]}{self._number}"
         self._lab.add(new)
         isolate(self._lab, new)
         self.successors = {first: new if last == host else last for first, last in self.successors.items()}
+        return new
 
     def _drain(self, host: str) -> None:
         self._run("node", "drain", host)

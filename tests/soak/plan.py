@@ -13,6 +13,7 @@ from orchestrator.lab import layout
 T = TypeVar("T")
 
 SHOP, BLOG, LEDGER = "shop", "blog", "ledger"  # the stacks: the production example, and two small ones
+MONITORING = "swarm-monitoring"
 MANAGERS, WORKERS = ("m1", "m2", "m3"), ("w1", "w2")
 HOSTS = (*MANAGERS, *WORKERS)
 BUILDER = "m1"  # clients build on the first host that responds
@@ -77,7 +78,7 @@ class Kind(StrEnum):
     CUT = "cut"
     OFF = "off"  # the disk keeps all writes
     POWER_CUT = "power-cut"
-    LOST = "lost"  # for good; the administrator follows `status`, and adds a new host
+    LOST = "lost"  # for good; the administrator adds a new host, and follows `status`
     TUNNEL = "tunnel"  # this one and the following are those of `lab break`
     TUNNEL_TCP = "tunnel-tcp"
     INCOMING = "incoming"

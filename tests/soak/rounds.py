@@ -181,17 +181,18 @@ class Soak:
             self._check_outages(damage.faults, report)
         report.step("healing")
         if damage.faults[0].kind == Kind.LOST:  # it comes alone
-            self._follow_advice(report)
-            self._maintenance.add_successor(damage.faults[0].target)
+            spare = self._maintenance.add_successor(damage.faults[0].target)
+            self._lab.remove(damage.faults[0].target)
+            self._follow_advice(report, spare)
         else:
             faults.heal(self._lab, damage.faults)
         self._lab.wait_ready(timeout=CONVERGENCE)
         damage.span = Span(began, time.time())
 
-    def _follow_advice(self, report: Report) -> None:
+    def _follow_advice(self, report: Report, spare: str = "") -> None:
         for problem in rules.ended(observing.problems(self._lab, self._clients.manager), (BLOG, LEDGER)):
             report.step(f"status says: {problem}; it advises: {problem.advice}")
-            report.trials += advice.follow(self._lab, self._clients, problem, self._limits)
+            report.trials += advice.follow(self._lab, self._clients, problem, self._limits, spare)
 
     def _recover(self, report: Report) -> None:
         """A swarm that needs a person fails the round. Further rounds follow if the advice of `status` mends it."""

@@ -87,6 +87,7 @@ def _prepared(kept: Path, limits: Limits, *, standbys: bool) -> Iterator[tuple[T
         projects = Projects(Path(directory), lab.name)
         operations = Operations(lab, projects)
         try:
+            maintenance.enable_monitoring(lab, Path(directory))
             running.enter_context(operations.running())
             example = running.enter_context(shop.running(lab, Path(directory), standbys=standbys))
             watchers = partial(observing.containers, lab.name), partial(observing.problems, lab)

@@ -28,7 +28,10 @@ def serving(directory: Path, address: str, *enter: str) -> Iterator[str]:
         "-master.raftHashicorp", "-master.electionTimeout=1s", "-volume.max=100", "-volume.minFreeSpace=0",
         "-s3", f"-s3.port={PORT}", "-s3.config=users.json", "-s3.port.iceberg=0",
     ]  # fmt: skip
-    with subprocess.Popen(command, cwd=directory, env={"HOME": "/tmp"}) as process:
+    with (
+        (directory / "server.log").open("ab") as log,
+        subprocess.Popen(command, cwd=directory, env={"HOME": "/tmp"}, stdout=log, stderr=log) as process,
+    ):
         try:
             listeners = [*enter, "ss", "-Hltn", f"sport = {PORT}"]  # this process may have no route there
             eventually(lambda: subprocess.check_output(listeners, timeout=60), timeout=180, period=0.5)

@@ -181,6 +181,12 @@ def test_7_the_first_complete_command_of_the_advice_is_run(text, command):
     assert advice.command_in(text, "m3") == command
 
 
+def test_7_a_lost_host_is_replaced_if_there_is_a_spare_one():
+    text = "If the host is lost: swarmctl node replace w1 HOST; or: swarmctl node rm --force w1"
+    assert advice.command_in(text, "m3", "w6") == "node replace w1 w6 --yes"
+    assert advice.command_in(text, "m3") == "node rm --force w1"
+
+
 def test_the_table_has_the_worst_figure_and_passes_nothing_untried():
     promised = [Promise.NEWEST, Promise.STATEFUL, Promise.ADVICE]
     trials = [Trial(Promise.NEWEST), Trial(Promise.STATEFUL, "too long", 71.2), Trial(Promise.STATEFUL, "", 40)]
