@@ -139,6 +139,7 @@ class Member:
                 watermark=self.assigned.watermark,
                 starts=asyncio.Semaphore(max(1, cores // CORES_PER_START)),
                 node=self.description,
+                is_unfit=lambda: bool(self._fitness.is_unfit),
                 last_line=last_line,
                 listeners=lambda pid: asyncio.to_thread(read_listeners, pid),
                 ask_route=route_checks.ask,

@@ -461,7 +461,7 @@ class TaskWorker:
                 log.warning("task %s is stopped without waiting for its connections: %s", self.task_id, error)
                 return
             left = deadline - self._backends.clock.monotonic()
-            if left <= 0:
+            if left <= 0 or self._host.is_unfit():  # its connections would never finish, and a successor may wait
                 return
             await self._backends.sleep(min(wait, left))
 

@@ -29,16 +29,16 @@ LONELY_ROUNDS = 60  # without a session; the verdict then lapses, because this m
 class FitnessWatch:
     def __init__(self, node_id: str, session: SessionClient, assigned: Assigned, proxy: Proxy) -> None:
         self._node_id, self._session, self._assigned, self._proxy = node_id, session, assigned, proxy
-        self._is_unfit: bool | None = None  # None: no manager has said it yet
+        self.is_unfit: bool | None = None  # None: no manager has said it yet
         self._lonely_rounds = 0
         self.fault: HostFault | None = None
 
     def take_verdict(self, *, is_unfit: bool) -> None:
-        if is_unfit and not self._is_unfit:
+        if is_unfit and not self.is_unfit:
             log.warning("the managers have taken this node out of service")
-        elif self._is_unfit and not is_unfit:
+        elif self.is_unfit and not is_unfit:
             self._session.reopen()  # from then on, stopping tasks wait for this node again
-        self._is_unfit = is_unfit
+        self.is_unfit = is_unfit
 
     async def run(self, state: Path, bridge: Callable[[], str]) -> None:
         """`bridge` returns the name of the ingress network's bridge, or "" if there is none."""
@@ -76,6 +76,6 @@ class FitnessWatch:
     async def _obey(self) -> None:
         self._lonely_rounds = 0 if self._session.connected_to else self._lonely_rounds + 1
         if self._lonely_rounds >= LONELY_ROUNDS:
-            self._is_unfit = False
-        if self._is_unfit is not None:
-            await self._proxy.set_unfit(self._is_unfit)
+            self.is_unfit = False
+        if self.is_unfit is not None:
+            await self._proxy.set_unfit(self.is_unfit)

@@ -479,6 +479,7 @@ class FakeHost:
         self.counters = TaskCounters()
         self.objects = NamedObjects()
         self.watermark = Gate()
+        self.is_unfit = False
         self.slept: list[float] = []
         self.mount_timeout = 10.0
         self.listeners: Callable[[], list[types.Listener] | None] = lambda: None
@@ -535,6 +536,7 @@ class FakeHost:
                 node=lambda: types.NodeDescription(
                     hostname="host", address="192.0.2.7", os="linux", architecture="amd64"
                 ),
+                is_unfit=lambda: self.is_unfit,
                 last_line=self.last_line,
                 listeners=self.read_listeners,
                 ask_route=self.ask_route,

@@ -163,6 +163,17 @@ async def test_drain_ends_with_the_grace_period(agents: Agents) -> None:
     assert 980 < len(host.data_plane.open_connections) < 1000  # asked sparsely, and not for ever
 
 
+async def test_an_unfit_node_waits_for_no_connections(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    tasks.apply(world(make_task(attached=True)))
+    await host.sink.until("t1", RUNNING)
+    host.watermark.advance(9)
+    host.is_unfit, host.data_plane.open_connections = True, [1] * 1000
+    tasks.apply(world(make_task(desired=SHUTDOWN, attached=True), index=2))
+    await host.sink.until("t1", SHUTDOWN)
+    assert len(host.data_plane.open_connections) == 999
+
+
 async def test_a_container_that_ignores_its_stop_signal_is_killed_after_the_grace_period(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     host.runtime.obeys = False
