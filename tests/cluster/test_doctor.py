@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -172,4 +173,17 @@ def test_nodes_that_cannot_take_part_never_pass(swarm: Swarm) -> None:
     said = " ".join(done.stdout.split())
     assert done.returncode == 1 and "start not checked on w3: the node is drained" in said
     assert "start failed on w2" in said and "tcp passed" not in said and "exec not checked" in said
+    eventually(swarm.is_clean, timeout=600, period=5)
+
+
+def test_a_host_that_dies_during_the_checks_keeps_nothing(swarm: Swarm) -> None:
+    lab = swarm.lab
+    lab.wait_ready(timeout=240)
+    with ThreadPoolExecutor(1) as pool:
+        doctor = pool.submit(swarm.doctor, "--timeout=10s", "w1", "w2")
+        eventually(lambda: "Running" in lab.swarmctl("node", "ps", "w1"), timeout=120)
+        lab.kill("w1")
+        assert doctor.result().returncode == 1 and "on w1" in doctor.result().stdout
+    lab.start("w1")
+    isolate(lab, "w1")
     eventually(swarm.is_clean, timeout=600, period=5)

@@ -15,6 +15,32 @@ from tests.support.lab import TestLab, fill
 from tests.support.waiting import eventually
 
 _numbers = count()
+SHOP = """
+services:
+  web:
+    image: web
+    environment: [DEAD=HOST]
+    volumes: ["data:/data"]
+    deploy: {placement: {constraints: [node.role==worker]}, update_config: {monitor: 1s}, rollback_config: {monitor: 1s}}
+volumes: {data: {}}
+"""
+EVERYDAY = """\
+stack deploy -c {file} shop
+stack diff -c {file} shop
+stack history shop
+service scale shop_web=2
+service restart shop_web
+service ls
+service ps shop_web
+logs --tail 20 shop_web
+route ls
+stats --no-stream
+exec shop_web ls /
+service run shop_web true
+volume ls
+stack rollback --to 1 shop
+node ls
+node drain --dry-run w1"""
 
 
 def ready(lab: TestLab, *names: str) -> bool:
@@ -82,6 +108,23 @@ def test_the_last_of_three_managers_continues_alone_and_the_others_rejoin(own_la
     eventually(lambda: [node.get("manager_status") for node in lab.nodes().values()].count("Reachable") == 2)
     lab.kill("m1")
     lab.swarmctl("service", "scale", "--detach", "web=2", node="m2")
+
+
+def test_everyday_commands_work_while_any_one_manager_is_dead(own_lab: TestLab, tmp_path: Path) -> None:
+    lab, file = own_lab, tmp_path / "compose.yaml"
+    for host in lab.layout.managers:
+        lab.lead(host.name)
+        lab.cut(host.name)  # or its kernel would close the connections
+        lab.kill(host.name)
+        file.write_text(SHOP.replace("HOST", host.name))
+        for line in EVERYDAY.format(file=file).splitlines():
+            lab.swarmctl(*line.split(), timeout=180)
+        archive = lab.swarmctl("volume", "backup", "shop_data")
+        restored = lab.run("volume", "restore", "--restart", "shop_data", stdin=archive, timeout=180)
+        assert restored.returncode == 0, restored.stderr
+        assert f"node replace {host.name}" in lab.run("status").stdout
+        lab.start(host.name)
+        lab.wait_ready()
 
 
 def test_all_managers_killed_at_once_lose_nothing(lab: TestLab) -> None:
