@@ -33,8 +33,10 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
+from orchestrator.controllers.disruption import serves
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.service_view import NodeCondition, ServiceState, Slot
+from orchestrator.queries.lookup import name_of_task
 from orchestrator.scheduler.filters import Demand, Refusals, whole_demand
 from orchestrator.scheduler.nodes import NodeTally, tally
 from orchestrator.services.update_defaults import parallelism
@@ -57,6 +59,7 @@ class Plan:
     begin: list[Move] = field(default_factory=list)
     later: list[Move] = field(default_factory=list)
     under_way: bool = False  # earlier replacements have not finished yet
+    holds: list[str] = field(default_factory=list)  # for each service whose moves wait for a task that does not serve
 
 
 def plan_moves(snapshot: Snapshot, services: Iterable[Service], now: float) -> Plan:
@@ -82,6 +85,8 @@ def plan_moves(snapshot: Snapshot, services: Iterable[Service], now: float) -> P
                     (plan.begin if found.room > 0 else plan.later).append(move)
                     found.room -= 1
                     moved = True
+    waiting = {move.task.service_id for move in plan.later} - {move.task.service_id for move in plan.begin}
+    plan.holds = [found.hold() for found in movable if found.missing and found.service.id in waiting]
     return plan
 
 
@@ -104,6 +109,7 @@ class _Movable:
     tasks: dict[str, list[Task]]  # the movable tasks by node
     under_way: int
     room: int  # how many moves may still begin now
+    missing: list[Task]  # the newest task of each slot that does not serve
 
     @classmethod
     def of(cls, snapshot: Snapshot, service: Service, tallies: dict[str, NodeTally], now: float) -> _Movable | None:
@@ -138,7 +144,13 @@ class _Movable:
             by_node,
             sum(bool(slot.older) for slot in slots),
             parallelism(service.spec.update, len(slots)) - unsettled,
+            [slot.newest for slot in slots if not any(serves(state, task) for task in slot.current)],
         )
+
+    def hold(self) -> str:
+        name = self.service.spec.name
+        command = f"swarmctl service update --update-parallelism {len(self.missing) + 1} {name}"
+        return f"no task of {name} moves while {name_of_task(self.missing[0])} does not serve; repair it, or run `{command}`"
 
     def best(self, *, own: bool) -> Move | None:
         """The move that improves the balance most, or None. If `own` is set, only moves that spread this service count."""

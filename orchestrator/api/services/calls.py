@@ -187,6 +187,7 @@ class ServiceCalls(TrustCalls):
             response.Clear()
             response.moves.extend(moves)
             response.unfinished = bool(plan.begin or plan.later or plan.under_way)
+            response.holds.extend(plan.holds[: requests.MAX_PREVIEWED])
             return [*begin_moves(snapshot, plan.begin[: len(moves)], now, self.ids)]
 
         if request.dry_run:

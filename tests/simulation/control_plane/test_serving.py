@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.controllers.rebalancing import plan_moves
 from orchestrator.store import Update, copy_of
 from orchestrator.store.states import is_serving
 from tests.simulation.control_plane.health import findings_of
@@ -214,7 +215,8 @@ def test_before_level_8_a_new_constraint_leaves_no_task_for_an_older_leader_to_r
     assert [task.revision_id for task in world.serving(web)] == [world.snapshot.services[web].revision_id]
 
 
-def test_rebalancing_waits_for_a_task_that_is_not_ready() -> None:
+@pytest.mark.parametrize("is_repaired", [True, False])
+def test_rebalancing_waits_for_a_task_that_is_not_ready(is_repaired: bool) -> None:
     world = Members()
     world.lose("n3")
     web = world.create_service("web", service_spec(6))
@@ -225,6 +227,11 @@ def test_rebalancing_waits_for_a_task_that_is_not_ready() -> None:
     world.heal("n3")
     world.run(300)
     assert {task.id for task in world.tasks(web)} == {task.id for task in before}
-    world.set_ready(before[0], True)
+    [hold] = plan_moves(world.snapshot, world.snapshot.services, world.clock.wall()).holds
+    assert f"while web.{before[0].slot} does not serve" in hold and "--update-parallelism 2 web" in hold
+    if is_repaired:
+        world.set_ready(before[0], True)
+    else:
+        world.update_service(web, lambda spec: setattr(spec.update, "parallelism", 2))
     world.run(300)
     assert sum(task.node_id == "n3" for task in world.serving(web)) == 2

@@ -15,7 +15,7 @@ from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
 from orchestrator.cli.progress import wait
-from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import get_service
 
@@ -49,11 +49,14 @@ def move_tasks(context: typer.Context, services: list[str], options: RebalanceFl
     managers = session(context).control()
     request = control.RebalanceServicesRequest(references=services, dry_run=options.dry_run)
     moved, seconds_left = False, STALL_TIMEOUT
+    holds: list[str] = []
     while seconds_left:
         response = managers.call(lambda stub: stub.RebalanceServices, request)
         for move in response.moves:
             name = task_name(move.task.service_name, move.task.slot, move.task.node_id)
             output.line(f"{name}: {move.source} → {move.target}")
+        show_warnings(each for each in response.holds if each not in holds)
+        holds = list(response.holds)
         moved = moved or bool(response.moves)
         if options.dry_run or options.detach or not response.unfinished:
             break
@@ -63,8 +66,6 @@ def move_tasks(context: typer.Context, services: list[str], options: RebalanceFl
         if not response.moves:
             threading.Event().wait(1)  # wait for old tasks that are still stopping
     if not seconds_left:
-        raise FailedPrecondition(
-            "tasks have been starting or stopping for a minute; see `swarmctl service ls` and try again"
-        )
-    if not moved:
+        raise FailedPrecondition("no task could move for a minute; see `swarmctl service ls` and try again")
+    if not moved and not holds:
         output.note("No task has to move")
