@@ -125,9 +125,10 @@ class Bench:
         lab.remove(old)  # not earlier, or the new manager could join with the address of a voter
         lab.swarmctl("node", "replace", old, new, "--yes", timeout=RELEASE)
         took, host = time.time() - began, self.settled()["uploads"]
-        probes = [probe for own in self._clients.since(began, OF_SHOP).values() for probe in own]
-        failed = sum(not probe.succeeded for probe in probes)
-        _row(f"replacing {old}", f"{took:.0f} s, {failed} of {len(probes)} requests failed", is_met=not failed)
+        probes = [(client, probe) for client, own in self._clients.since(began, OF_SHOP).items() for probe in own]
+        failed = [f"{client} at {probe.error}" for client, probe in probes if probe.error]
+        figures = [f"{took:.0f} s", f"{len(failed)} of {len(probes)} requests failed", *failed[:3]]
+        _row(f"replacing {old}", ", ".join(figures), is_met=not failed)
         self.suffer("power-cut", host)
 
     def _roles_of(self, host: str) -> list[str]:
