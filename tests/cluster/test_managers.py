@@ -122,7 +122,7 @@ def test_everyday_commands_work_while_any_one_manager_is_dead(own_lab: TestLab, 
         archive = lab.swarmctl("volume", "backup", "shop_data")
         restored = lab.run("volume", "restore", "--restart", "shop_data", stdin=archive, timeout=180)
         assert restored.returncode == 0, restored.stderr
-        assert f"node replace {host.name}" in lab.run("status").stdout
+        assert f"manager {host.name} is not reachable" in lab.run("status").stdout
         lab.start(host.name)
         lab.wait_ready()
 
