@@ -19,6 +19,8 @@ from orchestrator.servers.setup.plan import Plan
 from orchestrator.servers.setup.wishes import MANAGER
 
 WATCH_TIMEOUT = 10  # seconds
+SEND_PAUSE = 0.5  # seconds between two rounds
+CONNECT_TIMEOUT = 5  # seconds, including the start of a shell
 LEAST_ROUNDS = 2  # of packets that must get lost before a port counts as closed
 ADMISSION_TIMEOUT = 20  # seconds; the managers' own firewalls need a moment to admit a host
 _OF_MANAGERS = (f"{ENROLMENT_PORT}/tcp", f"{CLUSTER_PORT}/tcp")
@@ -40,6 +42,18 @@ while (%silent) {
     next if $is_for_others or not $fields;
     my ($protocol, $port) = unpack($fields, pack("a44", $header));
     delete $silent{"$port/$protocols{$protocol}"};
+}
+"""
+# Takes ADDRESS/PORT/PROTOCOL for each packet. It waits for no answer, so it needs no timeout that a slow host could miss.
+_SEND = r"""
+use Socket qw(getaddrinfo AI_NUMERICHOST SOCK_DGRAM SOCK_NONBLOCK SOCK_STREAM);
+for (@ARGV) {
+    my ($address, $port, $protocol) = split "/";
+    my $type = $protocol eq "tcp" ? SOCK_STREAM : SOCK_DGRAM;
+    my ($error, $peer) = getaddrinfo($address, $port, {flags => AI_NUMERICHOST, socktype => $type});
+    die "$address: $error\n" if $error;
+    socket(my $socket, $peer->{family}, $type | SOCK_NONBLOCK, 0) or die "no socket: $!\n";
+    $protocol eq "tcp" ? connect($socket, $peer->{addr}) : send($socket, "\n", 0, $peer->{addr});
 }
 """
 
@@ -85,11 +99,11 @@ def senders(plans: Mapping[Server, Plan], swarm: Swarm) -> dict[Server, Server]:
 
 def blocked(sender: Server, receiver: Server, ports: Mapping[str, str]) -> list[str]:
     """The ports of `needed` at which no packet arrives. Raises SwarmError if that stays unknown."""
-    send = "".join(f"{_call(address, port, timeout=1)} &\n" for port, address in ports.items()) + "wait"
+    send = ["perl", "-e", _SEND, *(f"{address}/{port}" for port, address in ports.items())]
     rounds = 0
     with ThreadPoolExecutor(1) as thread:
         watching = thread.submit(receiver.run, ["perl", "-e", _WATCH, str(WATCH_TIMEOUT), *ports])
-        while wait([watching], timeout=0.2).not_done:
+        while wait([watching], timeout=SEND_PAUSE).not_done:
             sender.run(send, root=False)
             rounds += not watching.done()
     silent = watching.result().out.split()
@@ -109,7 +123,7 @@ def problem(sender: Server, receiver: Server, silent: Sequence[str]) -> str:
 
 def require_manager(server: Server, addresses: Sequence[str]) -> None:
     """Raises FailedPrecondition unless the host reaches one of the running managers, which must admit it."""
-    both = (" && ".join(_call(address, port, timeout=2) for port in _OF_MANAGERS) for address in addresses)
+    both = (" && ".join(_connecting(address, port) for port in _OF_MANAGERS) for address in addresses)
     script = f"""
         end=$(($(date +%s) + {ADMISSION_TIMEOUT}))
         until ({") || (".join(both)}); do [ "$(date +%s)" -lt $end ] || exit 1; sleep 0.2; done"""
@@ -119,11 +133,10 @@ def require_manager(server: Server, addresses: Sequence[str]) -> None:
         )
 
 
-def _call(address: str, port: str, timeout: int) -> str:
-    """A command that opens a connection, or sends a datagram."""
-    number, protocol = port.split("/")
-    script = 'echo >"$0"' if protocol == "udp" else ': >"$0"'
-    return shlex.join(["timeout", str(timeout), "bash", "-c", script, f"/dev/{protocol}/{address}/{number}"])
+def _connecting(address: str, port: str) -> str:
+    """A command that opens a connection."""
+    path = f"/dev/tcp/{address}/{port.removesuffix('/tcp')}"
+    return shlex.join(["timeout", str(CONNECT_TIMEOUT), "bash", "-c", ': >"$0"', path])
 
 
 def _advice(server: Server) -> str:

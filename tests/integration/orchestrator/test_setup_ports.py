@@ -81,6 +81,15 @@ def test_the_hosts_own_firewalls_are_no_obstacle(address: str, capsys: pytest.Ca
 
 
 @pytest.mark.exhaustive
+def test_hosts_whose_programs_start_slowly_are_no_obstacle(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for program in ("bash", "perl"):
+        (tmp_path / program).write_text(f'#!/bin/sh\nsleep 2\nexec /usr/bin/{program} "$@"\n')
+        (tmp_path / program).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    assert decide("a", "b")
+
+
+@pytest.mark.exhaustive
 def test_a_provider_that_admits_only_ssh_is_found() -> None:
     run("switch", "nft", ONLY_SSH)
     with pytest.raises(FailedPrecondition, match="no host was changed") as refusal:
