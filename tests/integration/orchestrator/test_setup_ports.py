@@ -12,6 +12,7 @@ import pytest
 from swarm.errors import FailedPrecondition
 
 from orchestrator.cli.commands.swarm.over_ssh import Setup
+from orchestrator.servers import remote
 from orchestrator.servers.remote import Result, Server
 from orchestrator.servers.setup import ports
 from orchestrator.servers.setup.checks import Swarm
@@ -85,7 +86,7 @@ def test_hosts_whose_programs_start_slowly_are_no_obstacle(tmp_path, monkeypatch
     for program in ("bash", "perl"):
         (tmp_path / program).write_text(f'#!/bin/sh\nsleep 2\nexec /usr/bin/{program} "$@"\n')
         (tmp_path / program).chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr(remote, "_PREAMBLE", f"{remote._PREAMBLE}PATH={tmp_path}:$PATH\n")
     assert decide("a", "b")
 
 
