@@ -78,7 +78,7 @@ class Team:
         began, commit = time.time(), self._push(self._new)
         self.version = self._new
         push = self._outcome(commit)
-        if push.state == "waiting" and self._round.action in (Action.PASSWORD, Action.UPGRADE):  # they have no way back
+        if push.state == "waiting" and self._round.action == Action.UPGRADE:  # it has no way back
             self._approve()
             push = self._outcome(commit)
         self._report.trials += rules.rehearsed(replace(push, version=self._new, seconds=time.time() - began))
@@ -105,10 +105,19 @@ class Team:
             self._release()
 
     def _change_password(self) -> None:
+        """By the steps of docs/guides/secrets.md."""
         password = self._shop.settings["DB_PASSWORD"] = f"password-{self._new}"
         self._shop.write_settings(self._project)
+        edit(compose := self._project / "compose.yaml", "rehearse: true", "rehearse: false")
+        commit, self.version = self._push(self._new), self._new
+        if (state := self._outcome(commit).state) != "waiting":
+            raise Stuck(f"the push that ends the rehearsals is {state}, and does not wait")
         roles = ("postgres", "replicator") if self._shop.has_standbys else ("postgres",)
         self._shop.sql(self._shop.primary(), "".join(f"ALTER ROLE {role} PASSWORD '{password}';" for role in roles))
+        self._approve()
+        self._insist(self._outcome(commit), commit)
+        edit(compose, "rehearse: false", "rehearse: true")
+        self._new += "-rehearsed"
         self._release()
 
     def _upgrade(self) -> None:
