@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 
 from swarm.clock import Clock
+from swarm.traffic import WINDOW
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteProblem
 from swarm.v1.traffic_pb2 import Traffic
@@ -17,7 +18,7 @@ from orchestrator.consensus import Consensus
 from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.finding import Failing
 from orchestrator.findings.nodes import losses
-from orchestrator.findings.traffic import failing_services
+from orchestrator.findings.traffic import SHORT_WINDOW, failing_services, has_errors, newest_sufficient
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.threads import in_thread
 
@@ -60,10 +61,12 @@ class Observer:
             problems=self._problems(),
         )
 
-    async def watch_traffic(self, read: Callable[[Snapshot], Awaitable[Traffic]]) -> None:
-        """Runs on every manager, so that a new leader has the same findings as the old one."""
+    async def watch_traffic(self, read: Callable[[Snapshot, float], Awaitable[Traffic]]) -> None:
+        """Runs on every manager, so that a new leader has the same findings as the old one. `read` takes seconds."""
         while True:
-            traffic = await read(self._store.snapshot())
+            traffic = await read(self._store.snapshot(), WINDOW)
+            if has_errors(traffic):
+                traffic = newest_sufficient(traffic, await read(self._store.snapshot(), SHORT_WINDOW))
             decide = partial(failing_services, traffic=traffic, before=self._failing, now=self._clock.wall())
             self._failing = await in_thread(self._store.snapshot(), decide)
             await asyncio.sleep(TRAFFIC_INTERVAL)

@@ -20,6 +20,17 @@ from orchestrator.store.states import is_serving
 MIN_UNANSWERED = 3  # requests that suffice if no task has answered at all; somebody who tries a new site sends no more
 CLEARED_BELOW = 0.25  # share of 5xx; the gap to one half keeps the finding from flapping
 HELD_FOR = 300.0  # seconds for which the finding outlasts its last request
+SHORT_WINDOW = 20.0  # seconds; in a whole minute, the earlier responses would hide an outage for half of it
+
+
+def has_errors(traffic: Traffic) -> bool:
+    return any(errors(each) for service in traffic.services.values() for each in service.routes.values())
+
+
+def newest_sufficient(minute: Traffic, short: Traffic) -> Traffic:
+    """Has the short window for each service whose tasks answered enough requests in it."""
+    busy = {id_: each for id_, each in short.services.items() if count(total(each.revisions.values())) >= MIN_REQUESTS}
+    return Traffic(services={**minute.services, **busy})
 
 
 def failing_services(

@@ -440,7 +440,6 @@ class Manager:
 
     def _loops(self) -> dict[str, Loop]:
         """The loops that run whether this manager leads or not."""
-        read = partial(read_traffic, agent_channel=self._channels.to_agent)
         loops: dict[str, Loop] = {
             **self._dispatcher.hub.loops(),
             "leadership": self._leader_work.run,
@@ -448,7 +447,10 @@ class Manager:
             "audit log": self._audit.run,
             "health samples": partial(self._health.watch, self.store, self._clock),
             "health history": self._health.keep,
-            "traffic": partial(self._observer.watch_traffic, read),
+            "traffic": partial(
+                self._observer.watch_traffic,
+                lambda snapshot, seconds: read_traffic(snapshot, self._channels.to_agent, seconds),
+            ),
             "other managers": self._observer.watch_managers,
             "garbage collection": footprint.keep_small,
             "leader alerts": partial(self._notifier.watch_leader, self._node_id),

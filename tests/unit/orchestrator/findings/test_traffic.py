@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+from unittest.mock import Mock
+
+import pytest
 from swarm.clock import timestamp
+from swarm.rpc.cancellation import cancelled
 from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic
 
 from orchestrator.findings.finding import Failing
+from orchestrator.findings.observer import Observer
 from orchestrator.findings.traffic import failing_services, traffic_findings
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, Store
+from tests.support.clock import ManualClock
 from tests.unit.orchestrator.findings.test_findings import NOW, service, swarm, task
 
 
@@ -34,6 +41,25 @@ def history(*steps: Traffic) -> list[bool]:
 
 def test_too_few_requests_and_a_minority_of_errors_are_no_verdict() -> None:
     assert history(answered(0, 19), answered(50, 50), answered(9, 11)) == [False, False, True]
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("per_second", "expected"), [(6, 20), (0.5, 50)])
+async def test_a_busy_service_is_judged_by_its_newest_responses(per_second: float, expected: int) -> None:
+    """Two of three requests fail, after a good minute."""
+    now, store = asyncio.get_running_loop().time, Mock(snapshot=running, history=Store().history)
+    began, observer = now(), Observer(store, Mock(), ManualClock(NOW))
+
+    async def read(_: Snapshot, seconds: float) -> Traffic:
+        bad = round(per_second * min(seconds, now() - began) * 2 / 3)
+        return answered(round(per_second * seconds) - bad, bad)
+
+    watching = asyncio.create_task(observer.watch_traffic(read))
+    await asyncio.sleep(expected - 1)
+    assert not observer.observed().failing
+    await asyncio.sleep(2)
+    assert observer.observed().failing
+    await cancelled(watching)
 
 
 def test_it_does_not_flap() -> None:
