@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from orchestrator.sources.deployments import FIRST_RETRY
 from tests.soak import advice, observing, rules
 from tests.soak.clients import ORDERS, UPLOADS, Clients, stored, version_of, write
 from tests.soak.facts import Push, Report, Span
@@ -250,7 +251,13 @@ class Team:
                 self._report.trials += advice.follow(self._lab, self._clients, problem, UNTIMED)
 
     def _outcome(self, commit: str) -> Push:
-        push = self._await(lambda: (found := self._look(commit)).state not in UNDECIDED and found)
+        def decided() -> Push:
+            return self._await(lambda: (found := self._look(commit)).state not in UNDECIDED and found)
+
+        if (push := decided()).state != "served" and self._round.faults:  # the swarm may not know of them yet
+            self._await(self.healed.is_set)
+            time.sleep(FIRST_RETRY)
+            push = decided()
         self._report.step(f"{commit[:7]} is {push.state}: {push.error}")
         return push
 

@@ -12,8 +12,6 @@ from tests.soak import rules
 
 T = TypeVar("T")
 
-HEARTBEAT = 3  # five hosts share this machine
-_LATER = 3 * (HEARTBEAT - 1)  # a node is down this much later than by default
 # Only a failing round waits this long, so they are generous enough for a very busy machine.
 CONVERGENCE = 300.0
 RELEASE = 900.0  # with its build and rehearsal, and the faults
@@ -27,12 +25,13 @@ class Limits:
     request: float = 5.0
     notice: float = rules.NOTICE
     advice: float = rules.HARMLESS
-    stateless: float = 15.0 + _LATER  # the outage of a site without data
-    stateful: float = 60.0 + _LATER  # and of one with `failover: 30s`, or with standbys
+    stateless: float = 15.0  # the outage of a site without data
+    stateful: float = 60.0  # and of one with `failover: 30s`, or with standbys
     recovery: float = 100.0  # a site that is still down has not returned by itself
+    heartbeat: int = 0  # the swarm's default
 
 
-UNTIMED = Limits(20.0, math.inf, math.inf, math.inf, math.inf, CONVERGENCE)
+UNTIMED = Limits(20.0, math.inf, math.inf, math.inf, math.inf, CONVERGENCE, heartbeat=3)
 
 
 class Stuck(Exception):

@@ -22,7 +22,7 @@ STEADY = "m3"  # only a blackout kills its daemons, so that they live long enoug
 LEADER, PRIMARY, HOLDER, WEB, DATABASE = "leader", "primary", "holder", "web", "database"
 FIRST_BLACKOUT, BLACKOUT_PERIOD = 5, 30  # rounds
 LASTING = 45  # a single fault with this hold continues until the sites are back
-HOLDS = (2, 6, 12, 22, LASTING, LASTING)  # seconds; a node is down after 9, a lease ends after 20, a failover at 39
+HOLDS = (2, 6, 12, 22, LASTING, LASTING)  # seconds; a node is down after 3, a lease ends after 20, a failover at 33
 
 
 class Action(StrEnum):

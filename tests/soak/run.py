@@ -15,7 +15,7 @@ from typing import NamedTuple
 from tests.soak import evidence, judging, maintenance, observing, promises, shop
 from tests.soak.clients import Clients, floating_address
 from tests.soak.facts import Report
-from tests.soak.limits import HEARTBEAT, UNTIMED, Limits, Stuck
+from tests.soak.limits import UNTIMED, Limits, Stuck
 from tests.soak.operations import Operations
 from tests.soak.plan import MANAGERS, WORKERS, Round
 from tests.soak.projects import Projects
@@ -81,7 +81,7 @@ def _prepared(kept: Path, limits: Limits, *, standbys: bool) -> Iterator[tuple[T
     ):
         maintenance.seal(lab)
         lab.swarmctl(
-            "swarm", "update", f"--dispatcher-heartbeat={HEARTBEAT}s", "--proxy-address", floating_address(lab)
+            "swarm", "update", f"--dispatcher-heartbeat={limits.heartbeat}s", "--proxy-address", floating_address(lab)
         )
         say(f"{time.strftime('%H:%M:%S')} Deploying the stacks, with {'standbys' if standbys else 'plain PostgreSQL'}")
         projects = Projects(Path(directory), lab.name)
