@@ -21,6 +21,7 @@ from swarm.v1.audit_pb2 import Actor
 from swarm.v1.sources_pb2 import Source, SourceSpec
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 
+from orchestrator.queries.clones import stack_named
 from orchestrator.queries.requests import (
     keeps_requests,
     new_request,
@@ -40,6 +41,7 @@ KEPT_ROLLED_BACK = 500
 MAX_INTERRUPTIONS = 3  # in a row; the deployment itself may be what stops the leader
 FIRST_RETRY = 10.0  # seconds; the pause doubles with each failure
 MAX_DOUBLINGS = 9  # to about 85 minutes
+DETECTION = 60.0  # seconds for which a failing node may break tasks before it counts as down
 MAX_ERROR = 2000  # characters
 
 _OUTCOMES = {
@@ -170,6 +172,21 @@ def settle(snapshot: Snapshot, source: Source, running: Collection[str]) -> None
                 _never_again(source, each)
     if source.status.deployments:
         _compare_with_current(source, releases)
+        _retry_if_disturbed(snapshot, source)
+
+
+def _retry_if_disturbed(snapshot: Snapshot, source: Source) -> None:
+    """A rehearsal that failed around the loss or return of a node may have failed because of it."""
+    newest = source.status.deployments[0]
+    rehearsal = snapshot.releases.get(newest.rehearsal_id)
+    if newest.state != Deployment.FAILED or newest.release or newest.retries >= MAX_INTERRUPTIONS or rehearsal is None:
+        return
+    is_overtaken = any(each.number > rehearsal.request for each in stack_named(snapshot, source.spec.name).requests)
+    if is_overtaken or not rehearsal.rehearsal.stage:
+        return
+    began, ended = seconds_of(rehearsal.meta.created_at), seconds_of(rehearsal.meta.updated_at)
+    if any(began < seconds_of(node.status.since) < ended + DETECTION for node in snapshot.nodes):
+        _plan_retry(snapshot, newest, ended)
 
 
 def _is_of_user(source: Source, release: stacks.Release) -> bool:
@@ -202,6 +219,8 @@ def _compare_with_current(source: Source, releases: Mapping[int, stacks.Release]
 
 def _settle_rehearsal(source: Source, deployment: Deployment, rehearsal: stacks.Release) -> None:
     is_reported = deployment.waiting_request and deployment.rehearsal_id == rehearsal.id
+    if not is_waiting(rehearsal):
+        deployment.ClearField("retry_at")  # an approval has come first
     deployment.waiting_request = rehearsal.request if is_waiting(rehearsal) else 0
     deployment.rehearsal_id = rehearsal.id or deployment.rehearsal_id
     if not has_outcome(rehearsal):

@@ -76,18 +76,20 @@ class SourceFollower:
 
     async def _keep(self, source_id: str, *, polls: bool) -> None:
         """A source that does not poll still takes over the outcomes of its releases."""
-        settle = partial(deployments.settle, running=self._running)
         with self.store.changes(kinds.SOURCE, kinds.RELEASE, kinds.STACK) as watch:
-            source = await self._edit(source_id, settle)
+            source = await self._settle(source_id)
             async with first_failure() as group:
                 following = group.create_task(self._follow(source_id)) if polls else None
                 async for _ in watch:
-                    before, source = source, await self._edit(source_id, settle)
+                    before, source = source, await self._settle(source_id)
                     if not (following and before and source) or before.spec == source.spec:
                         continue
                     if _settings(before) != _settings(source) or not await self._joins(before, source):
                         await cancelled(following)
                         return  # the job begins again
+
+    async def _settle(self, source_id: str) -> Source | None:
+        return await self._edit(source_id, partial(deployments.settle, running=self._running))
 
     async def _joins(self, before: Source, source: Source) -> bool:
         """Lets a running build or rehearsal count for a sync, if the repository has no newer commit."""
@@ -143,9 +145,9 @@ class SourceFollower:
             del self._triggers[source_id]
 
     async def _until_next_poll(self, source_id: str, trigger: asyncio.Event) -> None:
-        """It looks again now and then, because a rehearsal may call for a retry meanwhile."""
+        """It looks again now and then, because a rehearsal or a lost node may call for a retry meanwhile."""
         last, began = self.clock.wall(), self.clock.monotonic()
-        while not trigger.is_set() and (source := self.store.snapshot().table(kinds.SOURCE).get(source_id)):
+        while not trigger.is_set() and (source := await self._settle(source_id)):
             left = deployments.next_poll(source, last) - last - (self.clock.monotonic() - began)
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left, deployments.FIRST_RETRY)):

@@ -95,6 +95,21 @@ def test_a_revert_wins_although_it_builds_for_longer_than_the_rehearsal_takes(wo
     assert git.newest.state == SourceDeployment.SERVED
 
 
+@pytest.mark.parametrize(("after", "deploys", "retries"), [(0, False, 1), (0, True, 0), (90, False, 0)])
+def test_a_failed_rehearsal_is_retried_if_a_node_turns_out_lost(world: RequestWorld, after, deploys, retries) -> None:
+    git = Repository(world)
+    git.push(files("B", migrate="bad"))
+    world.until_quiet()
+    assert git.newest.state == SourceDeployment.FAILED and not git.newest.HasField("retry_at")
+    if deploys:
+        world.submit(files("A"))
+    world.run(after)
+    world.cut(max(set(world.agents) - {world.home}))
+    world.run(300)
+    assert (git.newest.state, git.newest.retries) == (SourceDeployment.FAILED, retries)
+    assert not git.newest.HasField("retry_at") and world.production() == {"A"}
+
+
 @pytest.mark.parametrize(("level", "has_ended"), [(7, True), (8, True), (8, False)])
 def test_a_rollback_after_a_rehearsal_keeps_the_good_release(world: RequestWorld, level: int, has_ended: bool) -> None:
     world.set_level(level)
