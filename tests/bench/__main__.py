@@ -9,6 +9,7 @@
 `./dev bench --loop [--git] [--vs-docker]` measures how soon a changed line is served: see `tests.bench.loop`.
 `./dev bench --production` measures a rehearsed push beside a plain one: see `tests.bench.production`.
 `./dev bench --idle` measures the CPU time, wake-ups and memory of the idle quickstart: see `tests.bench.idle`.
+`./dev bench --doctor` times `doctor --full` on five hosts: see `tests.bench.doctor`.
 `./dev bench --teams` measures a member's list beside an administrator's: see `tests.bench.teams`.
 `./dev bench --webhook` measures what a push adds to a direct deployment: see `tests.bench.webhooks`.
 `./dev bench --rehearsal` measures how long a rehearsal pauses production's writes: see `tests.bench.rehearsal`.
@@ -36,6 +37,7 @@ from tests.bench import (
     builds,
     dashboard,
     database,
+    doctor,
     engine,
     failover,
     hosts_fail,
@@ -79,6 +81,7 @@ def main() -> None:
     parser.add_argument("--git", action="store_true", help="with --loop: also from fresh checkouts, and by pushes")
     parser.add_argument("--production", action="store_true", help="only pushes of the production example")
     parser.add_argument("--idle", action="store_true", help="only what the daemons of the idle quickstart cost")
+    parser.add_argument("--doctor", action="store_true", help="only `doctor --full` on five hosts")
     parser.add_argument("--engine", action="store_true", help="only `docker run` and `docker cp`, on one host")
     parser.add_argument("--builds", action="store_true", help="only builds; with --vs-docker beside Docker 26")
     parser.add_argument("--same-client", action="store_true", help="only create services, with `docker` for both")
@@ -132,6 +135,8 @@ def main() -> None:
         )  # fmt: skip
     elif options.production:
         production.main(options.megabytes or 100, options.runs)
+    elif options.doctor:
+        doctor.main(options.runs)
     elif options.idle:
         idle.main(options.runs)
     elif options.address and options.database:
