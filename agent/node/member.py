@@ -22,7 +22,7 @@ from swarm.identity.peers import TlsFiles
 from swarm.mesh import HOSTS, address_in, agent_host
 from swarm.names import AGENT_PORT, ENROLMENT_PORT
 from swarm.rpc.cancellation import carried_through
-from swarm.rpc.channels import open_channel
+from swarm.rpc.channels import PATIENT, open_channel
 from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.specs.https.console import ConsoleSettings
@@ -153,7 +153,7 @@ class Member:
             clock=self.clock,
             node_id=self.record.node_id,
             mirror=lambda: self.assigned.mirror,
-            connect=lambda peer: open_channel(self._agent_address(peer), self.tls.read(), peer.node_id),
+            connect=lambda peer: open_channel(self._agent_address(peer), self.tls.read(), peer.node_id, PATIENT),
             report=self.session.describe,
             host_name=self._options.hostname,
             is_leased=lambda volume_id: self._leases.holds(volume_id),  # noqa: PLW0108 – the leases are created next

@@ -40,6 +40,8 @@ _OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.use_local_subchannel_pool", 1),  # a channel with a renewed certificate must not reuse an old connection
 ]
 
+# Options for a caller that has no other peer to turn to, so that giving up on a slow host gains nothing.
+PATIENT = {"grpc.min_reconnect_backoff_ms": 10_000}
 
 # A manager has thousands of sessions, and each ping costs it time. A cut link shows sooner anyway, when TCP cannot deliver a
 # heartbeat. Pings find a manager that hangs, before the leader gives up the nodes behind it.

@@ -123,6 +123,8 @@ class Trial:
                     if task.status.state == types.TASK_STATE_RUNNING and task.node_id == node.id:
                         return task
                     reason = task.status.error or task.status.message or "the node reports nothing"
+                    if task.status.state == types.TASK_STATE_RUNNING:
+                        reason = "it still runs on its earlier node, whose log of swarmd says why"
             raise Problem(f"no container ran on {self.plan.label(node)} after {self.timeout:g} s: {reason}")
 
         task = await self.until(settled)
