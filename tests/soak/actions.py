@@ -176,7 +176,7 @@ class Team:
             self._report.trials += rules.settled(PREVIEW, self._new, {self._await(lambda: version_of(site))})
             for what in (ORDERS, UPLOADS):
                 self._await(partial(write, site, what, inside))
-                if before not in stored(site, what):
+                if any(before not in stored(site, what) for _ in range(4)):  # from each replica
                     self._report.violations.append(f"the preview lacks production's {what}")
                 if inside in stored(self._clients.shop, what):
                     self._report.trials.append(Trial(Promise.CLONES, f"the preview wrote to production's {what}"))

@@ -19,6 +19,7 @@ from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
 from swarm.specs.templates import expanded, in_slot, values_of
 from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
 
+from orchestrator.queries.clones import clone_owning
 from orchestrator.queries.pods import pod_of_task
 from orchestrator.scheduler.filters import Demand, demand_of
 from orchestrator.scheduler.volumes.contents import conflict_on
@@ -68,7 +69,21 @@ def primary_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Primary | None
         for volume in volumes:
             if left := _left_behind(snapshot, task, spec, volume):
                 return left
+        if cloned := _cloned(snapshot, task, spec, volumes):
+            return cloned
     return Primary(ran[-1].node_id) if ran else None
+
+
+def _cloned(snapshot: Snapshot, task: Task, spec: TaskSpec, sources: Sequence[str]) -> Primary | None:
+    """A node on which a clone got one of these volumes. Its further replicas and its checks would find no data elsewhere."""
+    stack = clone_owning(snapshot, task.service_name) if sources else None
+    if stack is None or (spec.placement.max_replicas_per_node and task.slot > spec.placement.max_replicas_per_node):
+        return None
+    for volume in stack.copy.volumes:
+        node = snapshot.nodes.get(volume.node_id)
+        if volume.name in sources and node and all(each.allows(node) for each in demand_of(spec).constraints):
+            return Primary(node.id, volume.name)
+    return None
 
 
 def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Primary | None:
