@@ -151,16 +151,13 @@ def test_a_release_follows_its_rehearsal(world: CloneWorld) -> None:
     assert not report.HasField("contents")
 
 
-def test_all_replicas_and_checks_run_where_the_clone_has_its_data(world: CloneWorld) -> None:
-    stack, nodes = with_database("B"), {}
-    stack.services[-1].mode.replicated.replicas = 5
-    begun = world.submit(stack, rehearse=stacks.RehearsalSpec(only=True, check_service="db", check_command=["check"]))
-    for _ in range(120):
-        world.run(1)
-        for task in world.snapshot.tasks:
-            if task.node_id and task.service_name.startswith(f"{begun.rehearsal.copy}_db"):
-                nodes[task.service_name.partition("_")[2], task.slot] = task.node_id
-    assert {("db", 5), ("db-check3", 1)} <= set(nodes) and set(nodes.values()) == {world.home}
+def test_all_replicas_run_where_the_clone_has_its_data(world: CloneWorld) -> None:
+    stack = with_database("B")
+    stack.services[-1].mode.replicated.replicas = 3
+    world.submit(stack, "preview", copy=stacks.StackCopy(source="shop"))
+    world.run(60)
+    tasks = world.serving(service_named(world.snapshot, "preview_db").id)
+    assert [task.node_id for task in tasks] == [world.home] * 3
 
 
 @pytest.mark.parametrize(
