@@ -59,6 +59,7 @@ def world(*tasks: types.Task, container: types.ContainerSpec | None = None, inde
 
 
 async def settle() -> None:
+    """Only before a check that nothing has happened: it does not wait for threads."""
     for _ in range(200):
         await asyncio.sleep(0)
 
@@ -67,9 +68,9 @@ async def test_the_trouble_of_a_pull_shows_while_it_is_waited_for_and_not_afterw
     host, tasks = agents.host, await agents.start()
     host.images.troubles, host.images.pulling = ["the registry has not answered yet"], asyncio.Event()
     tasks.apply(world(make_task()))
-    await settle()
+    await host.sink.until("t1", types.TASK_STATE_PREPARING)
+    await until(lambda: host.sink.last("t1").error == "the registry has not answered yet")
     assert host.sink.last("t1").state == types.TASK_STATE_PREPARING
-    assert host.sink.last("t1").error == "the registry has not answered yet"
     host.images.pulling.set()
     assert (await host.sink.until("t1", RUNNING)).error == ""
 
@@ -78,8 +79,9 @@ async def test_a_task_shows_the_progress_of_its_image(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     host.images.progress, host.images.pulling = "1MiB of 2MiB", asyncio.Event()
     tasks.apply(world(make_task()))
-    await settle()
-    assert host.sink.last("t1").message.endswith(": 1MiB of 2MiB") and not host.sink.last("t1").error
+    await host.sink.until("t1", types.TASK_STATE_PREPARING)
+    await until(lambda: host.sink.last("t1").message.endswith(": 1MiB of 2MiB"))
+    assert not host.sink.last("t1").error
 
 
 async def test_a_task_runs(agents: Agents) -> None:
@@ -300,6 +302,7 @@ async def test_a_wait_that_fails_once_costs_no_container(agents: Agents, monkeyp
     monkeypatch.setattr(host.runtime, "wait", fail_once)
     tasks.apply(world(make_task()))
     await host.sink.until("t1", RUNNING)
+    await until(lambda: waits >= 2)
     await settle()
     assert (waits, host.sink.states("t1")[-1]) == (2, "RUNNING")
     assert "t1" in host.runtime.held
@@ -313,8 +316,7 @@ async def test_a_crash_says_code_and_last_line(agents: Agents) -> None:
     status = await host.sink.until("t1", types.TASK_STATE_FAILED)
     assert status.error == "exit code 3: cannot bind"
     assert (status.container.exit_code, status.container.last_output) == (3, "cannot bind")
-    await settle()
-    assert host.runtime.held == {} and host.images.rootfs == set() and host.data_plane.namespaces == set()
+    await until(lambda: not (host.runtime.held or host.images.rootfs or host.data_plane.namespaces))
 
 
 async def test_an_image_that_is_not_there_rejects_the_task_and_leaves_nothing(agents: Agents) -> None:
@@ -323,8 +325,7 @@ async def test_an_image_that_is_not_there_rejects_the_task_and_leaves_nothing(ag
     tasks.apply(world(make_task()))
     status = await host.sink.until("t1", types.TASK_STATE_REJECTED)
     assert status.error == "there is no image web"
-    await settle()
-    assert host.data_plane.namespaces == set() and host.images.rootfs == set()
+    await until(lambda: not (host.data_plane.namespaces or host.images.rootfs))
 
 
 @pytest.mark.virtual_time
@@ -694,7 +695,6 @@ async def test_leftovers_are_removed_once_there_are_descriptors(
     monkeypatch.setattr(host.images, "discard", lambda task_id: once("discard", discard, task_id))
     tasks = await agents.start()
     tasks.apply(world())
-    await settle()
     await until(lambda: "old" not in host.images.rootfs and "old" not in host.data_plane.namespaces)
     assert sorted(short) == ["attached", "detach", "discard"]
 
@@ -763,6 +763,7 @@ async def test_a_task_that_a_restored_snapshot_takes_for_running_is_reported_as_
     restored = world(remembered)
     restored.epoch += 1
     tasks.apply(restored)
+    await host.sink.until("t1", SHUTDOWN)
     await settle()
     assert host.sink.states("t1") == ["SHUTDOWN"]
 
