@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+from orchestrator.lab.layout import CGROUP_ROOT
 from orchestrator.lab.monitoring import IMPORT_FLAGS, image_archive
 from tests.cluster.test_own_images import isolate
 from tests.soak import faults
@@ -13,12 +14,23 @@ from tests.soak.plan import HOSTS, STEADY, Fault, Kind
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
+BUSY_DAEMONS = 3  # of a host: the agent, the manager and wireguard-go
+
 
 def seal(lab: TestLab) -> None:
     """Nothing leaves the lab, also while a host that has just booted has its default route."""
     rule = f'add rule ip {lab.layout.firewall_table} leaving iifname "{lab.layout.uplink}" reject'
     subprocess.run(["nft", rule], check=True, timeout=60)
     isolate(lab, *(host.name for host in lab.layout.hosts))
+
+
+def share_processors(lab: TestLab) -> None:
+    """On a server, the containers weigh as much as all daemons together, because systemd keeps these in one cgroup.
+
+    In the root cgroup, each daemon would weigh as much as the containers of all hosts, and starve the database."""
+    if ":cpu:/\n" in Path("/proc/self/cgroup").read_text():
+        shares = 1024 * BUSY_DAEMONS * len(lab.layout.hosts)
+        Path(f"/sys/fs/cgroup/cpu{CGROUP_ROOT}/cpu.shares").write_text(str(shares))
 
 
 def enable_monitoring(lab: TestLab, directory: Path) -> None:

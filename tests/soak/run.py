@@ -88,6 +88,7 @@ def _prepared(kept: Path, limits: Limits, *, standbys: bool) -> Iterator[tuple[T
         operations = Operations(lab, projects)
         try:
             maintenance.enable_monitoring(lab, Path(directory))
+            maintenance.share_processors(lab)  # the first container has made their cgroup
             running.enter_context(operations.running())
             example = running.enter_context(shop.running(lab, Path(directory), standbys=standbys))
             watchers = partial(observing.containers, lab.name), partial(observing.problems, lab)
