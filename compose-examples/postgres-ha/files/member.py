@@ -1,4 +1,4 @@
-"""What a task of the service `postgres` does besides running Patroni: start, hand-over, archive, and the restores.
+"""What a task of the service `postgres` does besides running Patroni: start, hand-over, catch-up, archive, restores.
 
 A restore recovers into a new directory of the first member, and then records its id in etcd. A member that starts and
 finds a new id sets its data aside. The first member continues with the recovered directory, and the others clone it.
@@ -35,6 +35,7 @@ BACKUP_PERIOD = 24 * 3600
 SETTINGS = Path("/etc/postgres-ha/patroni.yaml")
 IS_CLONE = os.environ.get("CLONE") == "true"
 DISK_TIMEOUT = 20  # seconds
+CATCH_UP_TIMEOUT = 10
 
 
 def etcd(method, path, **fields):
@@ -149,6 +150,17 @@ def hand_over():
     TASK_LOG.write_text("Handed the primary over\n")
 
 
+def catch_up():
+    """Delays a promotion while the old primary still sends its log. It must not fail, or Patroni would not promote.
+
+    Patroni 3.0 hands over before the last record has arrived. Each server that has it would need a rewind, and commits
+    would wait for that."""
+    ask = ["psql", "-Atc", "SELECT last_msg_receipt_time > now() - interval '2s' FROM pg_stat_wal_receiver"]
+    deadline = time.monotonic() + CATCH_UP_TIMEOUT
+    while time.monotonic() < deadline and subprocess.run(ask, capture_output=True, check=False).stdout == b"t\n":
+        time.sleep(0.1)
+
+
 def archive():
     """Checks the archive. Each new primary gets a backup, because the old one may not have archived all of its log."""
     subprocess.run(["pgbackrest", "stanza-create"], check=True)
@@ -243,6 +255,8 @@ if __name__ == "__main__":
                 start()
             case ["hand-over"]:
                 hand_over()
+            case ["catch-up"]:
+                catch_up()
             case ["archive"]:
                 archive()
             case ["restore", target]:

@@ -11,7 +11,8 @@ etcd:
 
 # Only the first start reads this section. Later, use `patronictl edit-config`.
 bootstrap:
-  initdb: [data-checksums, {encoding: UTF8}, {locale: C.UTF-8}]
+  # Each minute the archive closes a segment of the log, and commits wait until a standby has all its megabytes.
+  initdb: [data-checksums, {encoding: UTF8}, {locale: C.UTF-8}, {wal-segsize: "2"}]
   dcs:
     # Seconds until a standby replaces a dead primary. It must be at least loop_wait + 2 * retry_timeout.
     # Later versions of Patroni than Debian 12's raise it to 20.
@@ -30,6 +31,7 @@ postgresql:
   data_dir: /var/lib/postgresql/data
   pgpass: /tmp/pgpass
   use_unix_socket: true
+  pre_promote: python3 /etc/postgres-ha/member.py catch-up
   remove_data_directory_on_rewind_failure: true
   basebackup: {checkpoint: fast}
   pg_hba:
