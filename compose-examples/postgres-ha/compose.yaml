@@ -87,6 +87,7 @@ services:
       environment: {ETCD_DATA_DIR: /var/lib/postgresql/clone, ETCD_INITIAL_CLUSTER: "etcd1=http://etcd1:2380"}
       restore: []
     x-readiness: {url: "http://localhost:2379/health", interval: 2s}
+    x-start-timeout: 10m  # the first member waits until another host has the image
     stop_grace_period: 5s
     deploy: *one-for-each-host
 

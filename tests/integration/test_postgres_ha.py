@@ -13,6 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.support.examples import EXAMPLES
 from tests.support.waiting import eventually
@@ -36,6 +37,12 @@ def test_only_the_original_archives_its_backlog(
     monkeypatch.setattr(os, "execvp", lambda *_: None)
     start()
     assert segment.exists() and mark.exists() != is_clone
+
+
+def test_each_service_that_waits_for_other_hosts_has_time_for_their_images() -> None:
+    services = yaml.safe_load((FILES.parent / "compose.yaml").read_text())["services"]
+    waiting = {name for name, each in services.items() if "x-readiness" in each}
+    assert waiting and waiting == {name for name, each in services.items() if "x-start-timeout" in each}
 
 
 @pytest.mark.root
