@@ -74,6 +74,8 @@ async def call_each(
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()
             response = from_rpc(error, "its agent")
+        except grpc.aio.UsageError:  # for example after this manager's certificate was renewed
+            response = Unavailable("the connection to its agent was replaced")
         except Unavailable as error:
             response = error
         found((node, response))

@@ -6,11 +6,12 @@ import asyncio
 
 import grpc
 import pytest
+from swarm.errors import Unavailable
 from swarm.identity.peers import TlsMaterial
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.api.forwarding import channels
-from orchestrator.api.nodes.agents import MAX_CONCURRENT, map_limited
+from orchestrator.api.nodes.agents import MAX_CONCURRENT, call_agent, map_limited
 
 
 async def test_only_some_calls_are_under_way_and_the_answers_keep_their_order():
@@ -63,6 +64,23 @@ async def test_a_connection_that_makes_room_for_others_stays_until_its_calls_end
     finally:
         await peers.close()
         await server.stop(0)
+
+
+async def test_the_manager_and_the_agent_of_one_node_keep_their_connections(monkeypatch):
+    monkeypatch.setattr(channels, "open_channel", lambda address, *_: grpc.aio.insecure_channel(address))
+    peers, node = channels.PeerChannels(lambda: TlsMaterial(b"", b"", b"")), Node(id="m1")
+    node.description.address = "127.0.0.1"
+    first, second = [(peers.to_agent(node), peers.to("127.0.0.1:0", "m1")) for _ in range(2)]
+    await peers.close()
+    assert first == second
+
+
+async def test_a_node_whose_connection_was_replaced_between_two_calls_does_not_answer():
+    channel, node = grpc.aio.insecure_channel("127.0.0.1:0"), Node(id="w1", status={"state": "NODE_STATE_READY"})
+    ask = channel.unary_unary("/Agent/Ask")
+    await channel.close()
+    with pytest.raises(Unavailable, match="was replaced"):
+        await call_agent(node, lambda _: ask(b""), Unavailable)
 
 
 async def test_no_call_reaches_a_barred_node(monkeypatch):
