@@ -32,7 +32,8 @@ services:
   migrate:
     <<: *application
     command: python3 -m django migrate
-    restart: "no"
+    deploy:
+      restart_policy: {delay: 5s, max_attempts: 4}  # the database may just be changing its primary
     depends_on:
       db: {condition: service_healthy}
 

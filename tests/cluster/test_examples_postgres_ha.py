@@ -149,6 +149,24 @@ def returns_to_a_point_in_time(shop: Shop) -> None:
     assert not writes.lost
 
 
+def test_no_server_needs_a_rewind_after_a_hand_over_on_a_slow_link(shop: Shop) -> None:
+    def rewinds() -> int:
+        return shop.lab.run("service", "logs", MEMBERS).stderr.count("starting backup recovery")
+
+    primary, before = shop.members()["leader"], rewinds()
+    qdisc = ["tc", "-n", shop.lab.host(primary.node).namespace, "qdisc"]
+    with shop.archive():
+        assert shop.archives()
+        shop.sql("INSERT INTO orders VALUES (-1)")  # it begins a segment, whose padding precedes the last record
+        subprocess.run([*qdisc, *shlex.split("add dev eth0 root tbf rate 7mbit burst 32kb latency 20ms")], check=True)
+        try:
+            shop.lab.swarmctl("exec", primary.id, "python3", "/etc/postgres-ha/member.py", "hand-over", timeout=300)
+        finally:
+            subprocess.run([*qdisc, "del", "dev", "eth0", "root"], check=True)
+        eventually(lambda: shop.members()["leader"] != primary)
+    assert rewinds() == before
+
+
 def test_the_proof_of_backups_only_reads_the_archive(shop: Shop) -> None:
     proof = ("--rehearse-only", "--from-backups", "--rehearse-check", CHECK)
     with shop.archive("http-request deny unless METH_GET"):
