@@ -1,4 +1,4 @@
-"""Finds a kernel or programs that are too old. `swarmd` still starts, and says so in its log, `status` and `doctor`."""
+"""Finds an old kernel, and old or broken programs. `swarmd` still starts, and says so in its log, `status` and `doctor`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 
 from swarm.errors import SwarmError
-from swarm.host.process import run
+from swarm.host.process import CommandFailed, run
 from swarm.names import OLDEST_KERNEL
 from swarm.v1.types_pb2 import HostProblem
 
@@ -31,6 +31,7 @@ OLDEST = {
 FIRST_DELAY = 3.0  # seconds; the daemon's start needs the CPU
 RECHECK_PERIOD = 60.0  # seconds, while something is too old
 COMMAND_TIMEOUT = 20.0
+_CANNOT_START = (126, 127)  # exit codes of the loader and of shells; others may come from a full disk
 _VERSION = re.compile(r"(\d+)\.(\d+)[\d.]*")
 
 
@@ -66,7 +67,7 @@ class Versions:
         """Logs new problems."""
         found = list(kernel_problems(os.uname().release))
         for name in OLDEST:
-            found += program_problems(name, await _printed_version(name))
+            found += await _check_program(name)
         for problem in found:
             if problem not in self.problems:
                 log.warning("this host %s; %s", problem.problem, problem.advice)
@@ -81,12 +82,19 @@ class Versions:
                 await self.check()
 
 
-async def _printed_version(name: str) -> str:
-    """Empty if the program is missing or not in use."""
+async def _check_program(name: str) -> list[HostProblem]:
+    """Finds nothing if the program is missing or not in use."""
     try:
         if name in ("crun", "runc") and name != choose_runtime(None).name:
-            return ""
+            return []
         option = {"restic": "version", "haproxy": "-v"}.get(name, "--version")
-        return (await run([program(name), option], timeout=COMMAND_TIMEOUT)).text
+        return list(program_problems(name, (await run([program(name), option], timeout=COMMAND_TIMEOUT)).text))
+    except CommandFailed as error:
+        if error.completed.exit_code not in _CANNOT_START:
+            return []
+        problem = f"cannot run {name}, so {OLDEST[name][1]} will fail: {error.completed.complaint}"
+        package = "nftables" if name == "nft" else name
+        advice = f"reinstall it on that host, and then any library that it still lacks: apt-get reinstall {package}"
+        return [HostProblem(kind=f"programs-{name}", problem=problem, advice=advice)]
     except SwarmError:
-        return ""
+        return []

@@ -138,6 +138,7 @@ def test_faults_of_hosts_and_closed_ports(swarm: Swarm, tmp_path: Path) -> None:
         *("exec w2", "published-port m1", "route m1", "update", "volume-move", "certificate", "backup"),
     }
     assert "memory, CPU, process" in failed["limits w1"] and ":8099" in failed["published-port m1"]
+    assert failed["published-port m1"].endswith("nft insert rule inet fault c tcp dport 8099 accept")
     assert "was lost" in failed["update"] and "on w3 lacks its data" in failed["volume-move"]
     assert swarm.is_clean()
 

@@ -15,7 +15,7 @@ from functools import partial
 
 from agent.network.layout import MARK_MASK, MARK_PREFIX, TABLE
 
-INPUT, FORWARD = "input", "forward"
+PREROUTING, INPUT, FORWARD = "prerouting", "input", "forward"
 IS_MARKED = f"meta mark & {MARK_MASK:#x} == {MARK_PREFIX:#x}"
 _IS_MARKED_AS_PREFIX = f"meta mark {MARK_PREFIX:#x}/{MARK_MASK.bit_count()}"  # as nftables 1.0 lists it
 _REFUSALS = ("drop", "reject")
@@ -24,7 +24,7 @@ _MAX_DEPTH = 16  # of jumps, as in the kernel
 
 _TABLE = re.compile(r"^table (ip6?|inet) (\S+) \{(.*?)^\}", re.MULTILINE | re.DOTALL)
 _CHAIN = re.compile(r"^\tchain (\S+) \{[^\n]*\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
-_HOOK = re.compile(rf"type filter hook ({INPUT}|{FORWARD}) priority [^;]*; policy (\w+);")
+_HOOK = re.compile(r"type filter hook (\w+) priority [^;]*; policy (\w+);")
 _RULE = re.compile(r"^\t\t(\S.*) # handle (\d+)$", re.MULTILINE)
 _COMMENT = re.compile(r' ?(comment "[^"]*"|/\*.*?\*/)')
 _STATEMENT = re.compile(r'\b(counter( packets \d+ bytes \d+)?|log( prefix "[^"]*"| (level|flags|group) \w+)*)(?!\S)')
@@ -95,7 +95,7 @@ class BaseChain:
 
     @property
     def of_iptables(self) -> bool:
-        return self.family != "inet" and self.table in ("filter", "mangle", "security") and self.name.isupper()
+        return self.family != "inet" and self.table in ("filter", "mangle", "raw", "security") and self.name.isupper()
 
     def refusal(self, packet: Packet, *, certain: bool) -> int | None:
         """The position of the rule that refuses the packet, after the last rule if the policy does; None if it passes.
@@ -132,7 +132,7 @@ class BaseChain:
         )
 
 
-def base_chains(ruleset: str) -> list[BaseChain]:
+def base_chains(ruleset: str, hooks: Sequence[str] = (INPUT, FORWARD)) -> list[BaseChain]:
     """The chains of other programs that filter IP packets."""
     found = []
     for family, table, text in _TABLE.findall(ruleset):
@@ -142,7 +142,7 @@ def base_chains(ruleset: str) -> list[BaseChain]:
         bodies = dict(_CHAIN.findall(text))
         chains = {name: tuple(_rules(body)) for name, body in bodies.items()}
         for name, body in bodies.items():
-            if hook := _HOOK.search(body):
+            if (hook := _HOOK.search(body)) and hook[1] in hooks:
                 handles = tuple(int(handle) for _, handle in _RULE.findall(body))
                 found.append(BaseChain(family, table, name, hook[1], hook[2], "owner" in flags, handles, chains))
     return found
@@ -195,7 +195,7 @@ def _holds(key: str, negated: bool, text: str, packet: Packet) -> bool | None:
         "meta pkttype": "host",
         "ct state": "new",
         "ct status": "dnat" if packet.translated else "",
-        "fib daddr type": "local" if packet.hook == INPUT else "unicast",
+        "fib daddr type": "unicast" if packet.hook == FORWARD else "local",
     }
     if (fact := facts.get(key.removesuffix("name"))) is not None:
         return any(map(partial(fnmatchcase, fact), values)) != negated

@@ -9,7 +9,7 @@ from contextlib import closing
 from swarm.host.process import run
 
 from agent.network.firewall import firewalld, openings
-from agent.network.firewall.chains import BaseChain, Packet, base_chains
+from agent.network.firewall.chains import FORWARD, INPUT, BaseChain, Packet, base_chains
 from agent.network.firewall.problems import firewall_name
 from agent.network.firewall.table import EMPTY, Access
 from agent.network.host import verification
@@ -17,10 +17,10 @@ from agent.network.kernel.nft import Nft
 from agent.network.kernel.ruleset import Table, removal
 
 
-async def foreign_chains() -> list[BaseChain]:
+async def foreign_chains(hooks: Sequence[str] = (INPUT, FORWARD)) -> list[BaseChain]:
     """Runs the program, because the library would load the extensions of iptables into this process."""
     listing = await run(["nft", "--handle", "--terse", "list", "ruleset"])
-    return await asyncio.to_thread(base_chains, listing.text)
+    return await asyncio.to_thread(base_chains, listing.text, hooks)
 
 
 async def open_chains(chains: Sequence[BaseChain], packets: Sequence[Packet], access: Access) -> list[str]:

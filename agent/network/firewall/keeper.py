@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import FirewallSettings, HostProblem
 from agent.network.container.sandboxes import as_swarm_error
 from agent.network.firewall import firewalld, host, openings, problems
 from agent.network.firewall.addresses import Addresses
-from agent.network.firewall.chains import BaseChain
+from agent.network.firewall.chains import PREROUTING, BaseChain
 from agent.network.firewall.table import Access, firewall_table
 from agent.network.firewall.vrrp import VrrpFilter
 from agent.network.host import devices
@@ -103,6 +103,14 @@ class Firewall:
     async def restore(self) -> list[str]:
         """Repairs what other programs changed, and returns a sentence for each repair. Raises SwarmError."""
         return await self._update(verify=True)
+
+    async def dropping(self, port: int) -> list[HostProblem]:
+        """Why clients cannot reach a TCP port. Only on request, because a rule before the routing may close it on purpose."""
+        if self._members is None:
+            return []
+        known = self._members()
+        uplinks = await asyncio.to_thread(devices.uplinks, known.local_address or known.address)
+        return problems.dropped_early(await host.foreign_chains([PREROUTING]), port, uplinks)
 
     async def clear(self) -> None:
         """Removes the rules and forgets the settings. Raises SwarmError."""

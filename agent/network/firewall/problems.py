@@ -12,7 +12,7 @@ from swarm import names
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.network.firewall import openings
-from agent.network.firewall.chains import FORWARD, INPUT, BaseChain, Packet
+from agent.network.firewall.chains import FORWARD, INPUT, PREROUTING, BaseChain, Packet
 from agent.network.firewall.table import Access
 from agent.network.layout import BRIDGE_PREFIX, MESH_LINK
 
@@ -38,6 +38,21 @@ def blocked(chains: Sequence[BaseChain], access: Access, uplinks: Sequence[str],
             problem=f"has a firewall ({', '.join(firewalls)}) that blocks {', '.join(closed)}",
             advice=by_hand if managed else f"`swarmctl swarm update --firewall` opens it to the swarm. Or {by_hand}",
         )
+    ]
+
+
+def dropped_early(chains: Sequence[BaseChain], port: int, uplinks: Sequence[str]) -> list[HostProblem]:
+    """A problem for each chain that drops a TCP port before the routing. The swarm never opens such a chain."""
+    packets = [Packet(PREROUTING, uplink, port=port) for uplink in uplinks]
+    return [
+        HostProblem(
+            kind=PREROUTING,
+            problem=f"has a firewall (the chain `{chain.identity}`) that blocks port {port}/tcp",
+            advice=f"allow each published port in that firewall's saved rules. For now, run on that host: "
+            f"{_command(chain, packets[0])}",
+        )
+        for chain in chains
+        if any(chain.refusal(packet, certain=True) is not None for packet in packets)
     ]
 
 
@@ -106,7 +121,8 @@ def _command(chain: BaseChain, packet: Packet) -> str:
     if chain.of_iptables:
         rule = f"-p {protocol} --dport {port}" if port else f"-p {protocol}"
         match = f"-{side[0]} {bridges}" if forward else rule
-        return f"{chain.iptables} -I {'DOCKER-USER' if name == 'Docker' else chain.name} {match} -j ACCEPT"
+        table = "" if chain.table == "filter" else f" -t {chain.table}"
+        return f"{chain.iptables}{table} -I {'DOCKER-USER' if name == 'Docker' else chain.name} {match} -j ACCEPT"
     rule = f"{protocol} dport {port}" if port else f"meta l4proto {protocol}"
     match = f"""{side[0]}ifname '"{BRIDGE_PREFIX}*"'""" if forward else rule
     return f"nft insert rule {chain.identity} {match} accept"

@@ -147,7 +147,7 @@ class SystemService(SystemServicer):
 
         async def ask(found: Callable[[Answer[list[Finding]]], None]) -> None:
             async def diagnose(node: types_pb2.Node) -> None:
-                found((node, await self._diagnose(node, fix=request.fix)))
+                found((node, await self._diagnose(node, request)))
 
             of_tunnels, of_mesh, of_spare, of_ports, _ = await asyncio.gather(
                 self._probe_tunnels(snapshot, peers),
@@ -160,9 +160,11 @@ class SystemService(SystemServicer):
 
         return Question(nodes, ask, then="the tests of the network"), of_network
 
-    async def _diagnose(self, node: types_pb2.Node, *, fix: bool) -> list[Finding]:
+    async def _diagnose(self, node: types_pb2.Node, wanted: system.DiagnoseRequest) -> list[Finding]:
         asked = self._clock.wall()
-        request = system.DiagnoseRequest(fix=fix, without_managers=True)
+        request = system.DiagnoseRequest(
+            fix=wanted.fix, without_managers=True, unreachable_port=wanted.unreachable_port
+        )
 
         def diagnose(node: types_pb2.Node) -> Awaitable[system.NodeDiagnosis]:
             return self._agents.while_up(node, self._agent(node).Diagnose(request, timeout=DIAGNOSIS_TIMEOUT))

@@ -43,3 +43,13 @@ async def test_a_problem_is_logged_once_and_goes_when_the_program_is_replaced(
         assert any(problem.kind == "programs-buildah" for problem in versions.problems) == is_old
     sentence = "has buildah 1.23.1, which is too old, so pulling images may fail; install buildah 1.28 or newer"
     assert caplog.text.count(sentence) == 1
+
+
+async def test_a_program_that_cannot_start_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "rsync").touch(0o755)
+    (tmp_path / "rsync").write_text("#!/bin/sh\necho no library >&2; exit 127\n")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    versions = Versions()
+    await versions.check()
+    (found,) = (problem for problem in versions.problems if problem.kind == "programs-rsync")
+    assert found.problem.endswith("no library") and found.advice.endswith("reinstall rsync")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -15,6 +16,8 @@ from swarm.host.tls import client_context
 from swarm.http.client import HttpError, fetch
 from swarm.specs.https.proxies import ADDRESS_LABEL, THROWAWAY_ENDING, public_addresses
 from swarm.v1 import control_pb2 as control
+from swarm.v1.system_pb2 import DiagnoseRequest
+from swarm.v1.system_pb2_grpc import SystemStub
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node
 
 from orchestrator.cli.commands.system.acceptance.results import SWARM, Check, Outcome, Problem, Result
@@ -24,9 +27,10 @@ from orchestrator.stacks.states import has_outcome, has_served
 PAUSE = 0.05  # seconds between two rounds of requests
 _FIREWALLS = "the provider's firewall and in the host's own (`nft list ruleset`)"
 _ADVICE = {
-    Check.PORT: f"if `tcp` passed, open this port in {_FIREWALLS}, or name an open one with --port",
-    Check.ROUTE: f"if `tcp` passed, open TCP port 443 in {_FIREWALLS}, and stop other programs that use it",
+    Check.PORT: f"open this port in {_FIREWALLS}, or name an open one with --port",
+    Check.ROUTE: f"open TCP port 443 in {_FIREWALLS}, and stop other programs that use it",
 }
+_TUNNELS = ". A failure of `tcp` on this node can also be the cause"
 _PRIVATE = (
     ". If this machine cannot reach that address at all, run the command on a manager, or: "
     f"swarmctl node update --label-add {ADDRESS_LABEL}=PUBLIC-IP NODE"
@@ -92,12 +96,25 @@ class Site:
             return []
 
         async def works(entrance: Entrance) -> bool:
-            advice = _ADVICE[check] + ("" if public_addresses(entrance.node) else _PRIVATE)
-            return await trial.check(check, entrance.node, trial.until(partial(self._get, entrance), 1 / 3), advice)
+            advice = _ADVICE[check] + _TUNNELS + ("" if public_addresses(entrance.node) else _PRIVATE)
+            return await trial.check(check, entrance.node, self._reach(entrance), advice)
 
         entrances = [Entrance(node, port, tls) for node in nodes if node.status.state == NODE_STATE_READY]
         passed = await asyncio.gather(*map(works, entrances))
         return [entrance for entrance, has_passed in zip(entrances, passed, strict=True) if has_passed]
+
+    async def _reach(self, entrance: Entrance) -> None:
+        """Raises Problem, with the remedy if the node's own firewall is the cause."""
+        trial = self._trial
+        try:
+            await trial.until(partial(self._get, entrance), 1 / 3)
+        except Problem as problem:
+            request = DiagnoseRequest(nodes=[entrance.node.id], unreachable_port=entrance.port)
+            with suppress(SwarmError):
+                said = await trial.managers.call(lambda channel: SystemStub(channel).Diagnose, request, trial.timeout)
+                if cause := next((each for each in said.findings if each.type == "prerouting"), None):
+                    raise Problem(f"{problem}; the host {cause.problem}", cause.advice) from problem
+            raise
 
     async def _get(self, entrance: Entrance) -> str:
         """The version that responds. Raises Problem."""

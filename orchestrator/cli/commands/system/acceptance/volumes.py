@@ -16,7 +16,7 @@ from orchestrator.cli.commands.system.acceptance.results import Check, Problem
 from orchestrator.cli.commands.system.acceptance.trial import TRANSFER, Trial
 
 BACKED_UP = "backup"  # the name of that volume in the stack
-_ADVICE = "open TCP port 7946 between these hosts, and check `rsync --version` and the free disk space on both"
+_ADVICE = "first mend what `host` says of their rsync or disks. Otherwise open TCP port 7946 between these hosts"
 
 
 async def check_copy_and_move(trial: Trial, source: Node, target: Node) -> None:
