@@ -10,10 +10,12 @@ import ipaddress
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from swarm.names import CHOSEN_PORTS
+
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import bare_address
 
-FIRST_PORT, LAST_PORT = 30_000, 32_767
+FIRST_PORT, LAST_PORT = CHOSEN_PORTS
 
 
 @dataclass

@@ -16,6 +16,7 @@ ENROLMENT_PORT = 2377  # for joining hosts; the same port as Docker Swarm's
 CLUSTER_PORT = 2378  # managers: control, dispatcher, certificates, Raft; mutual TLS
 AGENT_PORT = 7946  # agents: logs and images, for managers; mutual TLS
 VXLAN_PORT = 4789
+CHOSEN_PORTS = 30_000, 32_767  # the first and the last that the swarm gives to services which name none
 WIREGUARD_PORTS = (7947, 7948)  # UDP; a node's keys use them in turn
 MANAGER_METRICS_PORT = 9323
 AGENT_METRICS_PORT = 9324

@@ -44,12 +44,14 @@ def blocked(chains: Sequence[BaseChain], access: Access, uplinks: Sequence[str],
 def dropped_early(chains: Sequence[BaseChain], port: int, uplinks: Sequence[str]) -> list[HostProblem]:
     """A problem for each chain that drops a TCP port before the routing. The swarm never opens such a chain."""
     packets = [Packet(PREROUTING, uplink, port=port) for uplink in uplinks]
+    first, last = names.CHOSEN_PORTS
+    ports = (first, last) if first <= port <= last else (port,)  # the next service gets another one
     return [
         HostProblem(
             kind=PREROUTING,
             problem=f"has a firewall (the chain `{chain.identity}`) that blocks port {port}/tcp",
-            advice=f"allow each published port in that firewall's saved rules. For now, run on that host: "
-            f"{_command(chain, packets[0])}",
+            advice=f"allow the published ports in that firewall's saved rules. For now, run on that host: "
+            f"{_command(chain, packets[0], ports)}",
         )
         for chain in chains
         if any(chain.refusal(packet, certain=True) is not None for packet in packets)
@@ -107,9 +109,10 @@ def firewall_name(chain: BaseChain) -> str:
     return "iptables" if chain.of_iptables else "nftables"
 
 
-def _command(chain: BaseChain, packet: Packet) -> str:
-    """The command that lets such packets pass the chain."""
-    name, protocol, port, bridges = firewall_name(chain), packet.protocol, packet.port, f"{BRIDGE_PREFIX}+"
+def _command(chain: BaseChain, packet: Packet, ports: Sequence[int] = ()) -> str:
+    """The command that lets such packets pass the chain. `ports` may have the ends of a range instead of their port."""
+    name, protocol, bridges = firewall_name(chain), packet.protocol, f"{BRIDGE_PREFIX}+"
+    port = (":" if chain.of_iptables else "-").join(map(str, ports)) or packet.port
     forward, side = packet.hook == FORWARD, "out" if packet.translated else "in"
     if name == "ufw":
         rule = f"{port}/{protocol}" if port else f"proto {protocol} from NODES_SUBNET"

@@ -24,7 +24,6 @@ from orchestrator.client.objects import get_node, get_object
 from orchestrator.client.session import Session
 from orchestrator.wording.words import about
 
-AT_ONCE = 0.001  # seconds; a stack cannot expire in 0
 Say = Callable[[str], None]
 
 
@@ -70,7 +69,7 @@ def _of_hosts(diagnosis: DiagnoseResponse) -> Iterator[Result]:
 
 async def _run(trial: Trial, say: Say) -> None:
     async def clean_up() -> None:
-        await trial.reserve(expires=AT_ONCE)
+        await trial.expire()
         await trial.until(trial.removed, 2)
 
     try:
@@ -84,7 +83,7 @@ async def _run(trial: Trial, say: Say) -> None:
             await _check_all(trial, say)
         except BaseException:  # also Ctrl-C
             with suppress(SwarmError):
-                await trial.reserve(expires=AT_ONCE)
+                await trial.expire()
             raise
         say("Cleaning up…")
         advice = f"the managers remove it within {about(LIFETIME * trial.timeout)}, or when all its nodes respond again"

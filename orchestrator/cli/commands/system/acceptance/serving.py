@@ -14,6 +14,7 @@ from swarm.addresses import join_address
 from swarm.errors import SwarmError
 from swarm.host.tls import client_context
 from swarm.http.client import HttpError, fetch
+from swarm.names import CHOSEN_PORTS
 from swarm.specs.https.proxies import ADDRESS_LABEL, THROWAWAY_ENDING, public_addresses
 from swarm.v1 import control_pb2 as control
 from swarm.v1.system_pb2 import DiagnoseRequest
@@ -27,7 +28,7 @@ from orchestrator.stacks.states import has_outcome, has_served
 PAUSE = 0.05  # seconds between two rounds of requests
 _FIREWALLS = "the provider's firewall and in the host's own (`nft list ruleset`)"
 _ADVICE = {
-    Check.PORT: f"open this port in {_FIREWALLS}, or name an open one with --port",
+    Check.PORT: f"open the TCP ports {CHOSEN_PORTS[0]} to {CHOSEN_PORTS[1]}, or the one of --port, in {_FIREWALLS}",
     Check.ROUTE: f"open TCP port 443 in {_FIREWALLS}, and stop other programs that use it",
 }
 _TUNNELS = ". A failure of `tcp` on this node can also be the cause"

@@ -30,6 +30,7 @@ from orchestrator.stacks.messages import as_contents
 T = TypeVar("T")
 POLL_INTERVAL = 0.5  # seconds
 LIFETIME = 20  # timeouts from a deployment until the stack expires
+AT_ONCE = 0.001  # seconds; a stack cannot expire in 0
 TRANSFER = 6  # timeouts for a step that waits for a server outside the swarm
 
 
@@ -98,6 +99,10 @@ class Trial:
     async def reserve(self, expires: float = 0) -> None:
         """Creates the stack without a task, or sets its time. The leader then knows the image that it must remove."""
         await self.deploy({"idle": self.service(None, deploy={"replicas": 0})}, expires=expires)
+
+    async def expire(self) -> None:
+        with suppress(NotFound):  # the leader may begin the removal before it responds
+            await self.reserve(expires=AT_ONCE)
 
     async def removed(self) -> None:
         with suppress(NotFound):

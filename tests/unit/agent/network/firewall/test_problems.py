@@ -9,7 +9,7 @@ import pytest
 
 from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.chains import base_chains
-from agent.network.firewall.problems import blocked
+from agent.network.firewall.problems import blocked, dropped_early
 from agent.network.firewall.table import Access
 from tests.unit.agent.network.firewall.rulesets import DROPS_FORWARD, OURS, docker, firewalld, plain, table, ufw
 
@@ -119,3 +119,20 @@ def test_a_proxy_node_needs_vrrp_while_the_swarm_has_a_floating_address() -> Non
     assert "ufw allow proto vrrp from" in problem.advice
     assert reported(ufw([*rules, "ip saddr 192.0.2.2 meta l4proto vrrp accept"], ROUTED), proxy) == ""
     assert reported(ufw(rules, ROUTED), replace(proxy, public=())) == ""
+
+
+@pytest.mark.parametrize(
+    ("identity", "port", "commands"),
+    [
+        ("inet own", 30007, ["nft insert rule inet own PREROUTING tcp dport 30000-32767 accept"]),
+        ("inet own", 8080, ["nft insert rule inet own PREROUTING tcp dport 8080 accept"]),
+        ("ip raw", 30007, ["iptables -t raw -I PREROUTING -p tcp --dport 30000:32767 -j ACCEPT"]),
+        ("inet own", 443, []),
+    ],
+)
+def test_a_drop_before_the_routing_is_named_only_on_request(identity: str, port: int, commands: list[str]) -> None:
+    rules = ["type filter hook prerouting priority raw; policy accept;", "tcp dport 8000-40000 drop"]
+    ruleset = table(identity, {"PREROUTING": rules})
+    found = dropped_early(base_chains(ruleset, ["prerouting"]), port, ["eth0"])
+    assert [each.advice.partition("host: ")[2] for each in found] == commands
+    assert not reported(ruleset)

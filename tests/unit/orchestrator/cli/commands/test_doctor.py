@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, NotFound
 from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import ProxySpec
 
 from orchestrator.cli.commands.system.acceptance.plan import SAMPLE, Options, Plan, obstacle, sample
 from orchestrator.cli.commands.system.acceptance.results import Check, Outcome, Result, completed, rows, totals
+from orchestrator.cli.commands.system.acceptance.trial import Trial
 from orchestrator.cli.commands.system.doctor import FullFlags
 
 
@@ -94,3 +97,8 @@ def test_clients_call_the_public_address() -> None:
 def test_flags_that_would_have_no_effect_are_refused(flags: FullFlags) -> None:
     with pytest.raises(InvalidArgument):
         flags.parsed()
+
+
+async def test_the_stack_may_expire_before_the_leader_confirms_its_time() -> None:
+    trial = Trial(Mock(call=AsyncMock(side_effect=NotFound("it has no release 13"))), Mock(options=Mock(timeout=30)))
+    assert await trial.check(Check.CLEAN_UP, None, trial.expire(), "")
