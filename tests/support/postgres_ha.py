@@ -238,7 +238,10 @@ class Shop:
     def drain(self, host: str) -> Writes:
         with self.writing() as writes:
             self.lab.swarmctl("node", "drain", host, timeout=300)
-            eventually(lambda: all(task.state != "running" for task in self.lab.tasks(MEMBERS) if task.node == host))
+            eventually(
+                lambda: all(task.state != "running" for task in self.lab.tasks(MEMBERS) if task.node == host),
+                timeout=300,
+            )
         self.lab.swarmctl("node", "update", "--availability", "active", host)
         return writes
 
