@@ -105,7 +105,7 @@ class Firewall:
         return await self._update(verify=True)
 
     async def dropping(self, port: int) -> list[HostProblem]:
-        """Why clients cannot reach a TCP port. Only on request, because a rule before the routing may close it on purpose."""
+        """Finds the prerouting chains that drop a TCP port. Only `doctor` asks, because a user may close it on purpose."""
         if self._members is None:
             return []
         known = self._members()

@@ -42,7 +42,7 @@ def blocked(chains: Sequence[BaseChain], access: Access, uplinks: Sequence[str],
 
 
 def dropped_early(chains: Sequence[BaseChain], port: int, uplinks: Sequence[str]) -> list[HostProblem]:
-    """A problem for each chain that drops a TCP port before the routing. The swarm never opens such a chain."""
+    """Reports each prerouting chain that drops this TCP port. swarmd adds no rules to these chains."""
     packets = [Packet(PREROUTING, uplink, port=port) for uplink in uplinks]
     first, last = names.CHOSEN_PORTS
     ports = (first, last) if first <= port <= last else (port,)  # the next service gets another one

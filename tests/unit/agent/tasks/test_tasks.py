@@ -59,7 +59,7 @@ def world(*tasks: types.Task, container: types.ContainerSpec | None = None, inde
 
 
 async def settle() -> None:
-    """Only before a check that nothing has happened: it does not wait for threads."""
+    """Does not wait for threads. Use it only if the next check expects no change."""
     for _ in range(200):
         await asyncio.sleep(0)
 
