@@ -4,7 +4,8 @@ The client tries the managers in random order, which spreads the sessions over t
 the retry policy says. A `SessionHandler` gets the manager's messages. Task statuses and the index of the applied networks
 wait here until there is a session. The manager sets the heartbeat period.
 
-Pings notice a hung manager too late for a node whose volumes need a lease. So that node asks again soon if an answer is
+Pings notice a manager whose process hangs, and missing keepalives one whose event loop does. Both may be too late
+for a node whose volumes need a lease. So that node asks again soon if an answer is
 missing, leaves a manager that stays silent, and does not wait for a busy one (`agent.session.renewal`).
 
 The node counts as removed if a manager ends the session for that reason, or if more than half of the managers do not
@@ -55,6 +56,7 @@ CONNECTIONS_PER_SECOND = 500  # of all agents together, after a power outage or 
 CALL_TIMEOUT = 5.0  # seconds for a call outside the session
 PING = 8.0  # seconds between two pings, at least; a manager that responds to none within this time is hung
 PINGS_PER_SECOND = 50  # of all agents together, at most
+MISSED_KEEPALIVES = 3
 DEFAULT_HEARTBEAT = 1.0
 ACK_INTERVAL = 0.03  # seconds between two acknowledgements of networks; limits their number in a burst of changes
 CONFLICT_DELAY = 10.0  # seconds before retrying, if another host uses the same node id
@@ -125,6 +127,7 @@ class SessionClient:
         self._applied_index = 0
         self._awaited_index = math.inf  # the managers need no acknowledgement of later ones
         self._heartbeat = DEFAULT_HEARTBEAT
+        self._longest_silence: float | None = None  # of the manager, in seconds
         self._busy_timeout = BUSY_TIMEOUT_RANGE[0]
         self._leaving = False
         self._reopen = False
@@ -368,9 +371,16 @@ class SessionClient:
         self.started += 1
         log.info("session %s with manager %s", first.start.session_id, address)
 
+    async def _read(self, call: Any) -> Any:
+        try:
+            async with asyncio.timeout(self._longest_silence if self._has_choice() else None):
+                return await call.read()
+        except TimeoutError as error:
+            raise Unavailable(f"manager {self.connected_to} was silent for {self._longest_silence:g} s") from error
+
     async def _receive(self, call: Any) -> None:
         while True:
-            message = await call.read()
+            message = await self._read(call)
             if message is grpc.aio.EOF:
                 raise await _reason(call, self.connected_to)
             match message.WhichOneof("message"):
@@ -404,6 +414,7 @@ class SessionClient:
 
     def _take_settings(self, settings: dispatcher.SessionSettings) -> None:
         self._heartbeat = seconds_of(settings.heartbeat_period) or DEFAULT_HEARTBEAT
+        self._longest_silence = MISSED_KEEPALIVES * seconds_of(settings.keepalive_period) or None
         self._outbox.large_swarm = self._heartbeat > LARGE_SWARM_PERIOD
         self._wake.set()  # a shorter period counts at once
         self.handler.settings(settings)

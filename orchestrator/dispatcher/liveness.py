@@ -30,6 +30,8 @@ MAXIMUM_PERIOD = 60.0
 MAXIMUM_BEATS_PER_SECOND = 200.0  # all nodes together
 MISSED_PERIODS = 3
 SLOW_FACTOR = 5
+# Between two keepalives to an agent. It leaves a manager that misses three, well before it is down as a slow node.
+KEEPALIVE_PERIODS = 3
 MASS_SILENCE_FACTOR = 50
 MASS_SILENCE_NODES = 10  # silent nodes, at least, that count as many
 SLOW_SHARE = 1 / 20  # of all nodes: so many whose agents are alive count as many

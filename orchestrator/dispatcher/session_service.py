@@ -23,6 +23,7 @@ from functools import partial
 from typing import Any
 
 import grpc
+from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated, Unavailable
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.limits import RateLimit
@@ -60,6 +61,14 @@ class Refusal:
 
     reason: dispatcher.SessionEndReason.ValueType
     message: str
+
+
+async def _next_messages(session: Session) -> list[bytes]:
+    try:
+        async with asyncio.timeout(seconds_of(session.settings.keepalive_period)):
+            return await session.outbox.next()
+    except TimeoutError:
+        return [dispatcher.ManagerMessage(keepalive=dispatcher.Keepalive()).SerializeToString()]
 
 
 async def _write_all(context: grpc.aio.ServicerContext[Any, Any], messages: list[bytes]) -> bool:
@@ -128,7 +137,7 @@ class SessionServicer:
         del hello  # the session has a smaller one
         reader = asyncio.create_task(self._read(session, requests, check_caller))
         try:
-            while messages := await session.outbox.next():
+            while messages := await _next_messages(session):
                 check_caller()
                 if not await _write_all(context, messages):
                     return

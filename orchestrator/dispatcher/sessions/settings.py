@@ -12,7 +12,7 @@ from swarm.specs.networking.firewall import firewall_settings
 from swarm.task_causes import is_out_of_service
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from orchestrator.dispatcher.liveness import MINIMUM_PERIOD, heartbeat_period
+from orchestrator.dispatcher.liveness import KEEPALIVE_PERIODS, MINIMUM_PERIOD, heartbeat_period
 from orchestrator.identity.users.rights import has_users
 from orchestrator.store import Snapshot, kinds
 
@@ -36,6 +36,7 @@ class SettingsSource:
     def _make_common(self, snapshot: Snapshot, period: float) -> dispatcher.SessionSettings:
         common = dispatcher.SessionSettings(
             heartbeat_period=duration(period),
+            keepalive_period=duration(KEEPALIVE_PERIODS * period),
             managers=[
                 dispatcher.ManagerEndpoint(node_id=node.id, address=node.manager.address)
                 for node in sorted(snapshot.nodes.managers(), key=lambda node: node.id)

@@ -390,3 +390,12 @@ async def test_leases_are_renewed_however_rare_heartbeats_are(tmp_path: Path, mo
 
     async with session(tmp_path, [script], lease_period=0.01) as (_, _, managers):
         await finished(managers[0])
+
+
+async def test_a_manager_that_answers_pings_but_sends_no_keepalives_is_left(tmp_path: Path) -> None:
+    async def hangs(talk: Conversation) -> None:
+        await talk.start(keepalive_period=duration(0.05))
+        await asyncio.Event().wait()
+
+    async with session(tmp_path, [hangs], [hangs]) as (connected, _, _):
+        await until(lambda: connected.started == 2)

@@ -137,6 +137,7 @@ class Agent:
         self.settings: dispatcher.SessionSettings | None = None
         self.watermark = 0
         self.acknowledged = 0
+        self.keepalives = 0
         self.ended: dispatcher.SessionEnd | None = None
         self.error: grpc.aio.AioRpcError | None = None
         self.acknowledging = True
@@ -191,6 +192,8 @@ class Agent:
                 self.watermark = message.watermark.index
             case "leases":
                 self.leases = message.leases
+            case "keepalive":
+                self.keepalives += 1
             case "end":
                 self.ended = message.end
 

@@ -579,3 +579,10 @@ async def test_a_session_that_has_ended_needs_no_garbage_collection() -> None:
         hub.finish(session)
         del session
         assert alive() is None
+
+
+async def test_an_idle_session_gets_the_keepalives_that_its_settings_announce() -> None:
+    world = await initialized()
+    async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
+        await until(lambda: agent.keepalives)
+        assert agent.settings.keepalive_period.ToSeconds() == 3 and agent.ended is None
