@@ -27,11 +27,13 @@ class Limits:
     advice: float = rules.HARMLESS
     stateless: float = 15.0  # the outage of a site without data
     stateful: float = 60.0  # and of one with `failover: 30s`, or with standbys
+    # An election after 17 s, then 15 s for a blocked agent to count as down, the failover's 30 s, and the tasks' start.
+    leaders_disk: float = 80.0
     recovery: float = 100.0  # a site that is still down has not returned by itself
     heartbeat: int = 0  # the swarm's default
 
 
-UNTIMED = Limits(20.0, math.inf, math.inf, math.inf, math.inf, CONVERGENCE, heartbeat=3)
+UNTIMED = Limits(20.0, math.inf, math.inf, math.inf, math.inf, math.inf, CONVERGENCE, heartbeat=3)
 
 
 class Stuck(Exception):

@@ -38,6 +38,7 @@ class Damage:
     """The faults of a round, and what the swarm said of them beforehand."""
 
     faults: Sequence[Fault]
+    leader: str
     forecast: Mapping[str, Effect] = field(default_factory=dict)
     span: Span = field(default=Span(0, 0))  # until all hosts are ready again
 
@@ -78,7 +79,7 @@ class Soak:
         """Raises Stuck. `report` then has what happened so far."""
         began, before, tasks = time.time(), self._view, self._shop.tasks()
         hosts = self._targets()
-        damage = Damage(plan.aimed(round_, hosts))
+        damage = Damage(plan.aimed(round_, hosts), hosts[plan.LEADER])
         report.summary.append(_title(round_, damage.faults))
         report.step(f"{report.summary[0]}; {hosts}")
         team = Team(self._shop, self._clients, round_, report, self._version)
@@ -246,7 +247,8 @@ class Soak:
         (fault,), limits, probes = damage.faults, self._limits, partial(self._clients.since, began)
         lasting(lambda: [own for own in probes().values() if not rules.is_served(own)], limits.recovery - round_.hold)
         if fault.kind in plan.HALF_WORKING:
-            report.trials += rules.survived(Promise.HALF_WORKING, str(fault), probes(), limits.stateful)
+            limit = limits.leaders_disk if fault == Fault(Kind.HUNG_DISK, damage.leader) else limits.stateful
+            report.trials += rules.survived(Promise.HALF_WORKING, str(fault), probes(), limit)
             return
         report.trials += rules.survived(Promise.STATELESS, str(fault), probes([BLOG]), limits.stateless)
         report.trials += rules.survived(Promise.STATEFUL, str(fault), probes(OF_SHOP), limits.stateful)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import math
+import re
 
 import pytest
 
 from tests.soak import advice, promises, rules
 from tests.soak.facts import Advised, Effect, Exit, Probe, Problem, Push, Reading, Span, Write
+from tests.soak.limits import Limits
 from tests.soak.promises import Promise, Trial
+from tests.support.releases import ROOT
 
 HELD, UNTRIED = "", None
 DOWN, UNSTABLE = Problem("node", "w1", "down"), Problem("node", "w1", "unstable")
@@ -197,3 +200,21 @@ def test_the_table_has_the_worst_figure_and_passes_nothing_untried():
         "7     The advice of status helps              0      -           not tried",
     ]
     assert promises.untried(promised, trials) == [Promise.ADVICE]
+
+
+def test_the_readme_promises_the_rows_of_the_table_with_their_limits():
+    section = (ROOT / "README.md").read_text().partition("## What it promises")[2].partition("\n## ")[0]
+    rows = [line for line in section.splitlines() if line.startswith("|")][2:]
+    assert [row.split("|")[1].strip() for row in rows] == [each.words for each in Promise]
+    seconds = {
+        promise: list(map(int, found))
+        for promise, row in zip(Promise, rows, strict=True)
+        if (found := re.findall(r"(\d+) s\b", row))
+    }
+    assert seconds == {
+        Promise.NOTICES: [Limits.notice],
+        Promise.STATELESS: [Limits.stateless],
+        Promise.STATEFUL: [Limits.stateful],
+        Promise.HALF_WORKING: [Limits.stateful, Limits.leaders_disk],
+        Promise.PLANNED: [Limits.stateful],
+    }
