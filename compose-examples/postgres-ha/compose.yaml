@@ -94,7 +94,17 @@ services:
   # Checks the archive, and makes a base backup if one is due. Both need the primary's files, so the primary runs them.
   postgres-archive:
     <<: *common
-    command: [psql, -h, db, -c, "COPY (SELECT WHERE false) TO PROGRAM 'python3 /etc/postgres-ha/member.py archive'"]
+    # psql exits with 2 if it has no connection. That is retried, so that a failover is not reported as a broken archive.
+    command:
+      - sh
+      - -c
+      - |
+        for pause in 0 10 20 30; do
+          sleep $$pause
+          psql -h db -c "COPY (SELECT WHERE false) TO PROGRAM 'python3 /etc/postgres-ha/member.py archive'" && exit
+          [ $$? = 2 ] || break
+        done
+        exit 1
     environment:
       PGPASSWORD: secret://db_password
     deploy:
