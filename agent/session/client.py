@@ -5,8 +5,8 @@ the retry policy says. A `SessionHandler` gets the manager's messages. Task stat
 wait here until there is a session. The manager sets the heartbeat period.
 
 Pings notice a manager whose process hangs, and missing keepalives one whose event loop does. Both may be too late
-for a node whose volumes need a lease. So that node asks again soon if an answer is
-missing, leaves a manager that stays silent, and does not wait for a busy one (`agent.session.renewal`).
+for a node whose volumes need a lease. So that node asks again soon if an answer is missing, leaves a manager that stays
+silent, and does not wait for a busy one (`agent.session.renewal`).
 
 The node counts as removed if a manager ends the session for that reason, or if more than half of the managers do not
 know the node. A single manager may only lag behind. But a majority committed the node's joining, so a majority without
