@@ -38,7 +38,12 @@ def interrupt_while_idle(pid: int) -> None:
     """Any thread may get Ctrl-C. Linux prefers the one whose id is given."""
     eventually(lambda: processes.is_asleep(pid))
     threads = {int(path.name) for path in Path(f"/proc/{pid}/task").iterdir()} - {pid}
-    os.kill(max(threads), signal.SIGINT)
+    for thread in sorted(threads, reverse=True):
+        try:
+            return os.kill(thread, signal.SIGINT)
+        except ProcessLookupError:  # it has just ended
+            continue
+    raise AssertionError("the console has only its main thread")
 
 
 @pytest.mark.slow
