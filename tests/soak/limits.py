@@ -33,7 +33,16 @@ class Limits:
     heartbeat: int = 0  # the swarm's default
 
 
-UNTIMED = Limits(20.0, math.inf, math.inf, math.inf, math.inf, math.inf, CONVERGENCE, heartbeat=3)
+UNTIMED = Limits(
+    request=20.0,
+    notice=math.inf,
+    advice=math.inf,
+    stateless=math.inf,
+    stateful=math.inf,
+    leaders_disk=math.inf,
+    recovery=CONVERGENCE,
+    heartbeat=3,
+)
 
 
 class Stuck(Exception):
