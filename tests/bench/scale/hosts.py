@@ -97,9 +97,10 @@ class Host:
         stream = channel.stream_stream
 
         def read(data):
-            self.totals["bytes"] += len(data)
-            self.totals["messages"] += 1
-            return dispatcher.ManagerMessage.FromString(data)
+            message = dispatcher.ManagerMessage.FromString(data)
+            if not message.HasField("keepalive"):  # their number grows with the time, not with the changes
+                self.totals.update(bytes=len(data), messages=1)
+            return message
 
         channel.stream_stream = lambda path, **more: stream(path, **{**more, "response_deserializer": read})
         return channel
