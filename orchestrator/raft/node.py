@@ -167,6 +167,11 @@ class RaftNode(Consensus):
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), _TICK_THREAD_NICE)
         try:
             while not self._stopping.is_set():
+                if (
+                    self._links.is_loop_hung()
+                ):  # this manager serves nobody, so its heartbeats must not keep it the leader
+                    self._stopping.wait(_TICK_WAIT)
+                    continue
                 core.tick(_TICK_WAIT)
                 if not core.refuses_entries():
                     self._stalls.advanced()

@@ -42,7 +42,7 @@ _SNAPSHOT_TIMEOUT = 600.0
 _LOG_KEY = "swarm-raft-log"  # metadata of each call: the id of the log that it is for
 _STAMP_PERIOD = 0.1  # seconds between checks that the event loop runs
 _STAMP_LATE = 0.1
-_MAX_LOOP_STALL = 10.0  # seconds; after the event loop was blocked for this long, silence counts again
+_MAX_LOOP_STALL = 10.0  # seconds; an event loop that is blocked for longer counts as hung
 
 
 class _Link:
@@ -214,8 +214,10 @@ class GrpcLinks(Links):
 
     def is_receiving(self) -> bool:
         now = self.clock.monotonic()
-        silence = now - self._last_stamp
-        return (silence < _STAMP_PERIOD + _STAMP_LATE and now >= self._late_until) or silence > _MAX_LOOP_STALL
+        return now - self._last_stamp < _STAMP_PERIOD + _STAMP_LATE and now >= self._late_until
+
+    def is_loop_hung(self) -> bool:
+        return self.clock.monotonic() - self._last_stamp > _MAX_LOOP_STALL
 
     # ---- the core's side, on the tick thread
 

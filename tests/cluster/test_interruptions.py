@@ -4,12 +4,14 @@ container."""
 from __future__ import annotations
 
 import random
+import re
 import threading
 import time
 
 import pytest
 
 from orchestrator.lab import hosts
+from tests.support.hanging import main_thread_stopped
 from tests.support.lab import TestLab, fill
 from tests.support.waiting import eventually
 
@@ -80,6 +82,25 @@ def test_a_paused_leader_is_replaced_and_follows_when_it_resumes(lab: TestLab) -
         assert lab.leader() != leader
     eventually(lambda: "5/5" in lab.swarmctl("service", "ls", node=leader))
     lab.wait_consistent({"web": 5})
+
+
+@pytest.mark.exclusive
+def test_agents_leave_a_leader_whose_event_loop_hangs(lab: TestLab) -> None:
+    def manager_of_w1() -> str:
+        log = lab.host("w1").log.read_text()
+        address = re.findall(r"session \S+ with manager (\S+):", log)[-1]
+        return next(host.name for host in lab.layout.managers if host.address == address)
+
+    create_web(lab, 5)
+    before = {task.id for task in lab.running("web")}
+    lab.lead(hung := manager_of_w1())
+    other = next(host.name for host in lab.layout.managers if host.name != hung)
+    with main_thread_stopped(hosts.processes(lab.host(hung)).manager):
+        eventually(lambda: manager_of_w1() != hung)
+        eventually(lambda: lab.leader(other) != hung)
+        lab.swarmctl("service", "scale", "web=10", node=other)
+    assert before < {task.id for task in lab.running("web")}, "tasks of healthy hosts were replaced"
+    lab.wait_consistent({"web": 10})
 
 
 @pytest.mark.exclusive
