@@ -14,6 +14,7 @@ from pathlib import Path
 from swarm.host import durable
 
 from agent.network.firewall import host
+from agent.network.kernel import conntrack
 from agent.network.kernel.ruleset import Chain, Table, removal, replacement
 from agent.network.layout import BRIDGE_PREFIX, VRRP, VRRP_TABLE
 
@@ -38,13 +39,15 @@ class VrrpFilter:
         self._is_programmed = False  # by this process
 
     async def turn_on(self, *, verify: bool) -> list[str]:
-        """Returns a sentence if another program had changed the rules. Raises SwarmError."""
+        """Returns a sentence if another program had changed the rules. Raises SwarmError and OSError."""
         was_changed = self._is_programmed and verify and await asyncio.to_thread(host.differs, _TABLE)
         if was_changed or not self._is_programmed:
             self.is_on = True
             with contextlib.suppress(OSError):  # a full disk must not keep the rules away
                 await asyncio.to_thread(durable.write_atomically, self._path, b"")
             await host.run_nft(replacement(_TABLE))
+            # VRRP has no ports. So a node's adverts would count as replies to a container, and keep its flow alive.
+            await asyncio.to_thread(conntrack.flush_masqueraded, VRRP)
             self._is_programmed = True
         return ["the rules that protect the floating addresses were gone or changed"] if was_changed else []
 

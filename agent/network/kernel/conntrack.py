@@ -13,7 +13,7 @@ import ipaddress
 import socket
 import struct
 from collections import Counter
-from collections.abc import Iterable, Set
+from collections.abc import Callable, Iterable, Set
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -100,6 +100,21 @@ def flush(backends: Set[str], opened: Set[int] = frozenset()) -> None:
     """Removes conntrack entries that lead to `backends`: all UDP, and TCP without a reply.
 
     `opened`: UDP ports that lead to a container from now on. Flows that were there before would never reach it."""
+    _remove(lambda flow: _is_stale(flow, backends, opened))
+
+
+def flush_masqueraded(protocol: int) -> None:
+    """Removes the conntrack entries of this IP protocol whose source is translated."""
+
+    def is_masqueraded(flow: dict[int, bytes]) -> bool:
+        found, source, _ = _tuple(flow.get(CTA_TUPLE_ORIG, b""))
+        _, _, seen_as = _tuple(flow.get(CTA_TUPLE_REPLY, b""))
+        return found == protocol and source != seen_as
+
+    _remove(is_masqueraded)
+
+
+def _remove(is_stale: Callable[[dict[int, bytes]], bool]) -> None:
     requests: list[Request] = []
     if not _has_flows():
         return
@@ -107,7 +122,7 @@ def flush(backends: Set[str], opened: Set[int] = frozenset()) -> None:
         for body in netlink.dump(_CT_GET, _NFGENMSG):
             found = attributes(body[4:])
             original = found.get(CTA_TUPLE_ORIG, b"")
-            if _is_stale(found, backends, opened):
+            if is_stale(found):
                 payload = _NFGENMSG + attribute(CTA_TUPLE_ORIG | NLA_F_NESTED, original)
                 if CTA_ZONE in found:
                     payload += attribute(CTA_ZONE, found[CTA_ZONE])

@@ -43,13 +43,14 @@ class Swarm:
         """Waits until one node holds both addresses, and serves the route and the published port there."""
 
         def check() -> str:
-            [name] = self.holders(ADDRESS6)
-            assert self.holders() == [name] != [other_than]
+            names = self.holders(ADDRESS6)
+            assert len(names) == 1
+            assert self.holders() == names != [other_than]
             assert Site("shop.test", self.address, timeout=2).request().body == b"served\n"
             assert self.lab.fetch(f"http://{self.address}:8301") == "served"
-            return name
+            return names[0]
 
-        return eventually(lambda: len(self.holders(ADDRESS6)) == 1 and check(), timeout=90) or ""
+        return eventually(check, timeout=90)
 
     def pids(self, name: str, text: str) -> list[int]:
         """The processes of a host with this text in their command line."""
@@ -108,10 +109,15 @@ def test_containers_send_vrrp_to_a_node_only_without_floating_addresses(swarm: S
 
     assert passed() == 0
     lab.swarmctl("swarm", "update", f"--proxy-address-rm={swarm.address}", f"--proxy-address-rm={ADDRESS6}")
+    eventually(lambda: not any(swarm.pids(name, "keepalived.conf") for name in NAMES))
+    on(host, "conntrack -D -p 112 || true")  # from now on, the container's flow would catch the adverts of m1 and m2
     eventually(lambda: passed() == 2)
     lab.swarmctl("swarm", "update", f"--proxy-address={swarm.address}", f"--proxy-address={ADDRESS6}")
     eventually(lambda: passed() == 0)
     lab.swarmctl("service", "rm", "own")
+    swarm.holder()
+    hosts.kill(swarm.pids("m3", "keepalived.conf"), signal.SIGKILL)
+    swarm.holder(other_than="m3")
 
 
 def test_the_holder_runs_the_command_with_its_secret(swarm: Swarm, tmp_path: Path) -> None:

@@ -56,6 +56,7 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
     fake = Kernel()
     for name in ("run_nft", "has_table", "differs", "remove_rules", "foreign_chains"):
         monkeypatch.setattr(host, name, getattr(fake, name))
+    monkeypatch.setattr("agent.network.kernel.conntrack.flush_masqueraded", lambda _: None)
     monkeypatch.setattr(keeper, "MIN_INTERVAL", 0.0)
     monkeypatch.setattr(keeper, "RETRY_DELAY", 0.0)
     return fake
