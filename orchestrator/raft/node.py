@@ -167,9 +167,7 @@ class RaftNode(Consensus):
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), _TICK_THREAD_NICE)
         try:
             while not self._stopping.is_set():
-                if (
-                    self._links.is_loop_hung()
-                ):  # this manager serves nobody, so its heartbeats must not keep it the leader
+                if self._links.is_loop_hung():  # heartbeats would keep a leader that serves nobody
                     self._stopping.wait(_TICK_WAIT)
                     continue
                 core.tick(_TICK_WAIT)
