@@ -154,6 +154,7 @@ async def test_a_sidecar_whose_partner_crashes_has_not_failed(pod: Pod) -> None:
     await pod.serves()
     pod.host.runtime.end("main", 1)
     await pod.shows("side", lambda status: status.state == SHUTDOWN)
+    await pod.shows("main", lambda status: status.state != RUNNING)
     assert (pod.status("main").state, pod.status("side").error) == (FAILED, "")
 
 
