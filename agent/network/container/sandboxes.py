@@ -252,6 +252,8 @@ class Sandboxes:
 
     async def flush_flows(self, withdrawn: Mapping[str, set[str]]) -> None:
         """Removes the conntrack entries of the containers' flows to backends. `withdrawn`: the backends by network."""
+        now = asyncio.get_running_loop().time
+        began = now()
         for container_id in list(self.attached):
             async with self._locked(container_id) as attached:
                 path = self.namespace(container_id)
@@ -259,7 +261,7 @@ class Sandboxes:
                     continue
                 gone = set().union(*(withdrawn.get(one.network_id, set()) for one in attached.wiring.interfaces))
                 if gone:
-                    await self._threads.run(_flush_inside, self._threads, path, gone)
+                    await self._threads.run(_flush_inside, self._threads, path, gone, now() - began)
 
     @contextlib.asynccontextmanager
     async def _locked(self, container_id: str) -> AsyncIterator[Sandbox | None]:
@@ -335,9 +337,9 @@ def _changed_parts(tools: Tools, namespace: Path, table: Table) -> list[str]:
         return verification.differing_parts(nft, table)
 
 
-def _flush_inside(threads: NamespaceThreads, path: Path, backends: set[str]) -> None:
+def _flush_inside(threads: NamespaceThreads, path: Path, backends: set[str], waited: float) -> None:
     with threads.inside(path):
-        conntrack.flush(backends)
+        conntrack.flush(backends, waited=waited)
 
 
 def _list_tcp_inside(threads: NamespaceThreads, path: Path) -> list[TcpSocket]:

@@ -12,20 +12,23 @@ from __future__ import annotations
 import ipaddress
 import socket
 import struct
+import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Iterable, Set
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from agent.network.kernel.netlink import (
     GONE,
     NETLINK_NETFILTER,
     NETLINK_SOCK_DIAG,
-    NLA_F_NESTED,
     NetlinkSocket,
     Request,
     attribute,
     attributes,
+    nested,
+    u32,
 )
 
 SOCK_DIAG_BY_FAMILY = 20
@@ -36,11 +39,16 @@ LISTEN = 10
 
 _CT_DELETE, _CT_GET = 0x102, 0x101  # subsystem 1, messages 2 and 1
 _NFGENMSG = struct.pack("=BBH", socket.AF_INET, 0, 0)
-CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_ZONE = 1, 2, 3, 18
-IPS_SEEN_REPLY = 2
+CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_ZONE, CTA_FILTER, CTA_STATUS_MASK = 1, 2, 3, 18, 25, 26
+CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM = 1, 8
+IPS_SEEN_REPLY, IPS_CONFIRMED, IPS_SRC_NAT, IPS_DST_NAT = 2, 8, 16, 32
 CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
 CTA_IP_SRC, CTA_IP_DST = 1, 2
 CTA_PROTO_NUM, CTA_PROTO_DST_PORT = 1, 3
+
+HANDSHAKE_TIME = 0.3  # seconds in which a live backend answers a connection attempt, also from another continent
+
+_Flow = dict[int, bytes]  # the attributes of a conntrack entry
 
 
 @dataclass(frozen=True)
@@ -96,50 +104,64 @@ def _address(family: int, data: bytes) -> str:
     return str(address.ipv4_mapped or address)
 
 
-def flush(backends: Set[str], opened: Set[int] = frozenset()) -> None:
+def flush(backends: Set[str], opened: Set[int] = frozenset(), waited: float = 0.0) -> None:
     """Removes conntrack entries that lead to `backends`: all UDP, and TCP without a reply.
 
-    `opened`: UDP ports that lead to a container from now on. Flows that were there before would never reach it."""
-    _remove(lambda flow: _is_stale(flow, backends, opened))
+    `opened`: UDP ports that lead to a container from now on. Flows that were there before would never reach it.
+    `waited`: seconds since the rules stopped leading to the backends."""
+
+    def stale(protocol: int, having: int, lacking: int = 0) -> list[_Flow]:
+        return [flow for flow in _flows(protocol, having, lacking) if _is_stale(flow, backends, opened)]
+
+    _remove(stale(socket.IPPROTO_UDP, having=0 if opened else IPS_DST_NAT))
+    unanswered = partial(stale, socket.IPPROTO_TCP, having=IPS_DST_NAT, lacking=IPS_SEEN_REPLY)
+    if unanswered():
+        # The reply may be on its way. If it came between the listing and the removal, the connection would be reset.
+        time.sleep(max(0.0, HANDSHAKE_TIME - waited))
+        _remove(unanswered())
 
 
 def flush_masqueraded(protocol: int) -> None:
     """Removes the conntrack entries of this IP protocol whose source is translated."""
-
-    def is_masqueraded(flow: dict[int, bytes]) -> bool:
-        found, source, _ = _tuple(flow.get(CTA_TUPLE_ORIG, b""))
-        _, _, seen_as = _tuple(flow.get(CTA_TUPLE_REPLY, b""))
-        return found == protocol and source != seen_as
-
-    _remove(is_masqueraded)
+    _remove(_flows(protocol, having=IPS_SRC_NAT))
 
 
-def _remove(is_stale: Callable[[dict[int, bytes]], bool]) -> None:
-    requests: list[Request] = []
+def _flows(protocol: int, having: int, lacking: int = 0) -> list[_Flow]:
+    """The entries of an IP protocol that have some status bits and lack others.
+
+    The kernel selects them. A busy host has so many others that reading them all would take seconds."""
     if not _has_flows():
-        return
+        return []
+    having |= IPS_CONFIRMED  # all listed entries have it, and the kernel refuses an empty mask
+    selection = (
+        nested(CTA_TUPLE_ORIG, nested(CTA_TUPLE_PROTO, attribute(CTA_PROTO_NUM, bytes([protocol])))),
+        nested(CTA_FILTER, u32(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM)),
+        attribute(CTA_STATUS, having.to_bytes(4, "big")),
+        attribute(CTA_STATUS_MASK, (having | lacking).to_bytes(4, "big")),
+    )
     with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-        for body in netlink.dump(_CT_GET, _NFGENMSG):
-            found = attributes(body[4:])
-            original = found.get(CTA_TUPLE_ORIG, b"")
-            if is_stale(found):
-                payload = _NFGENMSG + attribute(CTA_TUPLE_ORIG | NLA_F_NESTED, original)
-                if CTA_ZONE in found:
-                    payload += attribute(CTA_ZONE, found[CTA_ZONE])
-                requests.append(Request(_CT_DELETE, 0, payload, "remove a conntrack entry", GONE))
-        netlink.execute(requests)
+        return [attributes(body[4:]) for body in netlink.dump(_CT_GET, _NFGENMSG + b"".join(selection))]
 
 
-def _is_stale(flow: dict[int, bytes], backends: Set[str], opened: Set[int]) -> bool:
+def _remove(flows: Iterable[_Flow]) -> None:
+    requests = []
+    for flow in flows:
+        payload = _NFGENMSG + nested(CTA_TUPLE_ORIG, flow[CTA_TUPLE_ORIG])
+        if CTA_ZONE in flow:
+            payload += attribute(CTA_ZONE, flow[CTA_ZONE])
+        requests.append(Request(_CT_DELETE, 0, payload, "remove a conntrack entry", GONE))
+    if requests:
+        with NetlinkSocket(NETLINK_NETFILTER) as netlink:
+            netlink.execute(requests)
+
+
+def _is_stale(flow: _Flow, backends: Set[str], opened: Set[int]) -> bool:
     protocol, _, asked = _tuple(flow.get(CTA_TUPLE_ORIG, b""))
     _, answering, _ = _tuple(flow.get(CTA_TUPLE_REPLY, b""))
     if answering == asked:  # nothing translates this flow
         ports = attributes(attributes(flow.get(CTA_TUPLE_ORIG, b"")).get(CTA_TUPLE_PROTO, b""))
         return protocol == socket.IPPROTO_UDP and int.from_bytes(ports.get(CTA_PROTO_DST_PORT, b""), "big") in opened
-    if answering not in backends:
-        return False
-    answered = bool(int.from_bytes(flow.get(CTA_STATUS, b""), "big") & IPS_SEEN_REPLY)
-    return protocol == socket.IPPROTO_UDP or (protocol == socket.IPPROTO_TCP and not answered)
+    return answering in backends
 
 
 def _has_flows() -> bool:

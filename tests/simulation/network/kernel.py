@@ -137,7 +137,7 @@ class Kernel:
             namespaces: {"is_namespace": Path.exists, "delete": self.delete_namespace},
             bridge_devices: {"provide": lambda network, _: self.standalone_bridges.add(network.bridge)},
             bridge_plane: {"bridge_works": lambda name, _: name in self.standalone_bridges},
-            conntrack: {"flush": lambda *_: self.may_fail()},
+            conntrack: {"flush": lambda *_, **__: self.may_fail()},
             port_claims: {"find_programs": lambda _: {}},
             port_claims.PortClaims: {"_programmed": lambda _: {}},
             **self.mesh.fakes(),

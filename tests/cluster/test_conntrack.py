@@ -1,0 +1,108 @@
+"""What the withdrawal of a backend does to the kernel's conntrack entries."""
+
+from __future__ import annotations
+
+import select
+import socket
+import subprocess
+
+import pytest
+
+from agent.network.kernel import conntrack, namespaces
+from agent.network.kernel.netlink import NetlinkSocket
+
+pytestmark = [pytest.mark.cluster, pytest.mark.essential]
+
+VIP, BACKEND = "127.0.0.9", "127.0.0.2"
+WAIT = 30  # seconds
+RULES = f"""
+table ip test {{
+    chain balancer {{ type nat hook output priority -100; ip daddr {VIP} dnat to {BACKEND}; }}
+    chain loss {{ type filter hook input priority 0; }}
+    chain replies {{ type nat hook input priority 100; ct status dnat snat to 127.0.0.1; }}
+}}
+"""
+
+
+def nft(commands):
+    subprocess.run(["nft", "-f", "-"], input=commands, text=True, check=True)
+
+
+@pytest.fixture
+def backend(tmp_path):
+    """A server behind a virtual IP, in a new namespace. The test runs there too."""
+    path, threads = tmp_path / "namespace", namespaces.NamespaceThreads(1)
+    threads.call(namespaces.create, path)
+    threads.close()
+    try:
+        with namespaces.visiting(path):
+            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+            nft(RULES)
+            with socket.create_server((BACKEND, 80)) as server:
+                server.settimeout(WAIT)
+                yield server
+    finally:
+        namespaces.delete(path)
+
+
+def after_each_listing(monkeypatch, call):
+    dump = NetlinkSocket.dump
+
+    def watched(*arguments):
+        entries = dump(*arguments)
+        call(entries)
+        return entries
+
+    monkeypatch.setattr(NetlinkSocket, "dump", watched)
+
+
+def test_a_handshake_that_finishes_during_the_flush_keeps_its_connection(backend, monkeypatch):
+    def finish_handshake(entries):
+        if entries:
+            nft("flush chain ip test loss")
+            assert select.select([], [client], [], WAIT)[1]
+
+    with socket.socket() as client:
+        nft("add rule ip test loss drop")
+        client.setblocking(False)
+        client.connect_ex((VIP, 80))
+        nft("flush chain ip test balancer")
+        after_each_listing(monkeypatch, finish_handshake)
+        conntrack.flush({BACKEND})
+        client.settimeout(WAIT)
+        client.sendall(b"request")
+        with backend.accept()[0] as served:
+            served.sendall(b"response")
+            assert client.recv(100) == b"response"
+
+
+def test_a_flush_does_not_read_the_connections_of_a_busy_host(backend, monkeypatch):
+    """That takes so long that the backend stops before this host has confirmed its withdrawal."""
+    for _ in range(100):
+        with socket.create_connection((VIP, 80), WAIT), backend.accept()[0]:
+            pass
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.sendto(b"translated", (VIP, 53))
+        client.sendto(b"direct", ("127.0.0.3", 53))
+    listed = []
+    after_each_listing(monkeypatch, listed.extend)
+    conntrack.flush({BACKEND})
+    conntrack.flush({BACKEND})
+    conntrack.flush_masqueraded(socket.IPPROTO_GRE)
+    assert len(listed) == 1, "the translated UDP flow, which the first flush removes"
+
+
+def test_only_masqueraded_flows_of_the_protocol_are_flushed(backend):
+    nft("add chain ip test out { type nat hook postrouting priority 100; }")
+    nft("add rule ip test out ip daddr 127.0.0.4 snat to 127.0.0.7")
+    for protocol in (112, 113):
+        with socket.socket(type=socket.SOCK_RAW, proto=protocol) as client:
+            for address in ("127.0.0.3", "127.0.0.4"):
+                client.sendto(b"advert", (address, 0))
+    conntrack.flush_masqueraded(112)
+    flows = map(str.split, subprocess.check_output(["conntrack", "-L"], text=True).splitlines())
+    assert {(flow[1], flow[4]) for flow in flows} == {
+        ("112", "dst=127.0.0.3"),
+        ("113", "dst=127.0.0.3"),
+        ("113", "dst=127.0.0.4"),
+    }
