@@ -117,7 +117,8 @@ def containers() -> None:
 def tables() -> None:
     unshare()
     iproute.add_bridge("br", alias="", mac=MAC, mtu=1450)
-    iproute.add_vxlan("vx", mac="02:00:00:00:00:01", vni=1, local="", port=4789, mtu=1450, bridge="br")
+    iproute.add_vxlan("vx", mac="02:00:00:00:00:01", vni=1, local="", port=4789, mtu=1450)
+    iproute.start_tunnel("vx", alias="", bridge="br")
     index, families = socket.if_nametoindex("vx"), (socket.AF_BRIDGE, socket.AF_INET)
 
     def write(_: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import select
 import socket
 import subprocess
@@ -28,8 +29,8 @@ def nft(commands):
     subprocess.run(["nft", "-f", "-"], input=commands, text=True, check=True)
 
 
-@pytest.fixture
-def backend(tmp_path):
+@pytest.fixture(params=["quiet", "busy"])
+def backend(request, tmp_path):
     """A server behind a virtual IP, in a new namespace. The test runs there too."""
     path, threads = tmp_path / "namespace", namespaces.NamespaceThreads(1)
     threads.call(namespaces.create, path)
@@ -40,9 +41,17 @@ def backend(tmp_path):
             nft(RULES)
             with socket.create_server((BACKEND, 80)) as server:
                 server.settimeout(WAIT)
+                for _ in range(2 * conntrack.MANY_FLOWS if request.param == "busy" else 0):
+                    with socket.create_connection((VIP, 80), WAIT), server.accept()[0]:
+                        pass
                 yield server
     finally:
         namespaces.delete(path)
+
+
+def destinations(protocol, *conditions):
+    listing = subprocess.check_output(["conntrack", "-L", "-p", protocol, *conditions], text=True)
+    return set(re.findall(r"dst=(\S+).*", listing))
 
 
 def after_each_listing(monkeypatch, call):
@@ -54,6 +63,24 @@ def after_each_listing(monkeypatch, call):
         return entries
 
     monkeypatch.setattr(NetlinkSocket, "dump", watched)
+
+
+def test_udp_flows_and_unanswered_attempts_leave_only_a_withdrawn_backend(backend):
+    with socket.create_connection((VIP, 80), WAIT), socket.socket() as attempt:
+        nft("add rule ip test loss drop")
+        attempt.setblocking(False)
+        attempt.connect_ex((VIP, 81))
+        with socket.socket(type=socket.SOCK_DGRAM) as client:
+            for address in ((VIP, 53), ("127.0.0.3", 53), ("127.0.0.4", 54)):
+                client.sendto(b"?", address)
+        nft("flush chain ip test balancer")
+        conntrack.flush({"127.0.0.8"}, opened={54})
+        assert destinations("udp") == {VIP, "127.0.0.3"}
+        assert destinations("tcp", "--dport", "81", "--reply-src", BACKEND) == {VIP}
+        conntrack.flush({BACKEND})
+        assert destinations("udp") == {"127.0.0.3"}
+        assert destinations("tcp", "--dport", "81", "--reply-src", BACKEND) == set()
+        assert destinations("tcp", "--state", "ESTABLISHED") == {VIP}
 
 
 def test_a_handshake_that_finishes_during_the_flush_keeps_its_connection(backend, monkeypatch):
@@ -76,11 +103,9 @@ def test_a_handshake_that_finishes_during_the_flush_keeps_its_connection(backend
             assert client.recv(100) == b"response"
 
 
+@pytest.mark.parametrize("backend", ["busy"], indirect=True)
 def test_a_flush_does_not_read_the_connections_of_a_busy_host(backend, monkeypatch):
     """That takes so long that the backend stops before this host has confirmed its withdrawal."""
-    for _ in range(100):
-        with socket.create_connection((VIP, 80), WAIT), backend.accept()[0]:
-            pass
     with socket.socket(type=socket.SOCK_DGRAM) as client:
         client.sendto(b"translated", (VIP, 53))
         client.sendto(b"direct", ("127.0.0.3", 53))
@@ -100,9 +125,5 @@ def test_only_masqueraded_flows_of_the_protocol_are_flushed(backend):
             for address in ("127.0.0.3", "127.0.0.4"):
                 client.sendto(b"advert", (address, 0))
     conntrack.flush_masqueraded(112)
-    flows = map(str.split, subprocess.check_output(["conntrack", "-L"], text=True).splitlines())
-    assert {(flow[1], flow[4]) for flow in flows} == {
-        ("112", "dst=127.0.0.3"),
-        ("113", "dst=127.0.0.3"),
-        ("113", "dst=127.0.0.4"),
-    }
+    assert destinations("112") == {"127.0.0.3"}
+    assert destinations("113") == {"127.0.0.3", "127.0.0.4"}

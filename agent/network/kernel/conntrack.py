@@ -16,7 +16,6 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Set
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 from agent.network.kernel.netlink import (
@@ -46,6 +45,7 @@ CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
 CTA_IP_SRC, CTA_IP_DST = 1, 2
 CTA_PROTO_NUM, CTA_PROTO_DST_PORT = 1, 3
 
+MANY_FLOWS = 600  # reading this many entries costs about as much as a further listing
 HANDSHAKE_TIME = 0.3  # seconds in which a live backend answers a connection attempt, also from another continent
 
 _Flow = dict[int, bytes]  # the attributes of a conntrack entry
@@ -109,38 +109,56 @@ def flush(backends: Set[str], opened: Set[int] = frozenset(), waited: float = 0.
 
     `opened`: UDP ports that lead to a container from now on. Flows that were there before would never reach it.
     `waited`: seconds since the rules stopped leading to the backends."""
-
-    def stale(protocol: int, having: int, lacking: int = 0) -> list[_Flow]:
-        return [flow for flow in _flows(protocol, having, lacking) if _is_stale(flow, backends, opened)]
-
-    _remove(stale(socket.IPPROTO_UDP, having=0 if opened else IPS_DST_NAT))
-    unanswered = partial(stale, socket.IPPROTO_TCP, having=IPS_DST_NAT, lacking=IPS_SEEN_REPLY)
-    if unanswered():
+    udp = _Selector(socket.IPPROTO_UDP, having=0 if opened else IPS_DST_NAT)
+    unanswered = _Selector(socket.IPPROTO_TCP, having=IPS_DST_NAT, lacking=IPS_SEEN_REPLY)
+    stale = [flow for flow in _flows(udp, unanswered) if _is_stale(flow, backends, opened)]
+    _remove(filter(udp.matches, stale))
+    if any(map(unanswered.matches, stale)):
         # The reply may be on its way. If it came between the listing and the removal, the connection would be reset.
         time.sleep(max(0.0, HANDSHAKE_TIME - waited))
-        _remove(unanswered())
+        _remove(flow for flow in _flows(unanswered) if _is_stale(flow, backends, opened))
 
 
 def flush_masqueraded(protocol: int) -> None:
     """Removes the conntrack entries of this IP protocol whose source is translated."""
-    _remove(_flows(protocol, having=IPS_SRC_NAT))
+    _remove(_flows(_Selector(protocol, having=IPS_SRC_NAT)))
 
 
-def _flows(protocol: int, having: int, lacking: int = 0) -> list[_Flow]:
-    """The entries of an IP protocol that have some status bits and lack others.
+@dataclass(frozen=True)
+class _Selector:
+    """Selects the entries of an IP protocol that have some status bits and lack others."""
 
-    The kernel selects them. A busy host has so many others that reading them all would take seconds."""
-    if not _has_flows():
+    protocol: int
+    having: int
+    lacking: int = 0
+
+    def matches(self, flow: _Flow) -> bool:
+        status = int.from_bytes(flow[CTA_STATUS], "big") & (self.having | self.lacking)
+        return status == self.having and _tuple(flow[CTA_TUPLE_ORIG])[0] == self.protocol
+
+    def encode(self) -> bytes:
+        having = self.having | IPS_CONFIRMED  # all listed entries have it, and the kernel refuses an empty mask
+        return (
+            nested(CTA_TUPLE_ORIG, nested(CTA_TUPLE_PROTO, attribute(CTA_PROTO_NUM, bytes([self.protocol]))))
+            + nested(CTA_FILTER, u32(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM))
+            + attribute(CTA_STATUS, having.to_bytes(4, "big"))
+            + attribute(CTA_STATUS_MASK, (having | self.lacking).to_bytes(4, "big"))
+        )
+
+
+def _flows(*selectors: _Selector) -> list[_Flow]:
+    """The entries that match a selector.
+
+    Reading all entries of a busy host would take seconds, so the kernel selects them. But each listing walks the table of
+    the whole machine, which takes milliseconds. So a namespace with few entries gets one listing, and an empty one none.
+    """
+    count = _count_flows()
+    if not count:
         return []
-    having |= IPS_CONFIRMED  # all listed entries have it, and the kernel refuses an empty mask
-    selection = (
-        nested(CTA_TUPLE_ORIG, nested(CTA_TUPLE_PROTO, attribute(CTA_PROTO_NUM, bytes([protocol])))),
-        nested(CTA_FILTER, u32(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM)),
-        attribute(CTA_STATUS, having.to_bytes(4, "big")),
-        attribute(CTA_STATUS_MASK, (having | lacking).to_bytes(4, "big")),
-    )
+    filters = [b""] if count < MANY_FLOWS else [selector.encode() for selector in selectors]
     with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-        return [attributes(body[4:]) for body in netlink.dump(_CT_GET, _NFGENMSG + b"".join(selection))]
+        flows = [attributes(body[4:]) for one in filters for body in netlink.dump(_CT_GET, _NFGENMSG + one)]
+    return [flow for flow in flows if any(selector.matches(flow) for selector in selectors)]
 
 
 def _remove(flows: Iterable[_Flow]) -> None:
@@ -164,15 +182,11 @@ def _is_stale(flow: _Flow, backends: Set[str], opened: Set[int]) -> bool:
     return answering in backends
 
 
-def _has_flows() -> bool:
-    """Whether conntrack has entries for this namespace.
-
-    This check is cheap. Listing the entries walks the table of the whole machine, which takes milliseconds.
-    """
+def _count_flows() -> int:
     try:
-        return Path("/proc/sys/net/netfilter/nf_conntrack_count").read_text().strip() != "0"
+        return int(Path("/proc/sys/net/netfilter/nf_conntrack_count").read_text())
     except OSError:
-        return True
+        return MANY_FLOWS
 
 
 def _tuple(data: bytes) -> tuple[int, str, str]:
