@@ -113,7 +113,7 @@ async def test_flows_are_forgotten_while_a_task_is_being_detached(
         time.sleep(0.2)  # the file is no namespace any more, but still there
         path.unlink()
 
-    def forget(threads: Any, path: Path, backends: set[str]) -> None:
+    def forget(threads: Any, path: Path, *_: object) -> None:
         if path.name == "t1":
             raise OSError(errno.EINVAL, "setns: Invalid argument")
         detaching.append(asyncio.run_coroutine_threadsafe(plane.detach("t1"), loop))
