@@ -94,7 +94,8 @@ services:
   # Checks the archive, and makes a base backup if one is due. Both need the primary's files, so the primary runs them.
   postgres-archive:
     <<: *common
-    # psql exits with 2 if it has no connection. That is retried, so that a failover is not reported as a broken archive.
+    # A failover must not be reported as a broken archive. It can fail the running command, so only a second error counts.
+    # psql exits with 2 while it has no connection.
     command:
       - sh
       - -c
@@ -102,7 +103,7 @@ services:
         for pause in 0 10 20 30; do
           sleep $$pause
           psql -h db -c "COPY (SELECT WHERE false) TO PROGRAM 'python3 /etc/postgres-ha/member.py archive'" && exit
-          [ $$? = 2 ] || break
+          [ $$? = 2 ] || [ $$((errors += 1)) = 1 ] || break
         done
         exit 1
     environment:

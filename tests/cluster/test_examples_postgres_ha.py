@@ -10,6 +10,7 @@ import re
 import shlex
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import yaml
@@ -165,6 +166,17 @@ def test_no_server_needs_a_rewind_after_a_hand_over_on_a_slow_link(shop: Shop) -
             subprocess.run([*qdisc, "del", "dev", "eth0", "root"], check=True)
         eventually(lambda: shop.members()["leader"] != primary)
     assert rewinds() == before
+
+
+def test_the_archive_job_outlasts_a_hand_over(shop: Shop) -> None:
+    lab, primary = shop.lab, shop.members()["leader"]
+    job_on_primary = f"{{ src {lab.host(primary.node).address} }} {{ path_sub backup.info }}"
+    with shop.archive(f"timeout tarpit 5m\nhttp-request tarpit if {job_on_primary}"), ThreadPoolExecutor() as pool:
+        job = pool.submit(shop.archives)
+        eventually(lambda: shop.sql("SELECT 1 FROM pg_stat_activity WHERE query LIKE 'COPY%'"))
+        lab.swarmctl("exec", primary.id, "python3", "/etc/postgres-ha/member.py", "hand-over", timeout=300)
+        assert job.result()
+        assert shop.members()["leader"] != primary
 
 
 def test_the_proof_of_backups_only_reads_the_archive(shop: Shop) -> None:

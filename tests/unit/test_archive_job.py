@@ -7,13 +7,13 @@ import yaml
 
 from tests.support.postgres_ha import EXAMPLE
 
-DONE, BROKEN, NO_CONNECTION = 0, 1, 2  # psql's exit codes
+DONE, ERROR, NO_CONNECTION = 0, 1, 2  # psql's exit codes
 
 
 @pytest.mark.parametrize(
-    "codes", [[DONE], [BROKEN], [NO_CONNECTION, NO_CONNECTION, DONE], [NO_CONNECTION, BROKEN], [NO_CONNECTION] * 4]
+    "codes", [[DONE], [ERROR, ERROR], [ERROR, NO_CONNECTION, DONE], [NO_CONNECTION, ERROR, ERROR], [NO_CONNECTION] * 4]
 )
-def test_it_waits_out_a_failover_but_reports_a_broken_archive_at_once(codes):
+def test_it_waits_out_a_failover_but_reports_a_broken_archive(codes):
     *shell, script = yaml.safe_load((EXAMPLE / "compose.yaml").read_text())["services"]["postgres-archive"]["command"]
     stand_ins = "sleep() { :; }; psql() { read code; echo $code; return $code; }; "
     lines = "".join(f"{code}\n" for code in codes)
