@@ -11,7 +11,15 @@ DONE, ERROR, NO_CONNECTION = 0, 1, 2  # psql's exit codes
 
 
 @pytest.mark.parametrize(
-    "codes", [[DONE], [ERROR, ERROR], [ERROR, NO_CONNECTION, DONE], [NO_CONNECTION, ERROR, ERROR], [NO_CONNECTION] * 4]
+    "codes",
+    [
+        [DONE],
+        [ERROR, ERROR],
+        [ERROR, NO_CONNECTION, DONE],
+        [NO_CONNECTION, ERROR, ERROR],
+        [NO_CONNECTION, NO_CONNECTION, DONE],
+        [NO_CONNECTION] * 4,
+    ],
 )
 def test_it_waits_out_a_failover_but_reports_a_broken_archive(codes):
     *shell, script = yaml.safe_load((EXAMPLE / "compose.yaml").read_text())["services"]["postgres-archive"]["command"]

@@ -7,7 +7,6 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import closing, nullcontext
 from dataclasses import replace
 from itertools import pairwise
@@ -18,7 +17,7 @@ import pytest
 
 from agent.network.container.rules import Backends, rebalancing, task_tables
 from agent.network.host import devices, routes, verification
-from agent.network.kernel import iproute, listeners, namespaces
+from agent.network.kernel import iproute, listeners
 from agent.network.kernel.netlink import NETLINK_NETFILTER, KernelRefused, transact
 from agent.network.kernel.nft import Nft
 from agent.network.kernel.ruleset import Table, replacement
@@ -32,18 +31,6 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces need root"
 
 MAC = "02:00:00:00:00:01"
 OVERLAY = Overlay("id", "shop", 4097, "10.0.16.0/20", "10.0.16.1/20", MAC, 1450, "192.0.2.1", False, False)
-
-
-@pytest.fixture(autouse=True)
-def namespace(tmp_path: Path) -> Iterator[None]:
-    original = namespaces.current_namespace()
-    namespaces.create(tmp_path / "net")
-    try:
-        yield
-    finally:
-        namespaces.enter(original)
-        os.close(original)
-        namespaces.delete(tmp_path / "net")
 
 
 def test_overlay_devices_are_read_back_as_they_were_planned() -> None:

@@ -9,10 +9,10 @@ import subprocess
 
 import pytest
 
-from agent.network.kernel import conntrack, namespaces
+from agent.network.kernel import conntrack
 from agent.network.kernel.netlink import NetlinkSocket
 
-pytestmark = [pytest.mark.cluster, pytest.mark.essential]
+pytestmark = pytest.mark.root
 
 VIP, BACKEND = "127.0.0.9", "127.0.0.2"
 WAIT = 30  # seconds
@@ -30,23 +30,16 @@ def nft(commands):
 
 
 @pytest.fixture(params=["quiet", "busy"])
-def backend(request, tmp_path):
-    """A server behind a virtual IP, in a new namespace. The test runs there too."""
-    path, threads = tmp_path / "namespace", namespaces.NamespaceThreads(1)
-    threads.call(namespaces.create, path)
-    threads.close()
-    try:
-        with namespaces.visiting(path):
-            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-            nft(RULES)
-            with socket.create_server((BACKEND, 80)) as server:
-                server.settimeout(WAIT)
-                for _ in range(2 * conntrack.MANY_FLOWS if request.param == "busy" else 0):
-                    with socket.create_connection((VIP, 80), WAIT), server.accept()[0]:
-                        pass
-                yield server
-    finally:
-        namespaces.delete(path)
+def backend(request, namespace):
+    """A server behind a virtual IP."""
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    nft(RULES)
+    with socket.create_server((BACKEND, 80)) as server:
+        server.settimeout(WAIT)
+        for _ in range(2 * conntrack.MANY_FLOWS if request.param == "busy" else 0):
+            with socket.create_connection((VIP, 80), WAIT), server.accept()[0]:
+                pass
+        yield server
 
 
 def destinations(protocol, *conditions):
