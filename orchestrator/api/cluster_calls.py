@@ -33,7 +33,7 @@ from orchestrator.objects import backups
 from orchestrator.objects.encryption import check_encryption_change
 from orchestrator.services.guard_warnings import console_warnings, trusted_warnings
 from orchestrator.services.routes import check_secrets
-from orchestrator.store import Change, Snapshot, Update, copy_of
+from orchestrator.store import Change, Snapshot, Update, copy_of, features
 from orchestrator.store.hidden import shown
 from orchestrator.teams.sight import hide_private
 from orchestrator.validation.clusters import check_cluster_spec
@@ -80,6 +80,8 @@ class ClusterCalls(Calls):
             if request.spec.data_path_port != cluster.spec.data_path_port:
                 raise InvalidArgument("data_path_port: only `swarm init` chooses it; it cannot change")
             before = require_cluster(snapshot).spec
+            if (defaults := request.spec.defaults_level) > before.defaults_level:  # older managers refuse such a spec
+                features.check_writable(defaults, features.level_of(cluster), f"defaults level {defaults}")
             cluster.spec.CopyFrom(request.spec)
             if before.HasField("encryption") and not request.spec.HasField("encryption"):
                 cluster.spec.encryption.CopyFrom(before.encryption)  # the client does not know it

@@ -48,7 +48,7 @@ TEAM_LIMITS = 7  # of nodes: an older agent ignores `Task.team_limits`
 SOURCES = 7  # objects of the kind `source`
 FLOATING_ADDRESSES = 7  # of nodes: an older agent runs no keepalived
 CONSTRAINED_TASKS = 8  # a task stays if it meets new constraints: an older leader would replace it later
-SUPPORTED = 8  # the highest level that this program reads and writes
+SUPPORTED = 9  # the highest level that this program reads and writes
 
 
 class NewerVersion(InternalError):

@@ -14,7 +14,7 @@ from grpc_tools import protoc
 
 ROOT = Path(__file__).parents[2]
 # The commit of each release, by its feature level. Adding one freezes the stored formats of its level.
-RELEASES = {1: "0cde787", 3: "310f940", 4: "1df8cc12", 5: "6b4fd465", 6: "52154b50", 7: "155fef5d"}
+RELEASES = {1: "0cde787", 3: "310f940", 4: "1df8cc12", 5: "6b4fd465", 6: "52154b50", 7: "155fef5d", 8: "8dc9aaf7"}
 # What the released managers log when they refuse a newer feature level, and after they have lost their leader.
 # The released resolver logs the last two when it is stopped.
 KNOWN_ERRORS = (
