@@ -17,15 +17,17 @@ PROCESS = contextvars.ContextVar("process", default="")
 
 
 class _Jumping(selectors.SelectSelector):
-    now = 1000.0
+    def __init__(self, idle):
+        super().__init__()
+        self._idle = idle
 
     def register(self, fileobj, events, data=None):
         assert not self.get_map(), "sockets and pipes need real time"  # the first one is the loop's own
         return super().register(fileobj, events, data)
 
     def select(self, timeout=None):
-        assert timeout is not None, "everything waits for ever"
-        self.now += timeout
+        if timeout != 0:
+            self._idle(timeout)
         return []
 
 
@@ -33,14 +35,19 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     """Also a `Clock`."""
 
     def __init__(self):
-        self._time = _Jumping()
+        self._now = 1000.0
         self._stalled = {}  # process → until when
-        super().__init__(self._time)
+        super().__init__(_Jumping(self.idle))
 
     def time(self):
-        return self._time.now
+        return self._now
 
     wall = monotonic = time
+
+    def idle(self, timeout):
+        """Nothing can run, and the next timer is due in `timeout` seconds. None if there is no timer."""
+        assert timeout is not None, "everything waits for ever"
+        self._now += timeout
 
     def start(self, process, coroutine):
         context = contextvars.copy_context()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import math
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from tempfile import gettempdir
@@ -22,24 +23,60 @@ from tests.simulation.control_plane.meters import MeteredAutoscaler, Meters
 from tests.support.supervision import StrictSupervisor
 from tests.support.virtual_time import VirtualLoop
 
-TICK = 0.05  # seconds between two turns of the event loop
+
+class WorldLoop(VirtualLoop):
+    """An event loop on the world's clock. The world runs `turn` when a callback is ready or the next timer is due."""
+
+    def __init__(self, world: Any, turn: Callable[[], None]) -> None:
+        self._world, self._turn = world, turn
+        self._due = math.inf  # when the world runs the next turn
+        super().__init__()
+
+    def time(self) -> float:
+        return self._world.now
+
+    def call_soon(self, callback, *arguments, context=None):
+        if not self.is_running() and self._due != self._world.now:
+            self.wake(0.0)
+        return super().call_soon(callback, *arguments, context=context)
+
+    call_soon_threadsafe = call_soon
+
+    def idle(self, timeout: float | None) -> None:
+        self.stop()
+        if timeout is not None:
+            self.wake(timeout + 1e-6)  # rounding must not leave the clock just before the timer
+
+    def wake(self, delay: float) -> None:
+        """Asks for a turn, unless an earlier one is due."""
+        due = self._world.now + delay
+
+        def turn() -> None:
+            if self._due == due:
+                self._due = math.inf
+                self._turn()
+
+        if due < self._due or not delay:  # without a delay, always: a new leader may have moved the clock
+            self._due = due
+            self._world.after(delay, turn)
 
 
 class Leader:
     """Also the carrier's `Transactions`."""
 
     def __init__(self, world: Any) -> None:
-        self.world, self.loop, self.tasks = world, VirtualLoop(), []
+        self.world, self.loop, self.tasks = world, WorldLoop(world, self._turn), []
         self.nodes: Nodes | None = None  # with them, the next leader also keeps copies
         self.meters: Meters | None = None  # with them, it also autoscales
         self.workers: Workers | None = None  # with them, it also follows sources
         self.is_replaced = True
         RUNNING.add(self)
-        self._tick()
+        self._turn()
 
     def restart(self) -> None:
         """Another manager takes over, and knows only what is in the store."""
         self.is_replaced = True
+        self.loop.wake(0.0)
 
     async def commit(self, changes: Sequence[Change], *, request_id: str = "") -> None:
         world = self.world
@@ -58,7 +95,7 @@ class Leader:
         if changes:
             await self.commit(changes)
 
-    def _tick(self) -> None:
+    def _turn(self) -> None:
         world = self.world
         if self.is_replaced:
             self.stop()
@@ -74,21 +111,20 @@ class Leader:
                 )
                 loops.append(self._follow(follower))
             self.tasks, self.is_replaced = [self.loop.create_task(each) for each in loops], False
-        self.loop.run_until_complete(asyncio.sleep(TICK))
+        self.loop.run_forever()  # until it is idle
         for task in self.tasks:
             assert not task.done(), task.result()
-        world.after(TICK, self._tick)
 
     async def _follow(self, follower: SourceFollower) -> None:
-        with suppress(Unavailable):  # the next tick starts another leader
+        with suppress(Unavailable):  # the next turn starts another leader
             await follower.run(StrictSupervisor())
         await asyncio.Event().wait()
 
     def stop(self) -> None:
         for task in self.tasks:
             task.cancel()
-        if self.tasks:
-            self.loop.run_until_complete(asyncio.wait(self.tasks))
+        self.loop.run_forever()
+        assert all(task.done() for task in self.tasks), "a loop of the leader goes on after it was cancelled"
 
 
 RUNNING: set[Leader] = set()
