@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 import threading
 import time
 from pathlib import Path
@@ -120,28 +122,22 @@ def test_a_rolling_update_loses_no_request(lab: TestLab) -> None:
 
 
 def test_the_only_task_answers_until_its_successor_is_ready(lab: TestLab) -> None:
-    """There must be no outage for the whole stop grace period, here 10 s: this server ignores SIGTERM."""
-    create_web(lab, 1, "--env", "VERSION=1", "--stop-signal", "SIGTERM")
-    eventually(lambda: lab.who("m2", PORT))
-    lab.swarmctl("service", "update", "--detach", "--env-add", "VERSION=2", "web")
-    answered, gap, version = time.monotonic(), 0.0, "1"
-    while version != "2":
-        try:
-            version = lab.get("m2", PORT, timeout=3).rsplit(" ", 1)[1]
-        except (OSError, IndexError):  # IndexError: the task was killed while it answered, and the answer is cut off
-            time.sleep(0.05)
-            continue
-        gap, answered = max(gap, time.monotonic() - answered), time.monotonic()
-    assert gap < 8
+    """There must be no outage for the whole stop grace period: this server only takes note of SIGTERM."""
+    server = "trap 'echo stopping >/www/state' TERM; httpd -p 80 -h /www; while :; do sleep 1; done"
+    options = ("--env", "VERSION=1", "--stop-signal", "SIGTERM", "--stop-grace-period", "10m")
+    lab.swarmctl("service", "create", "--name", "web", "-p", f"{PORT}:80", *options, "web", "/bin/sh", "-c", server)
+    (old,) = lab.running("web")
+    lab.swarmctl("service", "update", "--detach", "--env-add", "VERSION=2", "--stop-signal", "SIGKILL", "web")
+    eventually(lambda: lab.get("m2", PORT, "/state") == "stopping")
+    assert lab.get("m2", PORT).endswith(" 1")
+    os.kill(lab.task_pid(old.id)[1], signal.SIGKILL)
+    eventually(lambda: lab.get("m2", PORT).endswith(" 2"))
 
 
 def test_a_killed_container_is_replaced_and_its_exit_is_reported(lab: TestLab) -> None:
     create_web(lab, 2)
     victim = lab.running("web")[0]
     _, pid = lab.task_pid(victim.id)
-    import os
-    import signal
-
     os.kill(pid, signal.SIGKILL)
 
     def replaced() -> bool:

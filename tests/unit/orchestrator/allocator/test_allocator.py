@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import time
 
 import pytest
 from swarm.specs.networking.ports import SWARM_PORTS
@@ -37,6 +36,7 @@ from orchestrator.allocator import Rotation, step
 from orchestrator.allocator.rotation import FIRST_PORT, LAST_PORT
 from orchestrator.store import Change, Create, SetDesiredState, SetTaskStatus, Snapshot, Update, copy_of, kinds
 from orchestrator.store.tables import NetworkTable
+from tests.support.effort import at_most_lines
 
 
 def network(id_: str, *, subnet: str = "", gateway: str = "", ingress: bool = False) -> Network:
@@ -113,9 +113,8 @@ def test_one_more_of_thousands_of_networks_is_made_in_no_time() -> None:
         made.vni, made.subnet, made.gateway = 4096 + number, str(used), str(used[1])
         editor.put(made)
     snap = Snapshot(tables={kinds.NETWORK: editor.finish()}).with_changes([Create(network("one-more"))])
-    began = time.process_time()
-    changes = step(snap, [], 5.0, Rotation()).changes
-    assert time.process_time() - began < 0.7
+    with at_most_lines(3_000_000):
+        changes = step(snap, [], 5.0, Rotation()).changes
     assert snap.with_changes(changes).networks["one-more"].subnet == "10.125.0.0/20"
 
 
@@ -213,9 +212,8 @@ def test_a_new_leader_looks_at_many_chosen_ports_in_no_time() -> None:
     """Each of them was compared with those of all services: 1,500 held up a new leader for seconds before it did anything."""
     objects = [obj for number in range(1500) for obj in service(f"s{number}", PortConfig(target_port=80))]
     snap, _ = allocate(snapshot(*BASE, *objects))
-    began = time.process_time()
-    assert allocate(snap)[1] == []
-    assert time.process_time() - began < 1
+    with at_most_lines(1_000_000):
+        assert allocate(snap)[1] == []
 
 
 def test_a_chosen_port_is_none_of_the_swarms_own() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from agent.images.storage.layers import KEPT, Layers, Record
 from agent.images.storage.pruning import PruneLock, nameless, replaceable, unneeded
 from agent.images.storage.usage import disk_usage
 from agent.images.store import BuildahImages
+from tests.support.effort import at_most_lines
 
 pytestmark = pytest.mark.virtual_time
 
@@ -72,9 +72,8 @@ def test_the_steps_of_a_build_stay_with_the_image_that_they_led_to() -> None:
 def test_thousands_of_build_steps_do_not_hold_swarmd_up() -> None:
     """A host that had built images for some weeks missed its heartbeats."""
     records = [record(f"{number}", *(() if number % 10 else (f"web:{number}",))) for number in range(5000)]
-    began = time.process_time()
-    assert len(unneeded(records, set(), {}, every=False)) == 4500
-    assert time.process_time() - began < 0.5
+    with at_most_lines(1_000_000):
+        assert len(unneeded(records, set(), {}, every=False)) == 4500
 
 
 def test_layers_that_images_share_take_their_space_once() -> None:

@@ -26,7 +26,6 @@ from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, 
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlServicer_to_server
 
-from orchestrator.api.forwarding import forwarder
 from orchestrator.api.forwarding.channels import CLOSING_GRACE, PeerChannels
 from orchestrator.api.forwarding.forwarder import Forwarder, Route
 from orchestrator.consensus import ConsensusStatus, Leadership, Member, MemberStatus
@@ -280,12 +279,10 @@ async def test_a_manager_that_was_demoted_sends_callers_to_another_one() -> None
 
 async def test_a_manager_that_was_removed_from_the_log_sends_callers_to_another_one_at_once() -> None:
     """It searched for a leader for three seconds, and then said that no manager was reachable."""
-    async with three_managers() as cluster, cluster.stub("m2") as stub:
+    async with three_managers(election_timeout=2 * TIMEOUT) as cluster, cluster.stub("m2") as stub:
         cluster.removed.add("m2")
         for call in (node(stub), _first(stub.WatchService(control_pb2.WatchServiceRequest(), timeout=TIMEOUT))):
-            began = asyncio.get_running_loop().time()
             assert isinstance(await failure(call), NotManager)
-            assert asyncio.get_running_loop().time() - began < forwarder.ELECTION_TIMEOUT
 
 
 async def _first(answers: Any) -> Any:
