@@ -39,6 +39,7 @@ from agent.images.store import BuildahImages
 from tests.cluster import registry as registries
 from tests.cluster.registry import Authority, Registry
 from tests.support.building import LocalClient, build_with
+from tests.support.waiting import idle
 from tests.support.zstandard import zstd
 
 pytestmark = [
@@ -310,7 +311,7 @@ async def test_an_image_that_comes_while_pruning_waits_is_kept_for_its_container
     async with node.holding():
         image = await node.ensure("web:1", digest)  # has a digest but no name
         pruning = asyncio.ensure_future(node.prune(every=True))
-        await asyncio.sleep(0)
+        await idle()
         root = await node.mount("c1", image)
         assert not pruning.done()
     assert (await pruning).images == ()

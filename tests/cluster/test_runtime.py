@@ -26,6 +26,7 @@ from agent.runtime.interface import BindMount, ContainerPhase, Runtime, TmpfsMou
 from agent.runtime.observation import MONITOR_LOST
 from agent.runtime.oci import OciRuntime
 from tests.cluster.runtime_bench import Bench, opened, printed
+from tests.support.waiting import idle
 
 pytestmark = [
     pytest.mark.cluster,
@@ -239,7 +240,7 @@ asyncio.run(main())
 async def test_a_killed_monitor_takes_its_container_with_it_and_says_so(bench: Bench) -> None:
     pid = await bench.run(bench.settings("c", "sleep", "1000"))
     waiting = asyncio.create_task(bench.runtime.wait("c"))
-    await asyncio.sleep(0)
+    await idle()
     os.kill(bench.monitor_pid("c"), signal.SIGKILL)
     async with asyncio.timeout(30):
         ended = await waiting

@@ -21,6 +21,7 @@ from agent.containers.events import RESTARTING
 from agent.host.layout import Owner
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
+from tests.support.waiting import idle
 from tests.unit.agent.standalone.support import Host, records, request
 
 SEEDS = range(100)
@@ -153,8 +154,7 @@ class World:
 
     async def settle(self) -> None:
         """Waits until nothing is under way."""
-        for _ in range(300):
-            await asyncio.sleep(0)
+        await idle()
         async with asyncio.timeout(20):
             for controller in list(self.agent.controllers()):
                 await controller.container.until(

@@ -1,4 +1,4 @@
-"""Waiting for a condition: `eventually` blocks, and `until` lets the event loop run."""
+"""Waiting for a condition: `eventually` blocks, and `until` lets the event loop run. `idle` waits for the other tasks."""
 
 from __future__ import annotations
 
@@ -48,6 +48,19 @@ async def until(check: Callable[[], T | Awaitable[T]], *, timeout: float = TIMEO
         if not deadline.expired():
             raise
     raise _timed_out(check, timeout, last)
+
+
+async def idle() -> None:
+    """Returns when all other tasks wait for something, such as a timer, a socket or a thread.
+
+    Use it before the test disturbs a waiting task, or checks that something has not happened. Otherwise use `until`.
+    """
+    loop = asyncio.get_running_loop()
+    deadline = time.monotonic() + TIMEOUT
+    await asyncio.sleep(0)
+    while loop._ready:  # asyncio has no public way to ask
+        assert time.monotonic() < deadline, f"the event loop does not become idle: {loop._ready}"
+        await asyncio.sleep(0)
 
 
 def _timed_out(check: Callable[[], object], timeout: float, last: object) -> AssertionError:

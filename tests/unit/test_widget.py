@@ -36,6 +36,7 @@ from orchestrator.store import Create, Remove, Store, Transactions, Update, copy
 from tests.support import widget
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
+from tests.support.waiting import idle
 from tests.support.widget import WIDGET, Widget, WidgetSpec
 from tests.unit.orchestrator.api.support import ServedApi, web
 
@@ -271,7 +272,7 @@ async def test_an_agent_keeps_widgets_in_memory_only(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="the widget w1 has not reached this node"):
         await objects.get(Widget, "w1", 0.01)
     waiting = asyncio.create_task(objects.get(Widget, "w1", 10.0))
-    await asyncio.sleep(0)
+    await idle()
     restarted.receive(assigned(2, wheel("w1")))
     objects.update(restarted)
     assert (await waiting).spec.name == "wheel"

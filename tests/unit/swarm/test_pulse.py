@@ -2,11 +2,13 @@ import asyncio
 
 from swarm.pulse import Pulse
 
+from tests.support.waiting import idle
+
 
 async def test_a_beat_wakes_all_waiters_and_only_those_whose_condition_holds_return():
     pulse, state = Pulse(), set()
     waiters = [asyncio.create_task(pulse.wait_until(lambda key=key: key in state)) for key in "aab"]
-    await asyncio.sleep(0)
+    await idle()
     state.add("a")
     pulse.beat()
     assert await asyncio.gather(*waiters[:2]) == [True, True]

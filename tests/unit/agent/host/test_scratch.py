@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from agent.host.disk import scratch
+from tests.support.waiting import idle
 
 
 async def test_it_is_removed_although_the_call_is_cancelled_during_the_clean_up(tmp_path: Path) -> None:
@@ -21,9 +22,9 @@ async def test_it_is_removed_although_the_call_is_cancelled_during_the_clean_up(
             (directory / "file").touch()
 
     call = asyncio.create_task(serve())
-    await asyncio.sleep(0)
+    await idle()
     call.cancel()
-    await asyncio.sleep(0)
+    await idle()
     free.set()
     await asyncio.gather(call, busy, return_exceptions=True)
     assert not list(tmp_path.iterdir())

@@ -11,6 +11,7 @@ from swarm.errors import NotFound, SwarmError, Unavailable
 
 from agent.images.pulls import OnStall, Pulls, Step, address_of, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import parse
+from tests.support.waiting import idle
 
 WANTED = parse("registry.test:5000/web:1", "")
 NOT_YET = "image registry.test:5000/web:1: the registry registry.test:5000 has not answered yet"
@@ -86,8 +87,7 @@ async def test_a_slow_registry_is_tried_once_and_then_waited_for() -> None:
     output = watched(buildah.lines(), WANTED, registry, stall_timeout=0.01)
     listening = asyncio.ensure_future(steps(output, buildah))
     await registry.asked.wait()
-    for _ in range(20):
-        await asyncio.sleep(0)
+    await idle()
     assert not listening.done()
     buildah.resume.set()
     assert (await listening)[-2:] == ["Copying blob", "!"]
@@ -129,7 +129,7 @@ async def test_all_who_wait_for_one_pull_hear_its_trouble_also_those_who_came_la
     one = asyncio.ensure_future(joined.join(WANTED, "", first.append))
     await begun.wait()
     two = asyncio.ensure_future(joined.join(WANTED, "", second.append))
-    await asyncio.sleep(0)
+    await idle()
     finish.set()
     await asyncio.gather(one, two)
     assert (pulls, first, second) == (1, ["slow", ""], ["slow", ""])
@@ -148,8 +148,7 @@ async def test_a_pull_stops_with_its_last_waiter_and_the_next_starts_over() -> N
     joined = Pulls(pull)
     for number in (1, 2):
         waits = [asyncio.ensure_future(joined.join(WANTED, "", lambda _: None)) for _ in range(2)]
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)
+        await idle()
         waits[0].cancel()
         await asyncio.gather(waits[0], return_exceptions=True)
         assert ended == number - 1

@@ -15,6 +15,7 @@ from swarm.errors import ResourceExhausted
 from agent.host import inotify
 from agent.logs import reading
 from agent.logs.reading import Joiner, LogLine
+from tests.support.waiting import idle
 
 SECOND = 1_000_000_000
 BASE = 1_767_225_600 * SECOND  # 2026-01-01T00:00:00Z
@@ -180,7 +181,7 @@ async def test_following_waits_for_a_log_that_comes_later_and_ends_with_its_dire
     directory.mkdir()
     lines = read(directory / "log", follow=True)
     waiting = asyncio.ensure_future(anext(lines))
-    await asyncio.sleep(0)
+    await idle()
     (directory / "log").write_text(record(1, "hello"))
     assert (await waiting).line == b"hello"
     (directory / "log").unlink()

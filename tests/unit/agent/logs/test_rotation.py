@@ -230,12 +230,15 @@ async def test_a_damaged_file_does_not_hide_the_later_ones(tmp_path: Path) -> No
 async def test_files_that_start_while_another_is_rewritten_are_kept(tmp_path: Path, compress: bool) -> None:
     monitor = Monitor(tmp_path, 4 << 20, 4, compress=compress)
     monitor.write(40_000)
-    rotating = asyncio.create_task(monitor.rotate())
+    monitor.new_file()
+    monitor.rotation.link()
+    rotating = asyncio.create_task(monitor.rotation.finish())
     for _ in range(4):
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)
         monitor.write(20)
         monitor.new_file()
+        while not (tmp_path / "log.tmp").exists():  # `until` would sleep through the whole rewrite
+            assert not rotating.done()
+            await asyncio.sleep(0)
     await rotating
     assert numbers(await read(monitor.log, tail=50)) == list(range(monitor.lines - 50, monitor.lines))
 

@@ -11,6 +11,7 @@ from swarm.v1 import types_pb2 as types
 from agent.network import attachments
 from agent.network.attachments import SwarmAttachments
 from agent.network.wiring import Interface, Wiring
+from tests.support.waiting import idle
 
 
 class Membership:
@@ -81,7 +82,7 @@ async def test_a_host_in_no_swarm_knows_no_network_of_it() -> None:
         await asking.obtain("c1", "front", ["web"])
     asking.begin(lambda: None, Membership(SwarmAttachments(dict)).holds)
     waiting = asyncio.create_task(asking.obtain("c1", "front", ["web"]))
-    await asyncio.sleep(0)
+    await idle()
     asking.end()
     with pytest.raises(FailedPrecondition, match="left the swarm"):
         await waiting

@@ -18,7 +18,7 @@ import pytest
 from agent.node.docker_socket import KEEPER, SERVER, DockerSocket
 from agent.node.options import Options
 from agent.node.stand_in import stand_in
-from tests.support.waiting import until
+from tests.support.waiting import idle, until
 
 # Serves one client, and says which process it is.
 PROGRAM = """
@@ -144,7 +144,7 @@ async def test_the_next_daemon_serves_the_address_that_it_is_given(options: Opti
     async def served(options: Options) -> set[bytes]:
         """The processes that answer. The kernel would spread the clients over all sockets at the address."""
         async with serving(options, LASTING):
-            await asyncio.sleep(0)  # the daemon opens its sockets
+            await idle()  # the daemon opens its sockets
             found = {await answer(options)}
             for _ in range(16 if options.docker_address else 0):
                 reader, writer = await asyncio.open_connection("127.0.0.1", port)

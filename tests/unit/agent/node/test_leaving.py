@@ -22,7 +22,7 @@ from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import Entry, MirrorFile
 from orchestrator.cli.commands.swarm import membership as commands
-from tests.support.waiting import until
+from tests.support.waiting import idle, until
 from tests.unit.agent.fakes import FakeDataPlane, assignments, make_revision, make_task, mirror_of
 from tests.unit.agent.nodes import Node
 
@@ -167,9 +167,9 @@ async def test_what_a_session_writes_down_is_not_changed_by_the_next_one(
     monkeypatch.setattr(mirror_file, "write_atomically", lambda _, data: written.append(data))
     first: dispatcher.Assignments = assignments(1, make_revision(), complete=True)
     receiving = [asyncio.create_task(receiver.assigned.receive(first))]
-    await asyncio.sleep(0)
+    await idle()
     receiving.append(asyncio.create_task(receiver.assigned.receive(assignments(2, complete=True))))
-    await asyncio.sleep(0)
+    await idle()
     resume.set()
     await asyncio.gather(*receiving)
     held = []

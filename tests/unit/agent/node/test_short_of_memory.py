@@ -23,7 +23,7 @@ from agent.node import manager_process
 from agent.node.manager_process import ManagerProcess
 from agent.node.options import Options
 from agent.session.mirror_file import MirrorFile
-from tests.support.waiting import until
+from tests.support.waiting import idle, until
 from tests.unit.agent.manager_program import LOCKED_MANAGER
 from tests.unit.agent.nodes import Node
 
@@ -131,7 +131,7 @@ async def test_a_data_plane_that_is_started_again_watches_its_resolver_once(
     monkeypatch.setattr(data_plane, "_watch_resolver", watch)
     for _ in range(2):
         await data_plane.start()
-        await asyncio.sleep(0)
+        await idle()
     assert len(watches) == 1
     await data_plane.stop()
 

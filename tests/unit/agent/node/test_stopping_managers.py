@@ -14,7 +14,7 @@ from agent.host import processes
 from agent.node import manager_process
 from agent.node.manager_process import ManagerProcess
 from agent.node.options import Options
-from tests.support.waiting import until
+from tests.support.waiting import idle, until
 from tests.unit.agent.manager_program import process_of
 
 SLOW_MANAGER = """
@@ -74,7 +74,7 @@ async def test_a_manager_whose_files_are_worked_on_is_not_started_after_a_stop(
     async with asyncio.timeout(30):
         async with manager.stopped():
             running = asyncio.create_task(manager.run())
-            await asyncio.sleep(0)  # it waits for the files now
+            await idle()  # it waits for the files now
             await manager.stop()  # not held up for ever by the work on the files
         await asyncio.wait({running}, timeout=1)
     assert running.done() and not born.exists()

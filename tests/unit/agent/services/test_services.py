@@ -25,6 +25,7 @@ from agent.services import archives
 from agent.services.images import ImagesService
 from agent.services.logs import NodeAgentService, Searched, TaskLog, following, merged
 from tests.support.nesting import nest
+from tests.support.waiting import idle
 from tests.unit.agent.fakes import ONE_PERCENT_FREE, FakeHost, FakeImages
 
 
@@ -308,7 +309,7 @@ async def test_following_ends_with_the_tasks(tmp_path: Path) -> None:
     since = (1_767_225_600 + 2) * 10**9
     reader = one_by_one(following([log], since, None))
     first = asyncio.ensure_future(anext(reader))
-    await asyncio.sleep(0)
+    await idle()
     write(log.path, (3, "after"))
     async with asyncio.timeout(10):
         assert (await first).text == b"after"

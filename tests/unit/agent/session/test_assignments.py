@@ -20,6 +20,7 @@ from agent.session.gates import Gate
 from agent.session.mirror import Mirror, Self, StaleAssignments
 from agent.session.mirror_file import MirrorFile
 from agent.session.networks import NetworkApplier
+from tests.support.waiting import idle
 from tests.unit.agent.fakes import FakeDataPlane, assignments, make_revision, make_task
 
 ME = Self("n1", 3, "10.9.0.1")
@@ -343,8 +344,7 @@ async def test_a_network_that_is_just_being_removed_does_not_count_as_there() ->
     await removing.wait()
     applier.submit(3, 6, lambda: with_network)
     held = asyncio.create_task(applier.holds(frozenset({"net"}), 5.0))
-    for _ in range(3):
-        await asyncio.sleep(0)
+    await idle()
     assert not held.done()
     removed.set()
     await held
@@ -374,8 +374,7 @@ async def test_a_network_that_may_have_been_removed_does_not_count_as_there() ->
     applier.submit(2, 5, lambda: without_network)
     await coming_back.wait()
     held = asyncio.create_task(applier.holds(frozenset({"net"}), 5.0))
-    for _ in range(3):
-        await asyncio.sleep(0)
+    await idle()
     assert not held.done()
     back.set()
     await held

@@ -22,7 +22,7 @@ from agent.tasks.records import TaskRecord, TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes import guard
 from tests.support.nesting import nest
-from tests.support.waiting import until
+from tests.support.waiting import idle, until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 RUNNING, SHUTDOWN = types.TASK_STATE_RUNNING, types.TASK_STATE_SHUTDOWN
@@ -56,12 +56,6 @@ async def agents(tmp_path: Path) -> AsyncIterator[Agents]:
 
 def world(*tasks: types.Task, container: types.ContainerSpec | None = None, index: int = 1) -> Mirror:
     return mirror_of(make_revision(container), *tasks, index=index)
-
-
-async def settle() -> None:
-    """Does not wait for threads. Use it only if the next check expects no change."""
-    for _ in range(200):
-        await asyncio.sleep(0)
 
 
 async def test_the_trouble_of_a_pull_shows_while_it_is_waited_for_and_not_afterwards(agents: Agents) -> None:
@@ -132,10 +126,10 @@ async def test_the_stop_signal_waits_for_the_watermark_and_for_open_connections(
     await host.sink.until("t1", RUNNING)
     host.data_plane.open_connections = [2, 1, 0]
     tasks.apply(world(make_task(desired=SHUTDOWN, attached=True), index=9))
-    await settle()
+    await idle()
     assert host.runtime.held["t1"].signals == []
     host.watermark.advance(8)
-    await settle()
+    await idle()
     assert host.runtime.held["t1"].signals == []
     host.watermark.advance(9)
     await host.sink.until("t1", SHUTDOWN)
@@ -261,9 +255,9 @@ async def test_a_stop_ends_although_the_wait_for_the_containers_end_failed(
     tasks.apply(world(make_task(attached=True)))
     await host.sink.until("t1", RUNNING)
     tasks.apply(world(make_task(desired=SHUTDOWN, attached=True), index=9))
-    await settle()  # it drains: not all nodes have withdrawn it
+    await idle()  # it drains: not all nodes have withdrawn it
     fails.set()
-    await settle()
+    await idle()
     host.watermark.advance(9)
     await host.sink.until("t1", SHUTDOWN)
     assert host.runtime.held == {}
@@ -303,7 +297,7 @@ async def test_a_wait_that_fails_once_costs_no_container(agents: Agents, monkeyp
     tasks.apply(world(make_task()))
     await host.sink.until("t1", RUNNING)
     await until(lambda: waits >= 2)
-    await settle()
+    await idle()
     assert (waits, host.sink.states("t1")[-1]) == (2, "RUNNING")
     assert "t1" in host.runtime.held
 
@@ -397,7 +391,7 @@ async def test_a_removed_services_task_is_forgotten_once_the_managers_have_forgo
     await host.sink.until("t1", RUNNING)
     tasks.apply(world(make_task(desired=types.TASK_STATE_REMOVE), index=2))
     await host.sink.until("t1", SHUTDOWN)
-    await settle()
+    await idle()
     assert [path.name for path in (host.state / "tasks").iterdir()] == ["t1"]
     tasks.apply(world(index=3))
     await host.sink.until_gone("t1")
@@ -584,7 +578,7 @@ async def test_a_container_whose_network_was_not_there_yet_is_recreated_by_the_n
     host.data_plane.attaching = asyncio.Event()
     tasks.apply(world(make_task()))
     await until(lambda: "t1" in host.runtime.held)
-    await settle()
+    await idle()
     assert host.sink.last("t1").state == types.TASK_STATE_PREPARING
     tasks = await agents.start()
     host.data_plane.attaching = None
@@ -618,7 +612,7 @@ async def test_a_container_that_a_reboot_kept_from_starting_is_recreated(
     tasks.apply(world(make_task(desired=desired)))
     await host.sink.until("t1", desired)
     await until(lambda: host.runtime.log.count("create t1") >= 2)
-    await settle()
+    await idle()
     assert host.sink.states("t1")[-1] == types.TaskState.Name(desired).removeprefix("TASK_STATE_")
     assert "FAILED" not in host.sink.states("t1")
 
@@ -667,9 +661,7 @@ async def test_leftovers_that_belong_to_no_task_are_removed(agents: Agents) -> N
     host.images.rootfs.add("old")
     tasks = await agents.start()
     tasks.apply(world(make_task()))
-    async with asyncio.timeout(10):
-        while "old" in host.images.rootfs or "old" in host.data_plane.namespaces:  # noqa: ASYNC110 – bounded; no event to wait for
-            await asyncio.sleep(0)
+    await until(lambda: "old" not in host.images.rootfs and "old" not in host.data_plane.namespaces)
     assert "t1" in host.runtime.held and "t1" in host.data_plane.namespaces and "t1" in host.images.rootfs
 
 
@@ -704,7 +696,7 @@ async def test_nothing_is_touched_before_the_assignments_are_known(agents: Agent
     tasks.apply(world(make_task()))
     await host.sink.until("t1", RUNNING)
     await agents.start()
-    await settle()
+    await idle()
     assert host.runtime.held["t1"].signals == []
 
 
@@ -718,7 +710,7 @@ async def test_a_lost_record_is_made_up_from_what_the_managers_remember(agents: 
     task.status.state = RUNNING
     tasks = await agents.start()
     tasks.apply(world(task))
-    await settle()
+    await idle()
     assert host.runtime.log.count("create t1") == 1
     assert host.runtime.held["t1"].signals == []
 
@@ -730,7 +722,7 @@ async def test_after_a_power_cut_a_task_starts_only_if_a_manager_confirms_it(age
         TaskRecords(host.state / "tasks").write(TaskRecord(name, types.TaskStatus(state=recorded)))
     tasks = await agents.start()
     tasks.apply(world(*map(make_task, names)), is_confirmed=False)
-    await settle()
+    await idle()
     assert not tasks.workers and not host.runtime.held
     ran = make_task("ran")
     ran.status.state = RUNNING
@@ -764,7 +756,7 @@ async def test_a_task_that_a_restored_snapshot_takes_for_running_is_reported_as_
     restored.epoch += 1
     tasks.apply(restored)
     await host.sink.until("t1", SHUTDOWN)
-    await settle()
+    await idle()
     assert host.sink.states("t1") == ["SHUTDOWN"]
 
 

@@ -10,6 +10,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.health_history import KEPT, PERIOD, Health, HealthHistory, HealthSeries
 from orchestrator.store import Create, Store
+from tests.support.waiting import idle
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 START = 1_700_000_040.0  # the beginning of a period
@@ -76,7 +77,7 @@ async def test_the_history_outlives_a_restart(tmp_path: Path) -> None:
     before, empty = HealthHistory(file), Store().snapshot()
     before.observe(api.snapshot, START)
     keeping = asyncio.create_task(before.keep())
-    await asyncio.sleep(0)
+    await idle()
     await cancelled(keeping)
     after = HealthHistory(file)
     after.observe(empty, START + 3 * PERIOD)

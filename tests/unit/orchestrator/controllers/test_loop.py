@@ -31,7 +31,7 @@ from orchestrator.consensus import Committed
 from orchestrator.controllers import ControlLoop
 from orchestrator.store import Create, SetTaskStatus, Snapshot, Store, Transactions, Update, copy_of
 from tests.support.consensus import LocalConsensus
-from tests.support.waiting import until
+from tests.support.waiting import idle, until
 
 pytestmark = pytest.mark.virtual_time
 
@@ -91,7 +91,7 @@ async def test_one_entry_from_the_created_service_to_assigned_tasks() -> None:
         before = bench.log.index
         await bench.create("web", 30)
         await bench.until(assigned(30))
-        await asyncio.sleep(0)
+        await idle()
         assert bench.log.index == before + 2
         assert bench.rounds[-1] == 31, "30 tasks and the service's virtual IP"
 

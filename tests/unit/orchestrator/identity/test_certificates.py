@@ -18,6 +18,7 @@ from orchestrator.identity.certificates import (
 from orchestrator.store import Create, Store, Transactions
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
+from tests.support.waiting import idle
 from tests.unit.orchestrator.identity.certificates import TestAuthority
 
 YEAR = 365 * 86400.0
@@ -105,8 +106,7 @@ async def test_a_certificate_of_the_first_release_is_listed_when_it_is_used(
     for name in ("ann", "bob", "ann"):
         unlisted.notice(users[name].peer)
     unlisted.notice(LOCAL_PEER)
-    for _ in range(50):
-        await asyncio.sleep(0)
+    await idle()
     listed = store.snapshot().cluster.certificates
     assert [(each.name, each.role, each.serial) for each in listed] == [
         (name, "admin", users[name].peer.serial) for name in ("ann", "bob")

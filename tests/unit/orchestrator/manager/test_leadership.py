@@ -12,7 +12,7 @@ from swarm.supervision import Supervisor
 
 from orchestrator.manager.bootstrap import ClusterLost
 from orchestrator.manager.leadership import LeaderWork
-from tests.support.waiting import until
+from tests.support.waiting import idle, until
 from tests.unit.orchestrator.dispatcher.worlds import World
 
 pytestmark = pytest.mark.virtual_time
@@ -62,7 +62,7 @@ async def test_work_follows_the_leadership() -> None:
     world, recorder = World(), Recorder()
     world.log.lose_leadership()
     running = asyncio.create_task(work_of(world, recorder).run())
-    await asyncio.sleep(0)
+    await idle()
     assert recorder.events == []
     world.log.gain_leadership()
     await until(lambda: recorder.events == ["prepare", "begin"])

@@ -11,6 +11,7 @@ from swarm.v1.sources_pb2 import Source
 from orchestrator.sources import caches
 from orchestrator.sources.caches import SourceCaches
 from orchestrator.store import Create, Store
+from tests.support.waiting import idle
 
 
 @pytest.fixture
@@ -42,7 +43,7 @@ def test_existing_sources_with_the_newest_commits_keep_their_own_caches(kept, mo
 
 async def test_nothing_stays_of_an_interrupted_poll_or_a_lost_leadership(kept: SourceCaches, tmp_path: Path) -> None:
     leading = asyncio.create_task(kept.run())
-    await asyncio.sleep(0)
+    await idle()
     fill(kept, "ab")
     with pytest.raises(asyncio.CancelledError), kept.lent("a"):
         raise asyncio.CancelledError

@@ -38,6 +38,7 @@ from orchestrator.store import (
 )
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
+from tests.support.waiting import idle
 from tests.unit.orchestrator.store.build import network, node, service, task
 
 
@@ -353,7 +354,7 @@ async def test_a_watch_wakes_for_entries_of_another_thread(bench: Bench) -> None
 async def test_a_closed_watch_ends(bench: Bench) -> None:
     _, watch = bench.store.watch()
     waiting = asyncio.ensure_future(watch.next())
-    await asyncio.sleep(0)
+    await idle()
     watch.close()
     with pytest.raises(Unavailable):
         await waiting

@@ -8,7 +8,7 @@ import pytest
 from swarm.errors import Unavailable
 from swarm.rpc.streams import Pumped, start_call
 
-from tests.support.waiting import until
+from tests.support.waiting import idle, until
 
 
 async def test_values_then_the_end_again_and_again() -> None:
@@ -42,7 +42,7 @@ async def test_a_cancelled_wait_loses_nothing() -> None:
 
     async with Pumped(late()) as pumped:
         waiting = asyncio.ensure_future(pumped.__anext__())
-        await asyncio.sleep(0)
+        await idle()
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
         ready.set()
@@ -79,7 +79,7 @@ async def test_the_next_step_begins_when_the_next_value_is_asked_for() -> None:
 
     async with Pumped(outbox()) as pumped:
         assert await anext(pumped) == 0
-        await asyncio.sleep(0)
+        await idle()
         assert dealt_with == []
         assert await anext(pumped) == 1
         assert dealt_with == [0]
@@ -93,7 +93,7 @@ async def test_closing_before_the_first_value_never_begins() -> None:
         yield 1
 
     async with Pumped(numbers()):
-        await asyncio.sleep(0)
+        await idle()
     assert begun == []
 
 

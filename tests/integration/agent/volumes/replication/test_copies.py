@@ -31,6 +31,7 @@ from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.transfer import CopyTarget, Steps, send
+from tests.support.waiting import idle
 from tests.unit.orchestrator.identity.certificates import WORKER, TestAuthority
 
 AUTHORITY = TestAuthority()
@@ -244,7 +245,7 @@ async def test_a_command_waits_for_the_thaw(tmp_path: Path) -> None:
     freezer = Freezer(runtime, tmp_path / "frozen")
     async with freezer.frozen(lambda: ["db"]):
         command = asyncio.create_task(freezer.admit())
-        await asyncio.sleep(0)
+        await idle()
         assert not command.done()
     await command
     assert not runtime.paused

@@ -13,6 +13,7 @@ from swarm.errors import InvalidArgument
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.registry.credentials import Logins, auth_of
+from tests.support.waiting import idle
 
 
 def coded(text: str) -> str:
@@ -90,7 +91,7 @@ async def test_a_pull_right_after_the_start_waits_for_the_managers_logins(monkey
     held = Logins()
     held.expect()
     asking = asyncio.create_task(held.of_swarm())
-    await asyncio.sleep(0)
+    await idle()
     assert not asking.done()
     held.use([login("r.example")])
     assert set(await asking) == {"r.example"}

@@ -20,6 +20,7 @@ from agent.network.dns.protocol import VERSION
 from agent.network.dns.server import Resolver
 from agent.network.plane import LinuxDataPlane
 from agent.network.wiring import wire
+from tests.support.waiting import idle
 from tests.unit.agent.network.cluster import BACKEND, CLOSED, INGRESS, attachment, overlay, realised, view
 
 
@@ -156,7 +157,7 @@ async def test_what_changes_during_an_update_reaches_the_resolver_too(
     telling = [asyncio.create_task(client.refresh())]
     await resolver.asked.wait()
     telling.append(asyncio.create_task(client.set_container("t1", {"networks": ["n"]})))
-    await asyncio.sleep(0)
+    await idle()
     resolver.released.set()
     await asyncio.gather(*telling)
     assert resolver.containers == {"t1": {"networks": ["n"]}}
@@ -165,7 +166,7 @@ async def test_what_changes_during_an_update_reaches_the_resolver_too(
     telling = [asyncio.create_task(client.set_container("t2", {"networks": ["n"]}))]
     await resolver.asked.wait()
     telling.append(asyncio.create_task(client.set_container("t2", None)))
-    await asyncio.sleep(0)
+    await idle()
     resolver.released.set()
     await asyncio.gather(*telling)
     assert resolver.containers == {"t1": {"networks": ["n"]}}
@@ -229,7 +230,7 @@ async def test_a_task_that_is_cancelled_during_an_update_is_removed_again(
     monkeypatch.setattr(client, "_connect", connect)
     client._connection = (Connection(), Connection())  # type: ignore[assignment]
     beginning = asyncio.create_task(client.set_container("t1", {"networks": []}))
-    await asyncio.sleep(0)
+    await idle()
     beginning.cancel()
     await asyncio.gather(beginning, return_exceptions=True)
     await client.set_container("t1", None)

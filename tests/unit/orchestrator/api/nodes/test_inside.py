@@ -22,6 +22,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from orchestrator.api.nodes.inside import InsideService, running_task
 from orchestrator.store import Create, Snapshot
 from tests.support.members import with_rights
+from tests.support.waiting import idle
 from tests.unit.orchestrator.api.support import Api, web
 
 
@@ -116,7 +117,7 @@ async def test_passwords_in_command_lines_are_for_administrators(
     servers._peer.set(Peer("ann", Role.ADMIN, "cluster1"))
     with caplog.at_level("INFO"):
         assert [answer async for answer in manager.Connect(requests(), None)]
-        await asyncio.sleep(0)
+        await idle()
     await agent.stop(0)
     assert "ann: exec_start: psql in task t1" in caplog.text and "ann used exec_start: psql: " in caplog.text
     assert "secret" not in caplog.text

@@ -22,7 +22,7 @@ from swarm.v1.node_pb2_grpc import NodeAgentServicer, add_NodeAgentServicer_to_s
 
 from orchestrator.api.services.logs import Limits, LogStream
 from orchestrator.store import Create, Remove, SetTaskStatus, Update, copy_of, kinds
-from tests.support.waiting import until
+from tests.support.waiting import idle, until
 from tests.unit.orchestrator.api.support import Api, web
 
 TIMEOUT = 60.0
@@ -316,7 +316,7 @@ async def test_following_ends_with_the_service(tmp_path: Path) -> None:
     async with hosts(tmp_path, "w1") as made:
         stream = made.stream(follow=True)
         ending = asyncio.create_task(collect(stream, never))
-        await asyncio.sleep(0)
+        await idle()
         await made.api.transactions.commit([Remove(kinds.SERVICE, "s1")])
         assert await ending == []
 

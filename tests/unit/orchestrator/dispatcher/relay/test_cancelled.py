@@ -16,6 +16,7 @@ from swarm.errors import Unavailable
 from swarm.rpc import cancellation
 
 from orchestrator.dispatcher.relay.client import RelayClient
+from tests.support.waiting import idle
 
 
 class NoStatuses:
@@ -76,6 +77,6 @@ async def test_who_does_not_notice_is_cancelled_again() -> None:
         return "over"
 
     tasks = [asyncio.create_task(deaf(times)) for times in (1, 3)]
-    await asyncio.sleep(0)
+    await idle()
     async with asyncio.timeout(20):
         assert await cancellation.cancelled(*tasks, grace_period=0.05) == ["over", "over"]

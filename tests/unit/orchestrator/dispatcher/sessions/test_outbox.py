@@ -9,6 +9,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.sessions import outbox as module
 from orchestrator.dispatcher.sessions.outbox import Outbox
+from tests.support.waiting import idle
 
 
 def peer(node_id: str, name: str = "") -> bytes:
@@ -103,7 +104,7 @@ async def test_only_the_start_and_the_end_bypass_the_send_queue() -> None:
     outbox.watermark(11, urgent=False)
     outbox.leases(dispatcher.Leases(request=1))
     outbox.settings(dispatcher.SessionSettings())
-    await asyncio.sleep(0)
+    await idle()
     assert (queued, sending.done()) == ([False, False, False, True, True], False)
     outbox.release()
     sent = [dispatcher.ManagerMessage.FromString(data) for data in await sending]

@@ -9,6 +9,7 @@ import pytest
 from swarm.errors import Unavailable
 
 from orchestrator.docker_api.node.events import merged
+from tests.support.waiting import idle
 
 
 async def test_a_client_gets_nothing_before_every_source_has_subscribed() -> None:
@@ -25,8 +26,7 @@ async def test_a_client_gets_nothing_before_every_source_has_subscribed() -> Non
 
     parts = merged([early(), late()])
     first = asyncio.ensure_future(anext(parts))
-    await asyncio.sleep(0)
-    await asyncio.sleep(0)
+    await idle()
     assert not first.done()
     watching.set()
     assert await first == b""

@@ -28,6 +28,7 @@ from agent.images.build.files.unpacking import zstd
 from agent.images.build.graph import Context, Copy, MakeDirectory, Selection, Text
 from tests.support.hostile_archives import OUTSIDE, Member, tar
 from tests.support.trees import random_path, random_pattern, random_tree, read_tree, write_tree
+from tests.support.waiting import idle
 
 ACCOUNTS = {"etc/passwd": "app:x:1000:2000::/home/app:/bin/sh\n", "etc/group": "staff:x:50:\n"}
 NET_RAW = struct.pack("<5I", 0x02000001, 1 << 13, 0, 0, 0)  # as `setcap cap_net_raw+ep` writes it
@@ -228,7 +229,7 @@ async def test_a_cancelled_copy_has_stopped_when_it_returns(trees: Trees, monkey
     await asyncio.to_thread(began.wait, 60)
     for _ in range(3):
         copying.cancel()
-        await asyncio.sleep(0)
+        await idle()
     assert not copying.done()
     proceed.set()
     with pytest.raises(asyncio.CancelledError):
