@@ -12,7 +12,7 @@ from __future__ import annotations
 import io
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Annotated, Any
@@ -490,8 +490,10 @@ def _is_option(context: typer.Context, name: str) -> bool:
     return source is not None and source.name == "COMMANDLINE"
 
 
-def run(arguments: Sequence[str], target: Target | None = None) -> int:
-    """Runs one command line and returns its exit code. `target` replaces the global options."""
+def run(arguments: Sequence[str], target: Target | None = None, fail: Callable[[str, int], int] | None = None) -> int:
+    """Runs one command line and returns its exit code. `target` replaces the global options.
+
+    `fail` gets the sentence and the exit code of an error, instead of the terminal."""
     try:
         if shells.COMPLETION_VARIABLE in os.environ:
             shells.prepare()
@@ -504,7 +506,7 @@ def run(arguments: Sequence[str], target: Target | None = None) -> int:
     except Exception as error:
         if os.environ.get("SWARMCTL_DEBUG", "") not in ("", "0"):
             raise
-        return _report(error)
+        return _report(error, fail or _fail)
 
 
 def _exit_code(end: BaseException) -> int:
@@ -523,7 +525,7 @@ def _exit_code(end: BaseException) -> int:
     return _fail("aborted", EXIT_INTERNAL)
 
 
-def _report(error: Exception) -> int:
+def _report(error: Exception, fail: Callable[[str, int], int]) -> int:
     """Prints an error as a sentence and returns its exit code."""
     show = getattr(error, "show", None)
     if show is not None:  # a usage error from typer, which also prints the command's usage
@@ -534,13 +536,13 @@ def _report(error: Exception) -> int:
     # No import is necessary: if the error is a SwarmError, its module is loaded already.
     errors = sys.modules.get("swarm.errors")
     if errors is not None and isinstance(error, errors.SwarmError):
-        return _fail(str(error), error.exit_code)
+        return fail(str(error), error.exit_code)
     if isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8":  # an argument contains invalid UTF-8
-        return _fail(f"{error.object!r} is not text in UTF-8", EXIT_USAGE)
+        return fail(f"{error.object!r} is not text in UTF-8", EXIT_USAGE)
     if isinstance(error, OSError) and error.strerror:
         where = f"{error.filename}: " if error.filename else ""
-        return _fail(f"{where}{error.strerror.lower()}", EXIT_INTERNAL)
-    return _fail(
+        return fail(f"{where}{error.strerror.lower()}", EXIT_INTERNAL)
+    return fail(
         f"swarmctl failed unexpectedly ({type(error).__name__}: {error}); SWARMCTL_DEBUG=1 shows where", EXIT_INTERNAL
     )
 

@@ -72,6 +72,7 @@ class CloneKeeper:
 
     carrier: Carrier
     nodes: Nodes
+    conclude: rehearsals.Conclude
     _failures: Counter[str] = field(default_factory=Counter)  # in a row, by the id of a stack or rehearsal
 
     async def run(self, supervisor: Supervisor) -> None:
@@ -143,7 +144,9 @@ class CloneKeeper:
         def advance(snapshot: Snapshot) -> Commits:
             if any(each.route not in answers for each in questions(snapshot, rehearsal)):
                 return []  # the stage has served meanwhile
-            return rehearsals.advance(snapshot, rehearsal, answers, self._now(), self.carrier.ids)
+            return rehearsals.advance(
+                snapshot, rehearsal, answers, self._now(), self.carrier.ids, conclude=self.conclude
+            )
 
         try:
             snapshot = self._snapshot()

@@ -34,7 +34,7 @@ def check_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequence[types
         if lacking := unrestored(clone, spec):
             raise DeadlineExceeded(
                 f"{NOT_PROVED}: database {spec.name} has data in {min(lacking)}, which has no backups; "
-                "give that `x-backups`, or the service `x-clone.restore`"
+                "give that `x-backups`, or the service `x-clone.restore`, and release that change first"
             )
 
 

@@ -1,17 +1,17 @@
 """Decides the steps of a rehearsal. Pure.
 
 A rehearsal makes a clone of its stack, and takes it through the `stages`. A stage passes if its release serves and its routes
-give the right `answers`. The transaction that ends a rehearsal also begins the real release. `removal` then takes its clone.
+give the right `answers`. The transaction that ends a rehearsal also moves its request. `removal` then takes its clone.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import chain
 
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
-from swarm.feature_levels import REQUESTS, has_defaults
+from swarm.feature_levels import REQUESTS
 from swarm.ids import IdSource
 from swarm.specs.scheduling.schedules import next_firing
 from swarm.v1 import stacks_pb2 as stacks
@@ -23,7 +23,7 @@ from orchestrator.clones.answers import unready, verdicts, works
 from orchestrator.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.queries.clones import ANYWHERE, is_filled, stack_named
-from orchestrator.queries.requests import UNATTENDED, keeps_requests, request_of
+from orchestrator.queries.requests import keeps_requests
 from orchestrator.queries.standby import is_on_standby
 from orchestrator.releases import candidates, submission
 from orchestrator.releases.contents import service_named, services_of
@@ -36,19 +36,24 @@ from orchestrator.store import Create, Snapshot, Update, copy_of, features
 from orchestrator.store.states import is_unplaceable, is_wanted
 
 PLACEMENT_TIMEOUT = 60.0  # seconds for which a task may fit no node
+MAX_REASONS = 3  # a route may answer in turn with several statuses; each of them is reported once
 MAX_DURATION = 6 * 3600.0  # seconds
 
-_WAITING = "  waiting, because "
+# Gets a rehearsal that has taken its last stage, and stores it with what follows: see `orchestrator.requests.approval`.
+Conclude = Callable[[Snapshot, Release, float, IdSource], Commits]
+
 _IF_INTENDED = "; if that status is intended, set `x-route-check: false`"
-_AS_BEFORE = ", also before the update; if it needs a server outside, add that to `x-release.allow-egress`"
+_AS_BEFORE = (
+    ", also before the update; if it starts slowly, raise `x-start-timeout`; "
+    "if it needs a server outside, add that to `x-release.allow-egress`"
+)
 
 
 def begin(snapshot: Snapshot, stack: Stack, wanted: Release, now: float, ids: IdSource) -> Submitted:
     """`wanted` has the options of the release, and `rehearsal.spec`. Raises SwarmError."""
     history, made = History(snapshot, stack.name, ids), candidates.numbered(snapshot, stack.name, wanted, ids)
     history.adopt(now)
-    served = [each for each in history.releases if has_served(each) or each.is_crashing]  # the last has the data
-    if not served:
+    if not (served := history.ran):  # the last one has the data, even if it keeps crashing
         raise FailedPrecondition(f'no release of stack "{stack.name}" has served; deploy without a rehearsal first')
     state, previous = made.rehearsal, history.as_served(served[-1])
     state.stage, state.awaited, state.previous = Rehearsal.STAGE_PREVIOUS, 1, served[-1].number
@@ -96,8 +101,7 @@ def waiting_for(snapshot: Snapshot, rehearsal: Release, now: float) -> str:
     for entry in stages.awaited(snapshot, rehearsal).services:
         if (service := snapshot.services.get(entry.id)) and (reason := stall_reason(snapshot, service, now)):
             return f"{title_of(rehearsal)}: {reason}"
-    last = rehearsal.steps[-1]
-    return f"{title_of(rehearsal)}: {last.strip()}" if last.startswith(_WAITING) else title_of(rehearsal)
+    return ": ".join(dict.fromkeys([title_of(rehearsal), rehearsal.steps[-1].strip()]))
 
 
 def is_due(snapshot: Snapshot, stack: stacks.Stack, now: float) -> bool:
@@ -133,12 +137,17 @@ def begin_scheduled(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: Id
     return preceded_by([Update(changed)], commits)
 
 
-def advance(snapshot: Snapshot, stored: Release, answers: Mapping[str, int], now: float, ids: IdSource) -> Commits:
+def advance(
+    snapshot: Snapshot, stored: Release, answers: Mapping[str, int], now: float, ids: IdSource, *, conclude: Conclude
+) -> Commits:
     """`answers`: the HTTP status for each of the `questions`, or 0. Returns nothing while the rehearsal has to wait."""
     rehearsal = copy_of(stored)
     try:
         _check_can_continue(snapshot, rehearsal, now)
         commits = _advance(snapshot, rehearsal, answers, now, ids)
+        if has_served(rehearsal):
+            rehearsal.steps.extend(reports.gaps(snapshot, rehearsal))
+            return conclude(snapshot, rehearsal, now, ids)
     except SwarmError as error:
         commits = []
         candidates.fail(rehearsal, error)
@@ -163,8 +172,8 @@ def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int],
     problems = [*(each for each in judged if each.is_wrong), *unready(snapshot, rehearsal, now)]
     wrong = max(problems, key=lambda each: each.deadline, default=None)
     if wrong and now < wrong.deadline:
-        if not rehearsal.steps[-1].startswith(_WAITING):
-            rehearsal.steps.append(_WAITING + wrong.text)
+        if (line := f"  waiting, because {wrong.text}") not in rehearsal.steps[-MAX_REASONS:]:
+            rehearsal.steps.append(line)
         return []
     if state.stage == Rehearsal.STAGE_PREVIOUS:
         state.answers.update({each.route: each.status for each in judged})
@@ -182,7 +191,11 @@ def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int],
         if wrong and wrong.route and state.stage == Rehearsal.STAGE_NEW:
             is_old = state.answers.get(wrong.route) == wrong.status
             reason += _AS_BEFORE if is_old else _IF_INTENDED
-        return _stage_failed(snapshot, rehearsal, reason, now, ids)
+        if state.stage not in stages.ON_THE_WAY_BACK:
+            raise DeadlineExceeded(f"{proofs.NOT_PROVED}: {reason}" if state.spec.from_backups else reason)
+        rehearsal.state, state.way_back = stacks.RELEASE_STATE_SERVED, Rehearsal.WAY_BACK_FAILS
+        rehearsal.error = f"there is no way back: release {state.previous} fails on the migrated data: {reason}"
+        return []
     return _continue(snapshot, rehearsal, now, ids)
 
 
@@ -210,39 +223,8 @@ def _continue(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource)
         return begun.commits
     if state.stage in stages.ON_THE_WAY_BACK and all(map(works, state.answers.values())):
         state.way_back = Rehearsal.WAY_BACK_WORKS
-    _note_untried(snapshot, rehearsal)
-    is_unattended = request_of(snapshot, rehearsal).trigger in UNATTENDED
-    if is_unattended and not state.way_back and has_defaults(snapshot.cluster, REQUESTS):
-        candidates.hold(rehearsal, f"there may be no way back: release {state.previous} fails before the update")
-        return []
-    return _pass(snapshot, rehearsal, now, ids)
-
-
-def _note_untried(snapshot: Snapshot, rehearsal: Release) -> None:
-    if lines := [f"  {line}" for line in reports.not_tried(snapshot, rehearsal)]:
-        rehearsal.steps.extend(["Not tried:", *lines])
-
-
-def _stage_failed(snapshot: Snapshot, rehearsal: Release, reason: str, now: float, ids: IdSource) -> Commits:
-    state = rehearsal.rehearsal
-    if state.stage not in stages.ON_THE_WAY_BACK:
-        raise DeadlineExceeded(f"{proofs.NOT_PROVED}: {reason}" if state.spec.from_backups else reason)
-    _note_untried(snapshot, rehearsal)
-    state.way_back = Rehearsal.WAY_BACK_FAILS
-    problem = f"there is no way back: release {state.previous} fails on the migrated data: {reason}"
-    if request_of(snapshot, rehearsal).trigger in UNATTENDED:
-        candidates.hold(rehearsal, problem)
-        return []
-    if not state.spec.one_way:
-        raise DeadlineExceeded(f"{problem}; split the migration, or accept that with `stack deploy --one-way`")
-    rehearsal.warnings.append(problem)
-    return _pass(snapshot, rehearsal, now, ids)
-
-
-def _pass(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
-    commits = candidates.release(snapshot, rehearsal, now, ids)
-    rehearsal.steps.append("The rehearsal has passed")
-    return commits
+    rehearsal.state = stacks.RELEASE_STATE_SERVED
+    return []
 
 
 def _check_can_continue(snapshot: Snapshot, rehearsal: Release, now: float) -> None:

@@ -44,8 +44,13 @@ def tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
     yield "all services are ready"
 
 
-def not_tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
+def gaps(snapshot: Snapshot, rehearsal: Release) -> list[str]:
     """For a rehearsal after its last stage."""
+    lines = [f"  {line}" for line in _not_tried(snapshot, rehearsal)]
+    return lines and ["Not tried:", *lines]
+
+
+def _not_tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
     state, specs = rehearsal.rehearsal, stages.new_specs(snapshot, rehearsal)
     if not stages.checks_of(state.spec):
         yield "the data and other pages: add a check to x-release"

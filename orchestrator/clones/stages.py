@@ -36,8 +36,9 @@ from orchestrator.releases.history import History
 from orchestrator.releases.submission import Submitted
 from orchestrator.stacks.isolation import isolated, own_name
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.states import has_served
+from orchestrator.stacks.states import has_run, has_served
 from orchestrator.store import Snapshot, Update, copy_of, features, kinds
+from orchestrator.teams.authors import check_author
 
 Stage: TypeAlias = Rehearsal.Stage.ValueType
 
@@ -63,7 +64,7 @@ def is_proof(state: Rehearsal) -> bool:
 def following(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
     state, order = rehearsal.rehearsal, list(TITLES)
     first = _release(snapshot, state.copy, state.first or 1)
-    has_worked = (has_served(first) or first.is_crashing) and has_served(previous_release(snapshot, rehearsal))
+    has_worked = has_run(first) and has_served(previous_release(snapshot, rehearsal))
     for stage in order[order.index(state.stage) + 1 :]:
         if is_proof(state) and stage not in (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_CHECK):
             continue
@@ -121,8 +122,9 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
     if state.stage == Rehearsal.STAGE_ROLLBACK:
         first = copy_of(_release(snapshot, state.copy, state.first or 1))
         first.state = stacks.RELEASE_STATE_SERVED  # its tasks may have kept crashing during the migration
-        snapshot = snapshot.with_changes([Update(first)])
-        return submission.roll_back(snapshot, state.copy, first.number, now, ids=ids, wanted=wanted)
+        return submission.roll_back(
+            History(snapshot.with_changes([Update(first)]), state.copy, ids), first, wanted, now
+        )
     if state.stage in CHECKS:
         jobs = _jobs(snapshot, rehearsal, by_name(captured(snapshot, state.copy), "service"), wanted)
         return submission.deploy(snapshot, Stack(state.copy, services=jobs), wanted, now, ids=ids)
@@ -179,6 +181,9 @@ def _jobs(
         job.labels.pop(HOOK_LABEL, None)
         job.update.failure_action = types.FAILURE_ACTION_PAUSE
         job.task.container.args[:] = command
+        for check in state.spec.checks:
+            if check.service == service and state.stage in CHECKS:
+                check_author(snapshot, rehearsal.stack, check, job)
         _add_logins(snapshot, rehearsal, original, job.name, wanted)
         jobs.append(job)
     return jobs

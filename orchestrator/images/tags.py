@@ -7,26 +7,20 @@ A failed rehearsal has changed nothing, so `source sync` repeats it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from copy import deepcopy
 
 from swarm.clock import seconds_of, timestamp
 from swarm.names import STACK_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.sources_pb2 import FollowedImage, Source, SourceSpec
+from swarm.v1.stacks_pb2 import StackRequest
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.queries.requests import rehearsal_of
-from orchestrator.stacks.states import is_inconclusive, is_waiting
 from orchestrator.store import Snapshot
 
 KEPT_FAILED = 500
-RETRY_PAUSE = 600.0  # seconds until a poll repeats a rehearsal that had no verdict
 MAX_ERROR = 500  # characters
-_UNRELEASED = {
-    stacks.RELEASE_STATE_WAITING: FollowedImage.RELEASING,
-    stacks.RELEASE_STATE_FAILED: FollowedImage.REFUSED,
-}
 _FAILURES = (stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_ROLLED_BACK)
 
 
@@ -49,7 +43,13 @@ def is_same_on_nodes(snapshot: Snapshot, old: Mapping[str, str], new: Mapping[st
     return bool(before) and before == after
 
 
-def note_poll(snapshot: Snapshot, source: Source, polled: Mapping[str, str | Exception], now: float) -> None:
+def note_poll(
+    snapshot: Snapshot,
+    source: Source,
+    request_of: Callable[[int], StackRequest],
+    polled: Mapping[str, str | Exception],
+    now: float,
+) -> None:
     """Edits the source. `polled` has the digest of each image, or why it is not known."""
     status, known = source.status, {each.name: deepcopy(each) for each in source.status.images}
     releases = {each.number: each for each in snapshot.releases.of_stack(source.spec.name)}
@@ -61,10 +61,9 @@ def note_poll(snapshot: Snapshot, source: Source, polled: Mapping[str, str | Exc
             continue  # the service has got this image since the poll
         image = known.get(name, FollowedImage(name=name))
         running = {service.spec.task.container.image_digest for service in services}
-        rehearsal = rehearsal_of(snapshot, source.spec.name, image.request) or stacks.Release()
-        image.release = image.release or rehearsal.rehearsal.released_as
-        is_repeated = is_inconclusive(rehearsal) and now > seconds_of(rehearsal.meta.updated_at) + RETRY_PAUSE
-        if (is_synced or is_repeated) and not is_waiting(rehearsal):
+        request = request_of(image.request)
+        image.release = image.release or request.release
+        if is_synced and request.stage != StackRequest.STAGE_WAITING:
             image.request = 0
         release = releases.get(image.release, stacks.Release())
         was_undone = image.release and digest == image.digest and digest not in running
@@ -78,9 +77,18 @@ def note_poll(snapshot: Snapshot, source: Source, polled: Mapping[str, str | Exc
                 image = FollowedImage(name=name, digest=digest, seen_at=timestamp(now))
             image.state = _state(source, image, running, now)
             image.error = release.error[:MAX_ERROR] if image.release and image.state == FollowedImage.FAILED else ""
-            if image.request and image.state == FollowedImage.AVAILABLE and rehearsal.state in _UNRELEASED:
-                image.state, image.error = _UNRELEASED[rehearsal.state], rehearsal.error[:MAX_ERROR]
+            if image.request and image.state == FollowedImage.AVAILABLE:
+                _copy_stage(image, request, now)
         status.images.append(image)
+
+
+def _copy_stage(image: FollowedImage, request: StackRequest, now: float) -> None:
+    """For a digest that its request has not released. It stays available if that was superseded, or is due for a retry."""
+    is_due = request.HasField("retry_at") and seconds_of(request.retry_at) <= now
+    if request.stage == StackRequest.STAGE_WAITING:
+        image.state, image.error = FollowedImage.RELEASING, request.detail[:MAX_ERROR]
+    elif request.stage == StackRequest.STAGE_FAILED and not is_due:
+        image.state, image.error = FollowedImage.REFUSED, request.detail[:MAX_ERROR]
 
 
 def _state(source: Source, image: FollowedImage, running: set[str], now: float) -> FollowedImage.State.ValueType:

@@ -93,6 +93,8 @@ from orchestrator.queries.standby import may_serve_original
 from orchestrator.raft import RaftConfig, RaftNode
 from orchestrator.raft.admission import supported_level
 from orchestrator.raft.config import CompactionPolicy
+from orchestrator.requests.approval import conclude
+from orchestrator.requests.keeping import keep_requests
 from orchestrator.sources.caches import SourceCaches
 from orchestrator.sources.follower import SourceFollower
 from orchestrator.sources.workers import ConfinedWorkers
@@ -186,10 +188,11 @@ class Manager:
                 "scheduling": self._control_loop,
                 "releases": partial(self._control.releases.run, supervisor),
                 "release history": self._control.releases.reap,
+                "requests of stacks": partial(keep_requests, self._control.releases),
                 "sources": partial(self._sources.run, supervisor),
                 "caches of sources": caches.run,
                 "clones of stacks": partial(
-                    CloneKeeper(self._control.releases, Agents(self._channels.to_agent)).run, supervisor
+                    CloneKeeper(self._control.releases, Agents(self._channels.to_agent), conclude).run, supervisor
                 ),
                 "image updates": partial(self._control.follow_images, supervisor),
                 "leader event": self._record_leadership,

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from swarm.errors import Conflict, DeadlineExceeded, SwarmError
+from swarm.errors import Conflict, SwarmError
 from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
-from swarm.v1.stacks_pb2 import Release, StackRequest
+from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.queries.requests import request_of
-from orchestrator.releases.contents import stack_of
-from orchestrator.releases.history import MAX_ERROR, Commits, History, end
-from orchestrator.releases.policy import deploy_with_policy
+from orchestrator.releases.history import end
 from orchestrator.stacks.states import has_outcome, is_waiting, shrink
 from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds
 
@@ -43,32 +40,6 @@ def options_of(rehearsal: Release) -> Release:
         request=rehearsal.request,
         policy=rehearsal.policy if rehearsal.HasField("policy") else None,
     )
-
-
-def release(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
-    """Ends it as passed. The commits begin its release, if one follows. Raises SwarmError."""
-    commits: Commits = []
-    if request_of(snapshot, rehearsal).trigger == StackRequest.TRIGGER_IMAGE:
-        _check_unchanged(History(snapshot, rehearsal.stack, ids), rehearsal, now)
-    if not rehearsal.rehearsal.spec.only:
-        begun = deploy_with_policy(snapshot, stack_of(snapshot, rehearsal), options_of(rehearsal), now, ids)
-        commits, rehearsal.rehearsal.released_as = begun.commits, begun.release.number
-    rehearsal.state, rehearsal.error, rehearsal.error_kind = stacks.RELEASE_STATE_SERVED, "", ""
-    shrink(rehearsal)
-    return commits
-
-
-def _check_unchanged(history: History, rehearsal: Release, now: float) -> None:
-    """An image update has the specs from its beginning, and must not undo what users have changed since."""
-    history.adopt(now)
-    if any(each.number > rehearsal.rehearsal.previous for each in history.served):
-        raise Conflict("the stack was changed meanwhile, so the image is rehearsed again")
-
-
-def hold(rehearsal: Release, reason: str) -> None:
-    """It waits for approval."""
-    rehearsal.state = stacks.RELEASE_STATE_WAITING
-    rehearsal.error, rehearsal.error_kind = reason[:MAX_ERROR], DeadlineExceeded(reason).kind
 
 
 def fail(rehearsal: Release, error: SwarmError) -> None:

@@ -13,7 +13,9 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.releases.history import History, end
+from orchestrator.releases.scope import changed_by
 from orchestrator.services.crashes import last_crash
+from orchestrator.services.verdicts import has_crashed
 from orchestrator.stacks.states import has_served
 from orchestrator.store import Snapshot
 
@@ -41,12 +43,21 @@ def reassess(history: History, release: stacks.Release, now: float) -> None:
         elif crash is not None and (at := seconds_of(crash.status.recorded_at)) > seconds_of(release.meta.updated_at):
             # A quick next release may contain the same new revision without changing it.
             is_new = at < seconds_of(snapshot.revisions[service.revision_id].meta.created_at) + FIRST_MINUTES
-            if entry.decides or is_new:
+            if (entry.decides or is_new) and not _began_later(history, release, service):
                 changed = history.edit(release)
                 changed.is_crashing, changed.failed_service = True, entry.name
                 error = DeadlineExceeded(f"service {entry.name} keeps crashing: {crash.status.error}")
                 end(changed, stacks.RELEASE_STATE_FAILED, error)
                 return
+
+
+def _began_later(history: History, release: stacks.Release, service: Service) -> bool:
+    """Whether a later release had changed the stack before the first crash. That may have broken the service's data."""
+    tasks = (each for each in history.snapshot.tasks.of_service(service.id) if each.revision_id == service.revision_id)
+    crashes = (seconds_of(each.status.recorded_at) for each in filter(has_crashed, tasks))
+    first = min(at for at in crashes if at > seconds_of(release.meta.updated_at))
+    later = (each for each in history.releases if each.number > release.number and changed_by(each))
+    return any(seconds_of(each.meta.created_at) < first for each in later)
 
 
 def _running(snapshot: Snapshot, release: stacks.Release) -> Iterator[tuple[stacks.ReleasedService, Service]]:

@@ -131,7 +131,7 @@ def keep_databases(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
     """Gives the databases of `stack` the versions that have last opened their data. Returns a warning for each, by name."""
     warnings = {}
     for spec, opened in _downgrades(snapshot, stack):
-        spec.CopyFrom(_with_version(spec, opened))
+        spec.CopyFrom(with_version(spec, opened))
         keep_objects(snapshot, stack, spec)
         warnings[spec.name] = (
             f"{spec.name} keeps its new version ({opened.task.container.image}), because that may have converted its data;\n"
@@ -140,7 +140,7 @@ def keep_databases(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
     return warnings
 
 
-def _with_version(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.ServiceSpec:
+def with_version(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.ServiceSpec:
     """`spec` with the tasks of `opened`. It keeps its networks, so a renamed database gets its old name again."""
     made = deepcopy(spec)
     made.task.CopyFrom(opened.task)
@@ -158,7 +158,7 @@ def fallback_of(snapshot: Snapshot, rollback: Release, entry: ReleasedService) -
     for opened in rollback.opened:  # the rollback has renamed it
         is_heir = _heir(snapshot, Stack(rollback.stack, services=[service.spec]), opened) is not None
         if is_heir and is_other_version(service.spec, opened) and not has_been_ready(snapshot, service):
-            return _with_version(service.spec, opened)
+            return with_version(service.spec, opened)
     return None
 
 

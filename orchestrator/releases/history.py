@@ -22,7 +22,7 @@ from orchestrator.services.rollbacks import restored_spec
 from orchestrator.services.verdicts import last_served
 from orchestrator.stacks.messages import as_contents
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.states import has_failed, has_outcome, has_served, is_finished
+from orchestrator.stacks.states import has_failed, has_outcome, has_run, has_served, is_finished
 from orchestrator.store import (
     Change,
     Create,
@@ -64,8 +64,22 @@ class History:
         return list(filter(has_served, self.releases))
 
     @property
+    def ran(self) -> list[Release]:
+        return list(filter(has_run, self.releases))
+
+    @property
     def unfinished(self) -> list[Release]:
         return [release for release in self.releases if not is_finished(release)]
+
+    def one_way_since(self, target: Release) -> Release | None:
+        """The one-way release that a return to `target` would cross. A rollback that has crossed it has opened the way."""
+        found = None
+        for each in self.releases:
+            if each.one_way and each.services and each.number > target.number:
+                found = each
+            elif found and has_served(each) and 0 < each.restores < found.number:
+                found = None
+        return found
 
     def edit(self, release: Release) -> Release:
         """The copy of a release that `commits` stores."""
@@ -80,8 +94,7 @@ class History:
 
     def ever_served_stack(self) -> Stack:
         """Like `served_stack`, but a release that keeps crashing counts too: its volumes have the newest data."""
-        served = [release for release in self.releases if has_served(release) or release.is_crashing]
-        return self.as_served(served[-1]) if served else Stack(self.name)
+        return self.as_served(self.ran[-1]) if self.ran else Stack(self.name)
 
     def as_served(self, release: Release) -> Stack:
         """The stack of a release that served. Its contents also show what other releases were trying beside it, so each
@@ -142,15 +155,15 @@ class History:
 
     def commits(self, writes: Sequence[Change] = ()) -> Commits:
         """`writes` change the stack's objects, and stay together, as do the releases. Usually all is one transaction."""
-        deployed = [release for release in self.served if not release.restores]
+        deployed = [each for each in self.releases if each.one_way or (has_served(each) and not each.restores)]
         kept = (*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:], *self.unfinished)
         stored = self.snapshot.table(kinds.STACK).by_name(self.name)
         stack = copy_of(stored) if stored else stacks.Stack(id=self.ids(), spec=stacks.StackSpec(name=self.name))
         stack.last_release = self.last.number
-        records = _saved(stored, stack)
+        records = saved(stored, stack)
         for release in self.releases:
             if any(release is each for each in kept):
-                records += _saved(self.snapshot.releases.get(release.id), release)
+                records += saved(self.snapshot.releases.get(release.id), release)
             else:
                 records.append(Remove(kinds.RELEASE, release.id))
         whole = list(split_changes([*self._new_files, *writes, *records], TRANSACTION_BYTES))
@@ -202,7 +215,7 @@ def _vouched_by(release: Release) -> set[str]:
     return named_by(release)
 
 
-def _saved(stored: Any, obj: Any) -> list[Change]:
+def saved(stored: Any, obj: Any) -> list[Change]:
     return [Create(obj)] if stored is None else [] if obj is stored or obj == stored else [Update(obj)]
 
 

@@ -83,10 +83,8 @@ def _conclude(history: History, release: Release, outcome: Outcome) -> None:
         end(release, outcome.state, outcome.error)
     elif release.restores:
         recover(history, release, outcome.error, outcome.failed)
-    elif history.served_stack().services:
-        undo(history, release, outcome.error)
     else:
-        end(release, stacks.RELEASE_STATE_FAILED, outcome.error)
+        undo(history, release, outcome.error)
 
 
 def _write(history: History, release: Release, now: float) -> list[Change]:
@@ -155,7 +153,7 @@ def _has_settled_databases(history: History, release: Release, stack: Stack, *, 
     if is_opening_data(history.snapshot, stack, is_late=is_late):
         return False
     if warnings := keep_databases(history.snapshot, stack):
-        release.kept.extend(warnings)
+        release.kept[:] = sorted({*release.kept, *warnings})
         release.warnings.extend(warnings.values())
         history.set_contents(release, stack)
     return True

@@ -2,29 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from swarm.errors import SwarmError
 from swarm.names import some_of
 from swarm.specs.https.routes import route_secrets
+from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import common_data
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.releases.contents import captured, current_objects, services_of, stack_of
-from orchestrator.releases.data import downgrade_warnings, fallback_of
+from orchestrator.releases.contents import by_name, captured, current_objects, differences, services_of, stack_of
+from orchestrator.releases.data import downgrade_warnings, fallback_of, with_version
 from orchestrator.releases.history import History, end
 from orchestrator.releases.left_data import left_data
 from orchestrator.releases.scope import keep_objects, named_by, spare, taken_from
-from orchestrator.services.databases import may_be_database
+from orchestrator.services.verdicts import last_served
 from orchestrator.stacks import checks
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.restoring import keep_volumes, restored_stack
 from orchestrator.stacks.states import has_served
-from orchestrator.store import kinds
+from orchestrator.store import Snapshot, kinds
 
 MAX_NAMED = 3  # routes in a warning
+_SETTLED = (stacks.RELEASE_STATE_SERVED, stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_PAUSED)  # their changes stay
 
 
 def return_to(history: History, target: Release, wanted: Release) -> Release:
@@ -42,15 +44,49 @@ def return_to(history: History, target: Release, wanted: Release) -> Release:
 
 
 def undo(history: History, failed: Release, error: SwarmError) -> None:
-    """Ends a deployment. The services that it has touched return to what served last."""
-    release = _going_back(history.served[-1], _asked_by(failed), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
-    stack, spared = history.served_stack(), _untouched(history, failed, named_by(failed))
+    """Ends a deployment. The services that it has touched return to what they ran just before, if there is a way back."""
+    stack, earlier = history.ever_served_stack(), [each for each in history.releases if each.number < failed.number]
+    before = next((each for each in reversed(earlier) if each.state in _SETTLED), Release())
+    since = next(each for each in history.releases if each.number > before.number).meta.created_index
+    if not (stack.services and _has_written(history.snapshot, failed, before, since)):
+        return end(failed, stacks.RELEASE_STATE_FAILED, error)
+    if one_way := history.one_way_since(history.ran[-1]):
+        final = type(error)(f"{error}; the stack stays as it is, because release {one_way.number} is one-way")
+        return end(failed, stacks.RELEASE_STATE_FAILED, final)
+    release = _going_back(history.ran[-1], _asked_by(failed), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
+    spared = _untouched(history, failed, named_by(failed))
     current = {service.spec.name for service in services_of(history.snapshot, history.name)}
     stack.services = [spec for spec in stack.services if spec.name in current or _has_removed(failed, spec.name)]
-    _keep_added_data(history, stack, current)
+    release.kept.extend(_keep_later_versions(history, stack, spared, since))
     _keep_objects_of_others(history, failed, stack)
     end(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
     failed.undone_by = _add(history, release, stack, spared).number
+    return None
+
+
+def _has_written(snapshot: Snapshot, failed: Release, before: Release, since: int) -> bool:
+    """The releases that it has superseded count too. They began at the index `since`."""
+    revisions = filter(None, (snapshot.revisions.get(entry.revision_id) for entry in failed.services))
+    has_new_tasks = any(revision.meta.created_index >= since for revision in revisions)
+    return has_new_tasks or any(differences(stack_of(snapshot, before), stack_of(snapshot, failed)))
+
+
+def _keep_later_versions(history: History, stack: Stack, spared: Collection[str], since: int) -> Iterator[str]:
+    """Manual repairs, and the working parts of a release that was not undone, are in no release that has served."""
+    snapshot, running = history.snapshot, by_name(captured(history.snapshot, history.name), "service")
+    specs, gone = by_name(stack, "service"), [spec for spec in stack.services if spec.name not in running]
+    for service in services_of(snapshot, history.name):
+        name, ids = service.spec.name, (last_served(snapshot, service), service.previous_revision_id)
+        revisions = (each for each in map(snapshot.revisions.get, ids) if each and not snapshot.missing(each.spec.task))
+        ran = next(
+            (each for each in revisions if history.ran[-1].meta.created_index < each.meta.created_index < since), None
+        )
+        if ran is None or name in spared or is_job(ran.spec) or any(common_data(ran.spec, old) for old in gone):
+            continue
+        if (spec := with_version(specs.get(name, running[name]), ran.spec)) != specs.get(name):
+            stack.services = [*(each for each in stack.services if each.name != name), spec]
+            keep_objects(snapshot, stack, spec)
+            yield name
 
 
 def recover(history: History, rollback: Release, error: SwarmError, broken: Collection[str]) -> None:
@@ -86,19 +122,6 @@ def _has_removed(release: Release, name: str) -> bool:
     if release.state == stacks.RELEASE_STATE_PENDING and not release.pruning:
         return False
     return all(spec.name != name for spec in release.contents.services)
-
-
-def _keep_added_data(history: History, stack: Stack, current: Collection[str]) -> None:
-    """A release that keeps crashing is no target. But the services with data that it added have served, and stay."""
-    later = history.ever_served_stack()
-    known = {spec.name for spec in stack.services}
-    gone = [spec for spec in stack.services if spec.name not in current]
-    crashing = {release.failed_service for release in history.releases if release.is_crashing}
-    for spec in later.services:
-        is_added = spec.name in current and spec.name not in known and not any(common_data(spec, old) for old in gone)
-        if is_added and may_be_database(spec) and spec.name not in crashing:
-            stack.services.append(spec)
-            keep_objects(history.snapshot, stack, spec)
 
 
 def _keep_objects_of_others(history: History, failed: Release, stack: Stack) -> None:

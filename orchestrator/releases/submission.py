@@ -7,28 +7,25 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import NamedTuple
 
-from swarm.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
+from swarm.errors import ResourceExhausted, SwarmError
 from swarm.ids import IdSource
 from swarm.specs.manifests import is_hook
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
-from swarm.v1.types_pb2 import TaskSpec
 
-from orchestrator.queries.clones import stack_named
 from orchestrator.releases.contents import captured, current_objects, differences, service_named, stack_of
 from orchestrator.releases.draft import Draft, StillHeld
 from orchestrator.releases.history import Commits, History
 from orchestrator.releases.hooks import event_of, replaces_tasks, with_hooks
 from orchestrator.releases.rollbacks import return_to
 from orchestrator.releases.scope import changed_by
-from orchestrator.sources.deployments import after_rollback
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.messages import size_problem
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import Remove, plan
-from orchestrator.stacks.states import has_failed, has_outcome, has_served
-from orchestrator.store import Snapshot, copy_of, kinds
+from orchestrator.stacks.states import has_failed
+from orchestrator.store import Snapshot, copy_of
 
 
 class Submitted(NamedTuple):
@@ -57,45 +54,17 @@ def deploy(snapshot: Snapshot, stack: Stack, wanted: Release, now: float, *, ids
     return Submitted(history.commits(), release)
 
 
-def roll_back(
-    snapshot: Snapshot,
-    name: str,
-    number: int,
-    now: float,
-    *,
-    ids: IdSource,
-    wanted: Release | None = None,
-    dry_run: bool = False,
-) -> Submitted:
-    """Returns to release `number`, or with 0 to the last one that served. `wanted` says who asks. Raises SwarmError.
-
-    After a dry run, the release has the lines and warnings that it would get."""
-    check_size(snapshot, Stack(name))
-    if stack_named(snapshot, name).removing:
-        raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
-    history = History(snapshot, name, ids)
-    if number or not (history.releases and has_failed(history.last)):
-        history.adopt(now)
-    if not history.releases:
-        raise NotFound(f"nothing found in stack: {name}")
-    target = _numbered(history, number) if number else _previous(history)
-    if target is None:
-        return Submitted([], copy_of(history.last), is_new=False)
-    release = return_to(history, target, wanted or Release())
-    release.warnings.extend(pause_warnings(snapshot, name))
-    trial = _try(snapshot, stack_of(history.snapshot, release), release, now, ids)
+def roll_back(history: History, target: Release, wanted: Release, now: float, *, dry_run: bool = False) -> Submitted:
+    """`wanted` says who asks. After a dry run, the release has the lines and warnings that it would get. Raises SwarmError."""
+    snapshot, release = history.snapshot, return_to(history, target, wanted)
+    trial = _try(snapshot, stack_of(history.snapshot, release), release, now, history.ids)
     if not dry_run:
-        return Submitted(history.commits(after_rollback(snapshot, name, target.number)), release)
+        return Submitted(history.commits(), release)
     shown = trial.draft.release
     if not trial.is_whole:
         shown.steps.append("Continuing when the old tasks have stopped")
     shown.steps.extend(f"Removing {step.kind} {step.stored.spec.name}" for step in trial.pruned)
     return Submitted([], shown)
-
-
-def pause_warnings(snapshot: Snapshot, name: str) -> list[str]:
-    is_followed = snapshot.table(kinds.SOURCE).by_name(name)
-    return [f"a rollback pauses following; to continue: swarmctl source resume {name}"] if is_followed else []
 
 
 def check_size(snapshot: Snapshot, stack: Stack) -> None:
@@ -155,39 +124,3 @@ def _repeats_last(history: History, trial: Draft, stack: Stack) -> bool:
     before, after = (captured(each, history.name) for each in (trial.base, trial.snapshot))
     has_same_volumes = current_objects(trial.base).volumes == current_objects(trial.snapshot).volumes
     return has_same_volumes and before == after and not any(differences(stack_of(history.snapshot, last), after))
-
-
-def _numbered(history: History, number: int) -> Release:
-    name, advice = history.name, f"`swarmctl stack history {history.name}` lists the releases"
-    release = next((each for each in history.releases if each.number == number), None)
-    if release is None:
-        lacks = "no longer keeps" if number < history.last.number else "has no"
-        raise NotFound(f'stack "{name}" {lacks} release {number}; {advice}')
-    if not has_served(release):
-        raise FailedPrecondition(f'release {number} of stack "{name}" has not served; {advice}')
-    return release
-
-
-def _previous(history: History) -> Release | None:
-    """None if the stack has gone back by itself, or is going back. So `deploy || rollback` ends on the good release."""
-    last, served = history.last, history.served
-    went_back = last.source == stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK and (has_served(last) or last.kept)
-    if went_back or (last.restores and not has_outcome(last)):
-        return None
-    if has_served(last):
-        current = served.pop()
-        # Scaling or restarting a release does not make it another one.
-        while served and current.source == stacks.RELEASE_SOURCE_ADOPTED and _tasks(current) == _tasks(served[-1]):
-            current = served.pop()
-        served = [each for each in served if each.number < (current.restores or current.number)]
-    served = [each for each in served if each.contents.services]
-    if not served:
-        raise FailedPrecondition(f'stack "{history.name}" has no earlier release that served; deploy files that work')
-    return served[-1]
-
-
-def _tasks(release: Release) -> list[TaskSpec]:
-    tasks = [deepcopy(spec.task) for spec in release.contents.services]
-    for task in tasks:
-        task.force_update = 0
-    return tasks

@@ -1,5 +1,6 @@
-"""The one way from a change to production. Pure.
+"""The one way from a change to production.
 
-Each deployment, push, image update and rollback is a numbered request of its stack. It may wait for approval, may be
-rehearsed, and becomes a release unless it changes nothing. It supersedes the earlier requests for its services.
+Each deployment, push, image update and rollback is a numbered request of its stack. `states` says how one moves, and a
+`ledger` holds those of a stack. `submission` and `rollbacks` begin them, and `approval` decides whether one may be released.
+Only `keeping` does I/O.
 """

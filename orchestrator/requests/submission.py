@@ -1,12 +1,12 @@
-"""Begins and approves requests. In each function, `wanted` says who asks, and has the options of the release."""
+"""Begins the requests that deploy. In each function, `wanted` says who asks, and has the options of the release."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from copy import deepcopy
+from itertools import chain
 
-from swarm.clock import seconds_of
-from swarm.errors import Conflict, FailedPrecondition
-from swarm.feature_levels import REQUESTS, has_defaults
+from swarm.errors import FailedPrecondition
+from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
 from swarm.ids import IdSource
 from swarm.v1.control_pb2 import DeployStackRequest
 from swarm.v1.stacks_pb2 import Rehearsal, Release, StackRequest
@@ -14,17 +14,19 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release, StackRequest
 from orchestrator.clones import rehearsals
 from orchestrator.clones.submission import is_in_use, lasting_settings, with_policy
 from orchestrator.queries.clones import stack_named
-from orchestrator.queries.requests import UNATTENDED, new_request, open_rehearsals, recorded, rehearsal_of, superseded
-from orchestrator.releases import candidates, submission
-from orchestrator.releases.contents import stack_of
-from orchestrator.releases.history import Commits, History, preceded_by
+from orchestrator.queries.requests import keeps_requests
+from orchestrator.releases import candidates
+from orchestrator.releases.history import History, preceded_by
 from orchestrator.releases.left_data import left_data
 from orchestrator.releases.policy import deploy_with_policy
 from orchestrator.releases.submission import Submitted
-from orchestrator.sources.deployments import after_deployment, after_rollback, is_building
+from orchestrator.requests.approval import hold, newer_changes
+from orchestrator.requests.bases import rebase
+from orchestrator.requests.ledger import Ledger
+from orchestrator.requests.pushes import may_release
+from orchestrator.requests.states import UNATTENDED, is_unsubmitted, move
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.states import has_served, is_waiting
-from orchestrator.store import Change, Snapshot, Update, copy_of, merge_changes
+from orchestrator.store import Change, Snapshot, copy_of, features
 
 
 def deploy(
@@ -37,152 +39,85 @@ def deploy(
     ids: IdSource,
     trigger: StackRequest.Trigger.ValueType = StackRequest.TRIGGER_DEPLOY,
 ) -> Submitted:
-    """For a stack from `clones.submission.as_deployed`. The result may be a rehearsal. Raises SwarmError."""
-    name, options, wanted = stack.name, with_policy(snapshot, request), copy_of(wanted)
-    changes = lasting_settings(snapshot, options, stack, wanted, now, ids=ids)
-    entry = StackRequest()
-    if not options.rehearse.only:
-        if trigger not in UNATTENDED:
-            services = None if wanted.pruning else {spec.name for spec in stack.services}
-            changes = merge_changes([*changes, *after_deployment(snapshot.with_changes(changes), name, services, ids)])
-        entry = new_request(snapshot.with_changes(changes), name, trigger, wanted, now)
-        wanted.request = entry.number
-        if options.HasField("policy"):
-            wanted.policy.CopyFrom(options.policy)
-        overtaken = [each for each in open_rehearsals(snapshot, name) if _overlaps(each, stack, wanted)]
-        changes = merge_changes([*changes, *_opening(snapshot.with_changes(changes), name, entry, overtaken, ids)])
-    current = snapshot.with_changes(changes)
-    made = deploy_with_policy(current, stack, wanted, now, ids)
-    risks = []
-    if trigger in UNATTENDED and stack_named(snapshot, name).policy.rehearse and not options.HasField("rehearse"):
-        risks.append("it turns rehearsals off, because its files lack `x-release.rehearse`")
-    if not (made.is_new or options.rehearse.only or risks):
-        return _unchanged(snapshot, _after(changes, made), entry, ids)
+    """For a stack from `clones.submission.as_deployed`. The result may be a rehearsal. Raises SwarmError.
 
-    rehearses = options.HasField("rehearse") and is_in_use(current, name, now, ids)
-    wanted.rehearsal.CopyFrom(Rehearsal(spec=options.rehearse, is_skipped=not rehearses))
-    if trigger in UNATTENDED and entry.number and (rehearses or risks or has_defaults(snapshot.cluster, REQUESTS)):
-        risks += left_data(current, stack, prune=bool(wanted.pruning))
-    if risks:
-        made = _held(current, stack, wanted, "; ".join(risks), now, ids=ids)
-    elif rehearses:
-        made = rehearsals.begin(current, stack, wanted, now, ids)
-    elif options.rehearse.only:
-        raise FailedPrecondition(f'stack "{name}" does not run yet, so there is nothing to rehearse on')
-    elif options.HasField("rehearse"):
-        made.release.warnings.append(f"stack {name} has not run yet, so there was nothing to rehearse on")
-    return _after(changes, made)
+    An image update names the request that it retries in `wanted.request`."""
+    name, ledger, wanted, request = stack.name, Ledger(snapshot, stack.name), copy_of(wanted), deepcopy(request)
+    entry = _entry(ledger, trigger, wanted, now)
+    for check in (*request.policy.checks, *request.rehearse.checks, *request.scheduled.spec.checks):
+        check.ClearField("author")
+        if entry.author.ByteSize() and features.level_of(snapshot.cluster) >= RELEASE_RULES:
+            check.author.CopyFrom(entry.author)
+    options = with_policy(snapshot, request)
+    changes = lasting_settings(snapshot, options, stack, wanted, now, ids=ids)
+    current, is_request = snapshot.with_changes(changes), not options.rehearse.only
+    wanted.request = entry.number if is_request and keeps_requests(snapshot) else 0
+    if is_request and options.HasField("policy"):
+        wanted.policy.CopyFrom(options.policy)
+    made = deploy_with_policy(current, stack, wanted, now, ids)
+
+    risks, may_wait = [], trigger in UNATTENDED and keeps_requests(snapshot)
+    if may_wait and stack_named(snapshot, name).policy.rehearse and not options.HasField("rehearse"):
+        risks.append("it turns rehearsals off, because its files lack `x-release.rehearse`")
+    if made.is_new or risks or not is_request:
+        rehearses = options.HasField("rehearse") and is_in_use(current, name, now, ids)
+        wanted.rehearsal.CopyFrom(Rehearsal(spec=options.rehearse, is_skipped=not rehearses))
+        if may_wait and (rehearses or risks or has_defaults(snapshot.cluster, REQUESTS)):
+            risks += left_data(current, stack, prune=bool(wanted.pruning))
+        if risks := [*risks, *newer_changes(ledger, entry, stack, prune=bool(wanted.pruning))]:
+            history, held = History(current, name, ids), candidates.numbered(current, name, wanted, ids)
+            history.adopt(now)
+            history.set_contents(held, stack)
+            hold(ledger, held, risks)
+            made = Submitted(history.commits(candidates.added(current, held)), held)
+        elif rehearses:
+            made = rehearsals.begin(current, stack, wanted, now, ids)
+        elif not is_request:
+            raise FailedPrecondition(f'stack "{name}" does not run yet, so there is nothing to rehearse on')
+        elif options.HasField("rehearse"):
+            made.release.warnings.append(f"stack {name} has not run yet, so there was nothing to rehearse on")
+    made = made._replace(commits=preceded_by(changes, made.commits))
+    if not is_request:
+        return made
+    _supersede(ledger, entry, {spec.name for spec in stack.services}, prune=bool(wanted.pruning))
+    return submitted(ledger, entry, made, ids)
+
+
+def submitted(ledger: Ledger, request: StackRequest, made: Submitted, ids: IdSource) -> Submitted:
+    """Stores the request together with what it has made."""
+    if made.release.HasField("rehearsal"):
+        request.rehearsal_id = made.release.id
+    else:
+        request.release = made.release.number
+    if not made.is_new:
+        move(request, StackRequest.CAUSE_NO_CHANGE)
+    return made._replace(commits=ledger.commits(ids, made.commits))
 
 
 def abandon(snapshot: Snapshot, name: str, reason: str, now: float, *, ids: IdSource, wanted: Release) -> list[Change]:
     """Records a deployment that was never accepted. It supersedes nothing, and creates no stack."""
-    entry = new_request(snapshot, name, StackRequest.TRIGGER_DEPLOY, wanted, now)
-    entry.stage, entry.detail = StackRequest.STAGE_FAILED, reason
-    return recorded(snapshot, name, entry, ids) if snapshot.releases.named(name) else []
+    ledger = Ledger(snapshot, name)
+    move(ledger.add(StackRequest.TRIGGER_DEPLOY, wanted, now), StackRequest.CAUSE_REFUSED, reason)
+    return [*chain(*ledger.commits(ids))] if snapshot.releases.named(name) else []
 
 
-def roll_back(
-    snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, wanted: Release, dry_run: bool = False
-) -> Submitted:
-    """Like `releases.submission.roll_back`. With 0, it undoes nothing if the last request was never released."""
-    entry, wanted = new_request(snapshot, name, StackRequest.TRIGGER_ROLLBACK, wanted, now), copy_of(wanted)
-    wanted.request, overtaken = entry.number, open_rehearsals(snapshot, name)
-    changes = _opening(snapshot, name, entry, overtaken, ids)
-    current, history = snapshot.with_changes(changes), History(snapshot, name, ids)
-    if not number and _was_not_released(history, entry.user, now):
-        made = Submitted([], copy_of(history.last), is_new=False)
-        made.release.restores = made.release.number
-        del made.release.warnings[:]
-    else:
-        made = submission.roll_back(current, name, number, now, ids=ids, wanted=wanted, dry_run=dry_run)
-    if dry_run:
-        return made
-    if made.is_new:
-        return _after(changes, made)
-    if overtaken or is_building(snapshot, name):
-        changes += after_rollback(current, name, made.release.number)
-        made.release.warnings.extend(submission.pause_warnings(snapshot, name))
-    return _unchanged(snapshot, _after(changes, made), entry, ids)
+def _entry(ledger: Ledger, trigger: StackRequest.Trigger.ValueType, wanted: Release, now: float) -> StackRequest:
+    if trigger == StackRequest.TRIGGER_PUSH:
+        return ledger.push
+    if not (failed := ledger.get(wanted.request)).HasField("retry_at"):
+        return ledger.add(trigger, wanted, now)
+    move(failed, StackRequest.CAUSE_ATTEMPT_BEGAN)
+    rebase(ledger.snapshot, ledger.name, failed)  # an image update begins with the stack as it is now
+    return failed
 
 
-def approve(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, wanted: Release) -> Submitted:
-    """Accepts only what the request waits for, so it may wait again. The result is a rehearsal. Raises SwarmError."""
-    stored = rehearsal_of(snapshot, name, number)
-    if stored is None or not is_waiting(stored):
-        raise FailedPrecondition(
-            f'request {number} of stack "{name}" does not wait for approval; '
-            f"see `swarmctl stack history --requests {name}`"
-        )
-    held, line = copy_of(stored), f"{wanted.actor.user or 'A user'} has approved request {number}"
-    held.team = wanted.team or held.team
-    if not (held.rehearsal.is_skipped or held.rehearsal.stage):  # its rehearsal is still to come
-        again, changes = candidates.options_of(held), [superseded(stored, line)]
-        again.rehearsal.spec.CopyFrom(held.rehearsal.spec)
-        again.rehearsal.spec.leaves_data = True
-        again.steps.append(line)
-        stack = stack_of(snapshot, held)
-        return _after(changes, rehearsals.begin(snapshot.with_changes(changes), stack, again, now, ids))
-    held.steps.append(line)
-    commits: Commits = []
-    try:
-        commits = candidates.release(snapshot, held, now, ids)
-    except Conflict as error:
-        candidates.fail(held, error)
-    return _after([Update(held)], Submitted(commits, held))
+def _supersede(ledger: Ledger, request: StackRequest, names: set[str], *, prune: bool) -> None:
+    """Ends the earlier requests for the same services. A request that prunes is about all services."""
 
+    def overlaps(earlier: Release) -> bool:
+        return prune or bool(earlier.pruning) or any(spec.name in names for spec in earlier.contents.services)
 
-def _overlaps(earlier: Release, stack: Stack, wanted: Release) -> bool:
-    """A request that prunes is about all services."""
-    common = {spec.name for spec in stack.services} & {spec.name for spec in earlier.contents.services}
-    return bool(common or wanted.pruning or earlier.pruning)
-
-
-def _opening(
-    snapshot: Snapshot, name: str, entry: StackRequest, overtaken: Sequence[Release], ids: IdSource
-) -> list[Change]:
-    reason = f"request {entry.number} began" if entry.number else "a later request began"
-    return [*recorded(snapshot, name, entry, ids), *(superseded(each, reason) for each in overtaken)]
-
-
-def _after(changes: Sequence[Change], made: Submitted) -> Submitted:
-    return made._replace(commits=preceded_by(changes, made.commits))
-
-
-def _unchanged(snapshot: Snapshot, made: Submitted, entry: StackRequest, ids: IdSource) -> Submitted:
-    """No release names this request, so it stores its own outcome."""
-    if not entry.number:
-        return made
-    entry.stage, entry.release = StackRequest.STAGE_UNCHANGED, made.release.number
-    *earlier, last = made.commits
-    for changes in made.commits:
-        snapshot = snapshot.with_changes(changes)
-    outcome = recorded(snapshot, made.release.stack, entry, ids)
-    return made._replace(commits=[*earlier, merge_changes([*last, *outcome])])
-
-
-def _held(snapshot: Snapshot, stack: Stack, wanted: Release, reason: str, now: float, *, ids: IdSource) -> Submitted:
-    history, held = History(snapshot, stack.name, ids), candidates.numbered(snapshot, stack.name, wanted, ids)
-    history.adopt(now)
-    history.set_contents(held, stack)
-    candidates.hold(held, reason)
-    return Submitted(history.commits(candidates.added(snapshot, held)), held)
-
-
-def _was_not_released(history: History, user: str, now: float) -> bool:
-    """Whether the last request has left a release in place that serves."""
-    snapshot = history.snapshot
-    history.adopt(now)
-    if not history.releases or not has_served(history.last) or snapshot.releases.get(history.last.id) is None:
-        return False
-    unreleased = {
-        each.request
-        for each in snapshot.releases.rehearsals_of(history.name)
-        if each.meta.created_index > history.last.meta.created_index and not each.rehearsal.spec.only
-    }
-    for each in reversed(stack_named(snapshot, history.name).requests):
-        if (each.trigger, each.stage) != (StackRequest.TRIGGER_ROLLBACK, StackRequest.STAGE_UNCHANGED):
-            # An earlier request may have been approved, or have passed its rehearsal, since this one failed.
-            is_newer = seconds_of(each.created_at) >= seconds_of(history.last.meta.created_at)
-            counts = is_newer and (each.user == user or has_defaults(snapshot.cluster, REQUESTS))
-            return (each.stage == StackRequest.STAGE_FAILED and counts) or each.number in unreleased
-    return bool(unreleased)
+    ledger.supersede(overlaps, ledger.began(request))
+    is_ahead = request.trigger not in UNATTENDED and is_unsubmitted(ledger.push)
+    if is_ahead and (prune or may_release(ledger.snapshot, ledger.source, names)):
+        move(ledger.push, StackRequest.CAUSE_OVERTAKEN, "a user has deployed the stack since")

@@ -123,6 +123,11 @@ def roll_back_service(
     previous = _numbered(snapshot, service, number) if number else snapshot.revisions.get(service.previous_revision_id)
     if previous is None:
         raise FailedPrecondition(_without_previous(snapshot, service))
+    if not number and (one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id])):
+        raise FailedPrecondition(
+            f'service "{service.spec.name}" failed with its previous version on the data of release {one_way.number}, '
+            f"which was approved as one-way; deploy a fix, or restore the data first and add --to {previous.number}"
+        )
     restored, problem = restored_spec(snapshot, service, previous)
     changed.spec.CopyFrom(restored)
     gone = snapshot.missing(previous.spec.task)

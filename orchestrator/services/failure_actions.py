@@ -63,6 +63,8 @@ def _rolled_back(
         raise FailedPrecondition(f"{gone} of the previous version was removed")
     if endangers_data(snapshot, service, previous.spec):
         raise FailedPrecondition("the new version may have converted its data")
+    if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
+        raise FailedPrecondition(f"release {one_way.number} is one-way")
     back = copy_of(service)
     restored, problem = restored_spec(snapshot, service, previous)
     back.spec.CopyFrom(restored)

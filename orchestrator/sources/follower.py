@@ -19,17 +19,20 @@ from functools import partial
 from pathlib import Path
 
 from swarm.clock import Clock
-from swarm.errors import Conflict, NotFound
+from swarm.errors import AlreadyExists, Conflict, NotFound
 from swarm.ids import IdSource
 from swarm.rpc.cancellation import cancelled, first_failure
 from swarm.supervision import Supervisor
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
+from swarm.v1.stacks_pb2 import StackRequest
 
 from orchestrator.queries.standby import is_on_standby
+from orchestrator.requests.ledger import Ledger
+from orchestrator.requests.states import FIRST_RETRY, move
 from orchestrator.sources import deployments
 from orchestrator.sources.repository import Polled
 from orchestrator.sources.workers import Workers
-from orchestrator.store import Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.store import Snapshot, Store, Transactions, copy_of, kinds
 from orchestrator.store.jobs import Job, run_jobs
 
 MAX_DEPLOYMENTS = 2  # at once; each team has at most one, so that its long build does not stop the others
@@ -89,7 +92,7 @@ class SourceFollower:
                         return  # the job begins again
 
     async def _settle(self, source_id: str) -> Source | None:
-        return await self._edit(source_id, partial(deployments.settle, running=self._running))
+        return await self._edit(source_id, lambda _: None)
 
     async def _joins(self, before: Source, source: Source) -> bool:
         """Lets a running build or rehearsal count for a sync, if the repository has no newer commit."""
@@ -104,27 +107,26 @@ class SourceFollower:
         if polled.commit != running.commit:
             return False
 
-        def join(_: Snapshot, current: Source) -> None:
-            for each in current.status.deployments:
+        def join(ledger: Ledger) -> None:
+            for each in (status := ledger.source.status).deployments:
                 if each.id == running.id and each.state != SourceDeployment.SUPERSEDED:
-                    each.generation = current.status.generation = source.spec.generation
-                    current.status.ClearField("error")  # of an earlier poll
+                    each.generation = status.generation = source.spec.generation
+                    status.ClearField("error")  # of an earlier poll
 
         joined = await self._edit(source.id, join)
         return joined is not None and joined.status.generation == source.spec.generation
 
-    async def _edit(self, source_id: str, edit: Callable[[Snapshot, Source], None]) -> Source | None:
+    async def _edit(self, source_id: str, edit: Callable[[Ledger], None]) -> Source | None:
         """Returns the edited source, or None if it was removed."""
         for _ in range(MAX_CONFLICTS):
             snapshot = self.store.snapshot()
             if (stored := snapshot.table(kinds.SOURCE).get(source_id)) is None:
                 return None
-            edit(snapshot, source := copy_of(stored))
-            with suppress(Conflict, NotFound):
-                if source != stored:
-                    record = deployments.failure_record(snapshot, stored, source, self.ids)
-                    await self.transactions.commit([Update(source), *record, *deployments.outdated(snapshot, source)])
-                return source
+            edit(ledger := Ledger(snapshot, stored.spec.name, self._running))
+            with suppress(AlreadyExists, Conflict, NotFound):
+                for changes in ledger.commits(self.ids):
+                    await self.transactions.commit(changes)
+                return ledger.source
         raise Conflict(f"source {source_id} keeps changing")
 
     async def _follow(self, source_id: str) -> None:
@@ -150,9 +152,9 @@ class SourceFollower:
         while not trigger.is_set() and (source := await self._settle(source_id)):
             left = deployments.next_poll(source, last) - last - (self.clock.monotonic() - began)
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(left, deployments.FIRST_RETRY)):
+                async with asyncio.timeout(min(left, FIRST_RETRY)):
                     await trigger.wait()
-            if left <= deployments.FIRST_RETRY:
+            if left <= FIRST_RETRY:
                 return
 
     async def _poll_and_deploy(self, source: Source, deployment_id: str, archive: int) -> None:
@@ -163,23 +165,22 @@ class SourceFollower:
         if noted is None or not _is_newest(noted, deployment_id, SourceDeployment.QUEUED):
             return
 
-        def start(_: Snapshot, current: Source) -> None:
-            if _is_newest(current, deployment_id, SourceDeployment.QUEUED):
-                current.status.deployments[0].state = SourceDeployment.BUILDING
+        def start(ledger: Ledger) -> None:
+            move(ledger.push, StackRequest.CAUSE_BUILD_BEGAN, ledger.push.detail)
 
         async with self._deployment_of[source.team_id], self._deployments:
             started = await self._edit(source.id, start)
             if started and _is_newest(started, deployment_id, SourceDeployment.BUILDING):
                 await self._deploy(source, deployment_id, archive)
 
-    def _note_poll(self, spec: SourceSpec, polled: Polled, new_id: str, snapshot: Snapshot, source: Source) -> None:
-        if source.spec == spec:  # otherwise this task is about to be cancelled
-            deployments.note_poll(snapshot, source, polled, new_id, self.clock.wall())
+    def _note_poll(self, spec: SourceSpec, polled: Polled, new_id: str, ledger: Ledger) -> None:
+        if ledger.source.spec == spec:  # otherwise this task is about to be cancelled
+            deployments.note_poll(ledger, polled, new_id, self.clock.wall())
 
     async def _deploy(self, source: Source, deployment_id: str, archive: int) -> None:
         async def on_log(text: str, skipped: int) -> None:
-            def note_log(_: Snapshot, current: Source) -> None:
-                current.status.log, current.status.log_skipped = text, skipped
+            def note_log(ledger: Ledger) -> None:
+                ledger.source.status.log, ledger.source.status.log_skipped = text, skipped
 
             await self._edit(source.id, note_log)
 

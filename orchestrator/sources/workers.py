@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import Protocol
 
 from swarm.clock import Clock
-from swarm.errors import SwarmError
+from swarm.errors import DeadlineExceeded, ResourceExhausted
+from swarm.escaping import visible
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Role
 from swarm.rpc.cancellation import cancelled
@@ -26,6 +26,7 @@ from orchestrator.teams.sources import user_of
 
 DEPLOY_TIMEOUT = 3600.0  # seconds for all builds; also the validity of the certificate
 LOG_PERIOD = 2.0  # seconds between two writes of a growing log
+MAX_ERROR_BYTES = 8 << 10
 
 OnLog = Callable[[str, int], Awaitable[object]]  # gets the end of the output, and the number of bytes before it
 
@@ -62,22 +63,21 @@ class ConfinedWorkers:
             "variables": dict(source.spec.variables),
         }
         os.lseek(archive, 0, os.SEEK_SET)
-        process = asyncio.create_task(
-            sandbox.run("orchestrator.cli.unattended", job, {"archive": archive}, DEPLOY_TIMEOUT)
-        )
-        try:
-            is_done = False
-            while not is_done:
-                await asyncio.wait({process}, timeout=LOG_PERIOD)
-                is_done = process.done()
-                await on_log(sandbox.output.decode(errors="ignore"), sandbox.skipped)
-        finally:
-            await cancelled(process)
-        try:
-            code = process.result()
-        except SwarmError as failure:
-            return failure.exit_code, str(failure)
-        return code, _error_in(sandbox.output.decode(errors="ignore")) if code else ""
+        with os.fdopen(os.memfd_create("error"), "rb") as errors:
+            files = {"archive": archive, "error": errors.fileno()}
+            process = asyncio.create_task(sandbox.run("orchestrator.cli.unattended", job, files, DEPLOY_TIMEOUT))
+            try:
+                is_done = False
+                while not is_done:
+                    await asyncio.wait({process}, timeout=LOG_PERIOD)
+                    is_done = process.done()
+                    await on_log(sandbox.output.decode(errors="ignore"), sandbox.skipped)
+                code, error = process.result(), os.pread(errors.fileno(), MAX_ERROR_BYTES, 0).decode(errors="ignore")
+            except (DeadlineExceeded, ResourceExhausted) as failure:
+                code, error = failure.exit_code, str(failure)
+            finally:
+                await cancelled(process)
+        return code, visible(error or f"its process exited with code {code}") if code else ""
 
     async def _certificate(self, source: Source, deployment_id: str) -> list[str]:
         """The fields of `TlsMaterial`."""
@@ -97,8 +97,3 @@ def _arguments(spec: SourceSpec) -> Iterator[str]:
     if spec.HasField("images"):  # otherwise a push would skip the minimum age, and bring back a digest that failed
         yield "--resolve-image=changed"
     yield from ("--", spec.name)
-
-
-def _error_in(output: str) -> str:
-    before, *errors = re.split("^Error: ", output, flags=re.MULTILINE)
-    return (errors[-1] if errors else before.strip().rpartition("\n")[2]).strip() or "its process was killed"

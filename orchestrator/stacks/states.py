@@ -9,7 +9,7 @@
     UPDATING           SUPERSEDED   `releases.outcomes`        a later release or another command changed one of them
     UPDATING           SERVED       `releases.outcomes`        they have converged
     UPDATING           PAUSED       `releases.outcomes`        they have, but an earlier update is still paused
-    PENDING, UPDATING  ROLLED_BACK  `releases.progression`     it failed, and there is something to return to
+    PENDING, UPDATING  ROLLED_BACK  `releases.rollbacks`       it failed, and there is something to return to
     PENDING, UPDATING  FAILED       `releases.progression`     it failed otherwise, or a step keeps raising an error
     SERVED             FAILED       `releases.crashes`         its tasks keep crashing in their first minutes
     FAILED             SERVED       `releases.crashes`         those tasks have recovered
@@ -19,13 +19,21 @@ A rollback is a release too. If it breaks a service that worked, it is ROLLED_BA
 
 from __future__ import annotations
 
-from swarm.errors import InternalError, Unavailable
 from swarm.v1.stacks_pb2 import (
     RELEASE_STATE_PENDING,
     RELEASE_STATE_SERVED,
     RELEASE_STATE_UPDATING,
     RELEASE_STATE_WAITING,
     Release,
+    StackRequest,
+)
+
+OPEN_STAGES = (  # of requests; `orchestrator.requests.states` moves those
+    StackRequest.STAGE_QUEUED,
+    StackRequest.STAGE_BUILDING,
+    StackRequest.STAGE_REHEARSING,
+    StackRequest.STAGE_WAITING,
+    StackRequest.STAGE_RELEASING,
 )
 
 
@@ -35,6 +43,11 @@ def has_outcome(release: Release) -> bool:
 
 def has_served(release: Release) -> bool:
     return release.state == RELEASE_STATE_SERVED
+
+
+def has_run(release: Release) -> bool:
+    """Whether it has served, even if its tasks have kept crashing since."""
+    return has_served(release) or release.is_crashing
 
 
 def has_failed(release: Release) -> bool:
@@ -49,11 +62,6 @@ def is_finished(release: Release) -> bool:
 def is_waiting(rehearsal: Release) -> bool:
     """Whether it holds a request until a user approves. That counts as an outcome, so it keeps no clone."""
     return rehearsal.state == RELEASE_STATE_WAITING
-
-
-def is_inconclusive(rehearsal: Release) -> bool:
-    """Whether the swarm has failed it, for example with a lost node. That says nothing about its contents."""
-    return rehearsal.error_kind in (Unavailable.__name__, InternalError.__name__)
 
 
 def approval_advice(stack: str, request: int) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from swarm.names import STACK_LABEL
 from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, RELEASE_STATE_ROLLED_BACK, Release, ReleaseFile
-from swarm.v1.types_pb2 import Service
+from swarm.v1.types_pb2 import Service, ServiceRevision
 
 from orchestrator.store.tables import IndexKey, Table
 
@@ -29,6 +29,12 @@ class ReleaseTable(Table[Release]):
         """The failed release, if `rollback` is an automatic one."""
         failed = (each for each in self.named(rollback.stack) if each.state == RELEASE_STATE_ROLLED_BACK)
         return next((each for each in failed if (each.undone_by or each.number + 1) == rollback.number), None)
+
+    def one_way_between(self, earlier: ServiceRevision, later: ServiceRevision) -> Release | None:
+        """The one-way release that a service would cross, if it returned from `later` to `earlier`."""
+        releases = (each for each in self.named(later.spec.labels.get(STACK_LABEL, "")) if each.one_way)
+        first, last = earlier.meta.created_index, later.meta.created_index
+        return next((each for each in releases if first < each.meta.created_index <= last), None)
 
     def rehearsals_of(self, name: str) -> list[Release]:
         """Oldest first. The other methods leave rehearsals out."""

@@ -76,10 +76,10 @@ def admit_release(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -
     """Completes the request with what the process does not know. Raises PermissionDenied, Unauthenticated."""
     check_stack_name(peer, request.name)
     source, contents = deploying(snapshot, peer), request.contents
-    _check_settings(source, (*contents.services, *contents.networks, *contents.volumes))
+    check_pushed_settings(source, (*contents.services, *contents.networks, *contents.volumes))
     # A check also runs with the settings of the current release, which an administrator may have deployed.
     checked = (snapshot.services.by_name(f"{request.name}_{each.service}") for each in request.policy.checks)
-    _check_settings(source, [service.spec.task for service in checked if service])
+    check_pushed_settings(source, [service.spec.task for service in checked if service])
     for option in ("copy", "expires", "scheduled", "rehearse", "no_rehearsal", "leaves_data"):
         request.ClearField(option)
     if source.spec.rehearse:
@@ -91,7 +91,7 @@ def admit_release(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -
 def limited_build(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
     """The first request of `Solve`, with a memory limit. Nobody watches these builds. Raises PermissionDenied."""
     source, request = deploying(snapshot, peer), BuildInput.FromString(data)
-    _check_settings(source, [request.options])
+    check_pushed_settings(source, [request.options])
     team = team_of(snapshot, source)
     # A team's 0 counts too: a host without the memory controller builds only without a limit.
     limits = team.limits if team and team.limits.HasField("build_memory_bytes") else DEFAULT_LIMITS
@@ -99,7 +99,7 @@ def limited_build(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
     return bytes(request.SerializeToString())
 
 
-def _check_settings(source: Source, messages: Iterable[Message]) -> None:
+def check_pushed_settings(source: Source, messages: Iterable[Message]) -> None:
     if source.team_id:
         return  # the checks of members apply
     as_team = TeamSpec(allowed=source.spec.allowed)

@@ -47,4 +47,5 @@ def changes_of(release: stacks.Release) -> str:
     kept = [name.removeprefix(f"{release.stack}_") for name in release.kept]
     if kept:
         cause += f", except {', '.join(kept)}"
+    cause = "one-way" if release.one_way else cause
     return ": ".join(filter(None, (cause, ", ".join(each for each in release.changes if each not in kept))))

@@ -7,7 +7,6 @@ from swarm.v1.stacks_pb2 import StackRequest
 from orchestrator.stacks.states import approval_advice
 from orchestrator.wording import words
 
-OPEN = (StackRequest.STAGE_REHEARSING, StackRequest.STAGE_WAITING, StackRequest.STAGE_RELEASING)
 FAILED = (StackRequest.STAGE_FAILED, StackRequest.STAGE_ROLLED_BACK)
 
 

@@ -43,6 +43,9 @@ STOP_RULE = 8  # as a default: updates and drains stop no serving task while oth
 IGNORED_FILE_TIMES = 8  # as a default: `BuildOptions.ignore_times`
 WHOLE_CHECKOUTS = 8  # as a default: sources fetch submodules and the files of Git LFS
 DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
+RELEASE_RULES = (
+    9  # requests store their state; as defaults: rollbacks go out, and stale requests and one-way releases wait
+)
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 BUSYBOX_IMAGES = 8  # agents make the image of `doctor --full`

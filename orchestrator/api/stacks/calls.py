@@ -56,7 +56,9 @@ from orchestrator.releases.contents import (
 from orchestrator.releases.history import forget_stack
 from orchestrator.releases.submission import Submitted
 from orchestrator.requests import submission as requests
+from orchestrator.requests.approval import approve
 from orchestrator.requests.history import described
+from orchestrator.requests.rollbacks import roll_back
 from orchestrator.services.databases import is_database
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.messages import check_request
@@ -149,7 +151,9 @@ class StackCalls(ServiceCalls):
     async def RollBackStack(self, request: control.RollBackStackRequest, context: Context) -> control.ReleaseProgress:
         snapshot = await self._read()
         wanted = stacks.Release(team=self._acting_team(request.name), actor=current_call().actor)
-        decide = partial(requests.roll_back, name=request.name, number=request.number, wanted=wanted)
+        decide = partial(
+            roll_back, name=request.name, number=request.number, wanted=wanted, crosses_one_way=request.crosses_one_way
+        )
         if request.dry_run:
             made = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True))
             return control.ReleaseProgress(release=shown(made.release, listed=True), is_new=made.is_new)
@@ -164,7 +168,7 @@ class StackCalls(ServiceCalls):
     async def ApproveStack(self, request: control.ApproveStackRequest, context: Context) -> control.ReleaseProgress:
         await self._read()
         wanted = stacks.Release(team=self._acting_team(request.name), actor=current_call().actor)
-        decide = partial(requests.approve, name=request.name, number=request.number, wanted=wanted)
+        decide = partial(approve, name=request.name, number=request.number, wanted=wanted)
         return await self._submit(request.request_id, decide)
 
     async def GetStack(self, request: control.GetRequest, context: Context) -> control.GetStackResponse:
@@ -182,6 +186,8 @@ class StackCalls(ServiceCalls):
                 stack=stored,
                 requests=described(snapshot, name, self.clock.wall()),
             )
+            for check in response.stack.policy.checks:
+                check.ClearField("author")  # `stack diff` compares the policy with that of the files
             if source and all(map(is_finished, releases)):
                 response.source_drift.extend(source_drift(snapshot, source))
             if releases and has_served(releases[0]) and all(map(is_finished, releases)):

@@ -30,13 +30,15 @@ from orchestrator.api.credentials import own_auth
 from orchestrator.api.stacks.calls import StackCalls
 from orchestrator.images import tags
 from orchestrator.images.trust import default_registry
-from orchestrator.queries.requests import open_rehearsals, request_of
+from orchestrator.queries.requests import open_rehearsals
 from orchestrator.queries.standby import is_on_standby
 from orchestrator.releases import submission
 from orchestrator.releases.contents import captured, service_named
 from orchestrator.requests import submission as requests
-from orchestrator.stacks.states import is_finished, is_waiting
-from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
+from orchestrator.requests.ledger import Ledger
+from orchestrator.requests.states import is_unsubmitted
+from orchestrator.stacks.states import is_finished
+from orchestrator.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.store.jobs import Job, run_jobs
 from orchestrator.teams.sources import IMAGES_PREFIX, team_of
 from orchestrator.validation.sources import DEFAULT_IMAGE_INTERVAL
@@ -82,7 +84,8 @@ class ImageUpdates(StackCalls):
             stored = snapshot.table(kinds.SOURCE).get(source.id)
             if stored is None or stored.spec != source.spec or not _may_follow(snapshot, stored):
                 return None
-            tags.note_poll(snapshot, changed := copy_of(stored), polled, self.clock.wall())
+            request_of = Ledger(snapshot, source.spec.name).get
+            tags.note_poll(snapshot, changed := copy_of(stored), request_of, polled, self.clock.wall())
             for image in changed.status.images:
                 if image.name in refusals:
                     image.state, image.error = FollowedImage.REFUSED, refusals[image.name][: tags.MAX_ERROR]
@@ -94,6 +97,7 @@ class ImageUpdates(StackCalls):
 
         found = (noted(self.store.snapshot()) or Source()).status.images
         is_held = any(image.state == FollowedImage.RELEASING for image in found)  # another request would supersede it
+        is_held |= _has_other_request(self.store.snapshot(), source.spec.name)
         for image in found:
             if source.spec.images.release and image.state == FollowedImage.AVAILABLE and not is_held:
                 try:
@@ -136,6 +140,7 @@ class ImageUpdates(StackCalls):
             spec.CopyFrom(request.spec)
         wanted = Release(
             commit=_last_release(snapshot, source).commit,
+            request=image.request,
             warnings=dict.fromkeys(warnings),
             team=team.name if team else "",
             actor=Actor(user=IMAGES_PREFIX + name, role="user" if team else "admin"),
@@ -143,7 +148,8 @@ class ImageUpdates(StackCalls):
 
         def decide(current: Snapshot, *, now: float, ids: IdSource) -> submission.Submitted:
             changed = noted(current)
-            if changed is None or captured(current, name) != before or team_of(current, changed) != team:
+            is_same = captured(current, name) == before and not _has_other_request(current, name)
+            if changed is None or not is_same or team_of(current, changed) != team:
                 raise FailedPrecondition("the stack was changed meanwhile; the next poll tries again")
             submission.check_size(current, stack)
             rehearses = source.spec.rehearse and has_defaults(current.cluster, REQUESTS)  # it once meant only commits
@@ -158,7 +164,8 @@ class ImageUpdates(StackCalls):
                         each.request = made.release.request
                     else:
                         each.release = made.release.number
-            return made._replace(commits=[*made.commits[:-1], [*made.commits[-1], Update(changed)]])
+            # The leader's loops derive the source's deployments again, if the request has changed them.
+            return made._replace(commits=[*made.commits[:-1], merge_changes([*made.commits[-1], Update(changed)])])
 
         with acting_for(wanted.actor):
             await carried_through(self._submit(self.ids(), decide))  # its own writes end this job
@@ -167,10 +174,15 @@ class ImageUpdates(StackCalls):
 def _may_follow(snapshot: Snapshot, source: Source) -> bool:
     if not source.spec.HasField("images") or source.spec.paused or is_on_standby(snapshot.cluster):
         return False
-    for each in open_rehearsals(snapshot, source.spec.name):
-        if not (is_waiting(each) and request_of(snapshot, each).trigger == StackRequest.TRIGGER_IMAGE):
-            return False
-    return all(map(is_finished, snapshot.releases.named(source.spec.name)))
+    name = source.spec.name
+    return all(map(is_finished, (*snapshot.releases.named(name), *open_rehearsals(snapshot, name))))
+
+
+def _has_other_request(snapshot: Snapshot, name: str) -> bool:
+    """Whether a push or deployment is on its way, which an image update must not overtake. `status` names the wait."""
+    ledger = Ledger(snapshot, name)
+    held = (ledger.get(each.request) for each in open_rehearsals(snapshot, name))
+    return is_unsubmitted(ledger.push) or any(each.trigger != StackRequest.TRIGGER_IMAGE for each in held)
 
 
 def _last_release(snapshot: Snapshot, source: Source) -> Release:

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from swarm.errors import NotFound
-from swarm.feature_levels import CLONES
+from swarm.feature_levels import CLONES, RELEASE_RULES
 from swarm.names import some_of
 from swarm.v1 import control_pb2 as control
 
@@ -37,8 +37,9 @@ def _roll_back_stack(session: Session, form: Form, dry_run: bool) -> Effect:
     if target is None:
         raise NotFound(f'stack "{name}" has no release {number}; choose one on the page of the stack')
     warnings: list[str] = []
-    if not dry_run or feature_level(managers) >= CLONES:
+    if (level := feature_level(managers)) >= CLONES or not dry_run:
         request = control.RollBackStackRequest(name=name, number=number, dry_run=dry_run)
+        request.crosses_one_way = level >= RELEASE_RULES  # the user has confirmed the warning of the dry run
         warnings += managers.call(lambda stub: stub.RollBackStack, request, timeout=RESOLVE_TIMEOUT).release.warnings
     since = {change for release in stack.releases if release.number > number for change in release.changes}
     lines = [

@@ -9,9 +9,9 @@ from orchestrator.console.markup import Markup, Region, tag
 from orchestrator.console.pages.parts import Row, age, form, pill, table
 from orchestrator.console.paths import release_path
 from orchestrator.console.reading import StackDetails
-from orchestrator.stacks.states import has_outcome, has_served
+from orchestrator.stacks.states import OPEN_STAGES, has_outcome, has_served
 from orchestrator.wording.releases import commit_of, outcome_of
-from orchestrator.wording.requests import FAILED, OPEN, stage_of, trigger_of
+from orchestrator.wording.requests import FAILED, stage_of, trigger_of
 
 COLUMNS = ("Request", "Created", "Trigger", "User", "Commit", "")
 SHOWN = 5  # requests, besides the open ones
@@ -19,7 +19,7 @@ SHOWN = 5  # requests, besides the open ones
 
 def request_table(details: StackDetails) -> Region:
     requests = details.history.requests
-    shown = [each for each in requests if each.stage in OPEN or each in requests[:SHOWN]]
+    shown = [each for each in requests if each.stage in OPEN_STAGES or each in requests[:SHOWN]]
     return table("requests", COLUMNS, {str(each.number): _row(each, details) for each in shown}, "No requests yet.")
 
 
@@ -35,7 +35,7 @@ def _row(request: StackRequest, details: StackDetails) -> Row:
         action = tag("a", f"Release #{request.release}", href=release_path(details.name, request.release))
     elif request.stage == StackRequest.STAGE_WAITING and details.rights.may_change(details.name):
         action = form("approve", details.name, "Approve…", number=request.number)
-    colour = WAIT if request.stage in OPEN else BAD if request.stage in FAILED else DONE
+    colour = WAIT if request.stage in OPEN_STAGES else BAD if request.stage in FAILED else DONE
     cells = (
         (tag("strong", str(request.number)), " ", pill(colour, stage_of(request))),
         age(request.created_at, details.now),
@@ -44,7 +44,7 @@ def _row(request: StackRequest, details: StackDetails) -> Row:
         request.commit and tag("code", commit_of(request)),
         action,
     )
-    is_news = request.stage in OPEN or (
+    is_news = request.stage in OPEN_STAGES or (
         request.stage in FAILED and not request.release
     )  # a release shows its own error
     return Row(cells, request.detail if is_news else "")

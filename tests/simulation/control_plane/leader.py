@@ -14,6 +14,8 @@ from swarm.errors import ResourceExhausted, Unavailable, kind_named
 
 from orchestrator.clones.keeping import CloneKeeper, Nodes
 from orchestrator.releases.carrying import Carrier
+from orchestrator.requests.approval import conclude
+from orchestrator.requests.keeping import keep_requests
 from orchestrator.sources.follower import SourceFollower
 from orchestrator.sources.workers import Workers
 from orchestrator.store import Change
@@ -100,9 +102,9 @@ class Leader:
         if self.is_replaced:
             self.stop()
             carrier = Carrier(world.store, self, asyncio.Lock(), world.clock, world.new_id)
-            loops = [carrier.run(StrictSupervisor()), carrier.reap()]
+            loops = [carrier.run(StrictSupervisor()), carrier.reap(), keep_requests(carrier)]
             if self.nodes is not None:
-                loops.append(CloneKeeper(carrier, self.nodes).run(StrictSupervisor()))
+                loops.append(CloneKeeper(carrier, self.nodes, conclude).run(StrictSupervisor()))
             if self.meters is not None:
                 loops.append(MeteredAutoscaler(world, self, self.meters).run())
             if self.workers is not None:

@@ -11,6 +11,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.releases import submission
 from orchestrator.releases.contents import service_named
 from orchestrator.releases.history import Commits
+from orchestrator.requests.rollbacks import roll_back
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import is_finished
@@ -85,7 +86,9 @@ class StackWorld(ReleaseWorld):
         return submitted.release
 
     def roll_back_stack(self, number: int = 0) -> None:
-        self._write(submission.roll_back(self.snapshot, "shop", number, self.now, ids=self.new_id).commits)
+        self._write(
+            roll_back(self.snapshot, "shop", number, self.now, ids=self.new_id, wanted=stacks.Release()).commits
+        )
 
     def finish(self) -> None:
         for _ in range(600):

@@ -50,7 +50,7 @@ class CloneWorld(PodWorld):
 
     def __init__(self, seed: int, **images: str) -> None:
         super().__init__(seed)
-        self.team = ""  # of the user who deploys
+        self.user = self.team = ""  # who deploys
         self.broken: set[str] = set()
         self.clone_error: SwarmError | None = None
         self.leader.nodes = self
@@ -67,9 +67,8 @@ class CloneWorld(PodWorld):
         for spec in stack.services:
             if stored := service_named(self.snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))  # as the API does
-        made = requests.deploy(
-            self.snapshot, stack, stacks.Release(team=self.team), self.now, request=request, ids=self.new_id
-        )
+        wanted = stacks.Release(team=self.team, actor={"user": self.user})
+        made = requests.deploy(self.snapshot, stack, wanted, self.now, request=request, ids=self.new_id)
         for changes in made.commits:
             self._api(changes)
             self.deliver()

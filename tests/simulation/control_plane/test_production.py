@@ -14,6 +14,8 @@ from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.stacks_pb2 import Release, StackCopy
 
 from orchestrator.requests import submission
+from orchestrator.requests.approval import approve
+from orchestrator.requests.rollbacks import roll_back
 from orchestrator.stacks.states import is_finished
 from orchestrator.store import Update, copy_of, kinds
 from tests.simulation.control_plane.production import Commit, ProductionWorld, blog
@@ -84,7 +86,7 @@ class Judge:
                 self._push(earlier)
             case Action.ROLLBACK:
                 self._release(new)
-                self._request(submission.roll_back, number)
+                self._request(roll_back, number)
                 self._until(self._is_at_rest)
                 self.report.trials += rules.settled("shop", earlier.version, world.versions_of("shop_web"))
                 self.good, source = earlier, copy_of(world.git.source)
@@ -116,7 +118,7 @@ class Judge:
         self._until(self._is_decided)
         advised = re.search(r"stack approve shop (\d+)", " ".join(each.advice for each in self.world.problems()))
         if approves and advised:
-            self._request(submission.approve, int(advised[1]))
+            self._request(approve, int(advised[1]))
         self._judge_push(version=files.version)
 
     def _judge_push(self, **known: object) -> None:

@@ -18,7 +18,9 @@ from orchestrator.findings.sources import source_findings
 from orchestrator.queries.clones import stack_named
 from orchestrator.releases.contents import source_drift
 from orchestrator.requests import submission
+from orchestrator.requests.approval import approve
 from orchestrator.requests.history import described
+from orchestrator.requests.rollbacks import roll_back
 from orchestrator.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Create, Update, copy_of
@@ -38,8 +40,9 @@ def files(version: str, policy: ReleasePolicy | None = POLICY, volume: str = "sh
 
 
 class RequestWorld(CloneWorld):
-    def ask(self, decide: Callable[..., submission.Submitted], number: int = 0) -> Release:
-        made = decide(self.snapshot, "shop", number, self.now, ids=self.new_id, wanted=Release())
+    def ask(self, decide: Callable[..., submission.Submitted], number: int = 0, **options: bool) -> Release:
+        wanted = Release(actor={"user": self.user})
+        made = decide(self.snapshot, "shop", number, self.now, ids=self.new_id, wanted=wanted, **options)
         for changes in made.commits:
             self._api(changes)
             self.deliver()
@@ -63,10 +66,10 @@ class RequestWorld(CloneWorld):
         self._api([Update(cluster)])
 
 
-@pytest.fixture
-def world() -> RequestWorld:
+@pytest.fixture(params=[9, pytest.param(8, marks=pytest.mark.exhaustive)])
+def world(request: pytest.FixtureRequest) -> RequestWorld:
     made = RequestWorld(1)
-    made.set_level(8, defaults=8)
+    made.set_level(request.param, defaults=request.param)
     return made
 
 
@@ -119,9 +122,9 @@ def test_a_rollback_after_a_rehearsal_keeps_the_good_release(world: RequestWorld
     if has_ended:
         world.until_quiet()
     for _ in range(2):
-        world.ask(submission.roll_back)
+        world.ask(roll_back)
         assert world.production() == {"B"}
-    world.ask(submission.roll_back, 1)
+    world.ask(roll_back, 1)
     assert world.production() == {"A"}
 
 
@@ -172,7 +175,7 @@ def test_a_push_waits_for_each_approval(
         world.until_quiet()
         assert (world.stages(), world.production()) == (["waiting"], {"A"}) and reason in git.newest.error
         assert world.advice() == ["correct the change; or, to accept that: swarmctl stack approve shop 1"]
-        world.ask(submission.approve, 1)
+        world.ask(approve, 1)
     assert (world.stages(), world.production(), world.advice()) == (["served"], {"B"}, [])
     assert git.newest.state == SourceDeployment.SERVED and git.builds == 1
 
@@ -185,7 +188,7 @@ def test_a_push_that_turns_rehearsals_off_waits(world: RequestWorld, version: st
         world.until_quiet()
     assert (world.stages(), world.production()) == (["served", "waiting"], {"B"})
     assert stack_named(world.snapshot, "shop").policy.rehearse and "turns rehearsals off" in git.newest.error
-    world.ask(submission.approve, 2)
+    world.ask(approve, 2)
     assert world.production() == {version} and git.newest.state == SourceDeployment.SERVED
     assert not stack_named(world.snapshot, "shop").policy.rehearse
 
@@ -197,9 +200,9 @@ def test_a_rollback_undoes_what_was_released_after_a_failed_request(world: Reque
         world.until_quiet()
     world._api(submission.abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, wanted=Release()))
     world.until_quiet()
-    world.ask(submission.approve, 2)
+    world.ask(approve, 2)
     assert world.production() == {"C"}
-    world.ask(submission.roll_back)
+    world.ask(roll_back)
     assert world.production() == {"B"}
 
 
@@ -208,7 +211,7 @@ def test_a_rollback_warns_if_other_data_becomes_live(world: RequestWorld) -> Non
     moved.services[-1].name, moved.services[-1].task.container.mounts[0].target = "shop_members", "/members"
     world.deploy(moved)
     world.finish()
-    assert any("which data is live" in each and "shop_new" in each for each in world.ask(submission.roll_back).warnings)
+    assert any("which data is live" in each and "shop_new" in each for each in world.ask(roll_back).warnings)
 
 
 def test_without_the_new_defaults_an_unrehearsed_push_does_not_wait(world: RequestWorld) -> None:
@@ -225,7 +228,7 @@ def test_an_approval_is_for_one_request(world: RequestWorld) -> None:
         world.until_quiet()
     assert world.stages() == ["superseded", "waiting"]
     with pytest.raises(FailedPrecondition, match="does not wait"):
-        world.ask(submission.approve, 1)
+        world.ask(approve, 1)
 
 
 @pytest.mark.parametrize("deployed", ["", "A", "C"])
@@ -258,7 +261,7 @@ def test_only_a_rehearsal_without_a_verdict_is_repeated(world: RequestWorld, is_
         world.set_node_state(world.home, NODE_STATE_READY)
     world.run(60)
     world.until_quiet()
-    assert world.stages() == (["failed", "served"] if is_good else ["failed"])
+    assert (world.stages(), git.builds) == ((["served"], 2) if is_good else (["failed"], 1))
 
 
 def test_a_commit_is_served_only_while_it_runs(world: RequestWorld) -> None:
@@ -268,9 +271,9 @@ def test_a_commit_is_served_only_while_it_runs(world: RequestWorld) -> None:
     world.submit(files("C"))
     world.until_quiet()
     assert git.newest.state == SourceDeployment.SUPERSEDED and "web" in source_drift(world.snapshot, git.source)
-    world.ask(submission.roll_back, 1)
+    world.ask(roll_back, 1)
     assert git.newest.state == SourceDeployment.ROLLED_BACK
-    world.ask(submission.roll_back, 2)
+    world.ask(roll_back, 2)
     assert git.newest.state == SourceDeployment.SERVED and not git.source.status.rolled_back
     assert not list(source_drift(world.snapshot, git.source))
 
@@ -306,7 +309,7 @@ def test_a_sync_shares_a_running_build_of_the_same_files_and_settings(
         git.push(files(version))
     sync()
     assert (git.builds, world.production()) == (builds, {versions or "B"})
-    assert world.stages() == ["served"], "an outdated build becomes no request"
+    assert world.stages() == ["superseded", "served"][-builds:]
     sync()
     assert git.builds == builds + 1
 
@@ -339,13 +342,14 @@ def test_a_sync_shares_a_running_rehearsal_of_the_same_files_and_settings(
 
 
 def test_a_rollback_that_changes_nothing_stops_a_push_that_still_builds(world: RequestWorld) -> None:
+    world.set_level(world.snapshot.cluster.feature_level, defaults=8)
     git = Repository(world)
     git.push(files("B", migrate="bad"))
     world.until_quiet()
     git.build_time = 5
     git.push(files("C", None))
     world.run(3)
-    world.ask(submission.roll_back)
+    world.ask(roll_back)
     assert world.production() == {"A"} and git.source.spec.paused
 
 
@@ -362,7 +366,7 @@ def test_a_new_password_of_the_database_can_be_pushed(world: RequestWorld, rehea
     git.push(files("B", ReleasePolicy(rehearse=rehearses, checks=POLICY.checks)))
     world.until_quiet()
     assert world.production() == {"A"} and ("no way back" if rehearses else "rehearsals off") in git.newest.error
-    world.ask(submission.approve, git.newest.waiting_request)
+    world.ask(approve, git.newest.waiting_request)
     assert world.production() == {"B"}
     git.push(files("B"))
     world.until_quiet()
@@ -396,6 +400,7 @@ def test_a_deployment_wins_over_a_push_that_still_builds(
 
 
 def test_a_rollback_after_a_push_that_did_not_build_keeps_the_good_release(world: RequestWorld) -> None:
+    world.set_level(world.snapshot.cluster.feature_level, defaults=8)
     git = Repository(world)
     git.push(files("B", None))
     world.until_quiet()
@@ -403,7 +408,7 @@ def test_a_rollback_after_a_push_that_did_not_build_keeps_the_good_release(world
     git.push(files("C", None))
     world.run(5)
     git.build_error = None
-    assert "pauses following" in world.ask(submission.roll_back).warnings[0]
+    assert "pauses following" in world.ask(roll_back).warnings[0]
     world.run(30)
     assert (world.production(), world.stages()) == ({"B"}, ["served", "failed", "unchanged"])
 
@@ -443,5 +448,5 @@ def test_without_the_new_defaults_a_failed_build_of_another_user_stops_no_rollba
     git.push(files("C", None))
     world.run(5)
     assert world.stages()[-1] == "failed"
-    world.ask(submission.roll_back)
+    world.ask(roll_back)
     assert world.production() == {"A"}

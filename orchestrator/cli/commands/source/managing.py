@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import re
 import secrets
 import sys
 import time
@@ -27,9 +26,9 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.images.publishing import cluster_of
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.objects.generic import ObjectCommands
-from orchestrator.stacks.states import approval_advice
+from orchestrator.stacks.states import OPEN_STAGES, approval_advice
 from orchestrator.wording import words
-from orchestrator.wording.requests import OPEN, request_lines
+from orchestrator.wording.requests import request_lines
 from orchestrator.wording.sources import has_problem, image_lines, newest_of, outcome_of, place_of, state_of
 
 POLL_PERIOD = 0.5  # seconds
@@ -98,7 +97,7 @@ def _stack_of(managers: Managers, source: Source) -> control.GetStackResponse:
 
 def _open_requests(stack: control.GetStackResponse) -> Iterator[str]:
     for request in stack.requests:
-        if request.stage in OPEN:
+        if request.stage in OPEN_STAGES:
             yield from request_lines(stack.stack.spec.name, request)
 
 
@@ -182,7 +181,7 @@ def show_deployment(managers: Managers, source: Source) -> None:
                 output.line(f"Deploying commit {newest.commit[:7]}: {newest.subject}")
                 shown, printed = newest.id, 0
             if newest.id == shown:
-                source.status.log = _without_error(source.status.log, newest)
+                source.status.log = source.status.log.removesuffix(f"Error: {newest.error}\n")  # it follows below
                 printed = _print_log(source, printed)
             if newest.state not in _UNFINISHED:
                 break
@@ -216,14 +215,6 @@ def show_images(managers: Managers, source: Source) -> None:
         source = SOURCES.get(managers, source.id)
     for line in image_lines(source):
         output.line(line)
-
-
-def _without_error(log: str, deployment: SourceDeployment) -> str:
-    """Leaves out the error that the command will end with. The log has it before the deployment has its outcome."""
-    if deployment.state in _UNFINISHED:
-        return re.split("^Error: ", log, maxsplit=1, flags=re.MULTILINE)[0]
-    repeated = rf"^Error: .*{re.escape(deployment.error)}\n(  .*\n)?"  # advice may follow it
-    return re.sub(repeated, "", log, flags=re.MULTILINE) if deployment.error else log
 
 
 def _print_log(source: Source, printed: int) -> int:

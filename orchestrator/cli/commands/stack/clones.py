@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument, NotFound, Unavailable, kind_named
+from swarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument, NotFound, SwarmError, Unavailable, kind_named
 from swarm.names import CLONE_LABEL
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.images.references import parse_image_reference
@@ -20,6 +20,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.cli.commands.stack.following import Deadline
+from orchestrator.cli.commands.stack.submitting import record_failure
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress import last_lines
@@ -177,8 +178,10 @@ def follow_rehearsal(
         return None
     try:
         rehearsal = _watch(managers, begun, Deadline(flags))
-    except (KeyboardInterrupt, DeadlineExceeded, Unavailable):
+    except (KeyboardInterrupt, DeadlineExceeded, Unavailable) as end:
         output.note(background)
+        if isinstance(end, SwarmError) and begun.request:  # so `deploy || stack rollback` keeps the good release
+            record_failure(managers, name, f"it stopped waiting for request {begun.request}")
         raise
     if rehearsal.rehearsal.failed_task_id and not flags.quiet:
         last_lines.of_task(managers, rehearsal.rehearsal.failed_task_id)

@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 from swarm.errors import FailedPrecondition, NotFound
-from swarm.feature_levels import FINISH_UPGRADE, REQUESTS, STACK_RELEASES
+from swarm.feature_levels import FINISH_UPGRADE, RELEASE_RULES, REQUESTS, STACK_RELEASES
 from swarm.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
@@ -25,10 +25,10 @@ from orchestrator.cli.invocation import Managers, reading, session
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.stacks.current import feature_level
-from orchestrator.stacks.states import has_failed, has_outcome, is_waiting
+from orchestrator.stacks.states import OPEN_STAGES, has_failed, has_outcome, is_waiting
 from orchestrator.wording import words
 from orchestrator.wording.releases import CURRENT, changes_of, commit_of, images_of, outcome_of
-from orchestrator.wording.requests import FAILED, OPEN, request_lines, stage_of, trigger_of
+from orchestrator.wording.requests import FAILED, request_lines, stage_of, trigger_of
 
 COLUMNS = ("RELEASE", "CREATED", "USER", "OUTCOME", "COMMIT", "IMAGES", "CHANGES")
 REQUEST_COLUMNS = ("REQUEST", "CREATED", "TRIGGER", "USER", "COMMIT", "STAGE", "RELEASE")
@@ -49,10 +49,8 @@ def history(context: typer.Context, name: StackName, *, options: HistoryFlags) -
     IMAGES has those that are new in a release; --no-trunc shows all.
     """
     managers = reading(context, options.stale)
-    if not options.stale:
-        _check_level(managers)
-        if options.requests and feature_level(managers) < REQUESTS:
-            raise FailedPrecondition(f"this swarm keeps no requests yet; {FINISH_UPGRADE}")
+    if not options.stale and _check_level(managers) < REQUESTS and options.requests:
+        raise FailedPrecondition(f"this swarm keeps no requests yet; {FINISH_UPGRADE}")
     response = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=name))
     if options.requests:
         _list_requests(name, response.requests, options)
@@ -77,7 +75,7 @@ def history(context: typer.Context, name: StackName, *, options: HistoryFlags) -
         _note_drift(response)
         _note_clones(response)
         for request in response.requests:
-            if request.stage in OPEN:
+            if request.stage in OPEN_STAGES:
                 output.note("\n".join(request_lines(name, request)))
 
 
@@ -98,7 +96,7 @@ def _list_requests(name: str, requests: Sequence[stacks.StackRequest], options: 
     )
     if options.format == "table" and not options.quiet:
         for request in requests:
-            if request.stage in OPEN or (request.detail and request in requests[:2]):
+            if request.stage in OPEN_STAGES or (request.detail and request in requests[:2]):
                 output.note("\n".join(request_lines(name, request)))
 
 
@@ -117,6 +115,8 @@ def _note_clones(response: control.GetStackResponse) -> None:
         if each.rehearsal.is_skipped or is_waiting(each):
             continue
         outcome = each.error or ("passed" if has_outcome(each) else f"running in stack {each.rehearsal.copy}")
+        if not each.error and each.rehearsal.way_back == stacks.Rehearsal.WAY_BACK_FAILS:
+            outcome = "it showed no way back, and a user accepted that"
         output.note(f"Rehearsal {each.number}, {words.ago(output.since(each.meta.created_at))}: {outcome}")
 
 
@@ -142,6 +142,7 @@ class RollbackFlags(WaitFlags):
         ),
     ] = None
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would change, and change nothing")] = False
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Also go back across a one-way release")] = False
 
 
 @takes(RollbackFlags)
@@ -152,8 +153,8 @@ def rollback(context: typer.Context, name: StackName, *, options: RollbackFlags)
     """
     wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
     managers = session(context).control()
-    _check_level(managers)
     request = control.RollBackStackRequest(name=name, number=options.to or 0, dry_run=options.dry_run)
+    request.crosses_one_way = _check_level(managers) >= RELEASE_RULES and options.yes
     begun = managers.call(lambda stub: stub.RollBackStack, request, timeout=SUBMIT_TIMEOUT)
     if options.dry_run and begun.is_new:
         _show_dry_run(begun.release)
@@ -197,6 +198,7 @@ def _note_drift(stack: control.GetStackResponse) -> None:
         output.note(f"Drift: since release {stack.releases[0].number}, other commands changed {changed}")
 
 
-def _check_level(managers: Managers) -> None:
-    if feature_level(managers) < STACK_RELEASES:
+def _check_level(managers: Managers) -> int:
+    if (level := feature_level(managers)) < STACK_RELEASES:
         raise FailedPrecondition(f"this swarm keeps no releases of stacks yet; {FINISH_UPGRADE}")
+    return level

@@ -42,11 +42,16 @@ def recording_failure(context: typer.Context, attempt: Attempt, *, is_request: b
         raise
     except Exception:
         if is_request and attempt.stack and attempt.failure and not context.find_root().obj.unattended:
-            request = control.AbandonDeploymentRequest(name=attempt.stack, reason=attempt.failure)
             # The user waits for the error, which may be that no manager answers.
             with suppress(SwarmError), closing(session(context).without_retries()) as client:
-                client.control().call(lambda stub: stub.AbandonDeployment, request, timeout=ABANDON_TIMEOUT)
+                record_failure(client.control(), attempt.stack, attempt.failure)
         raise
+
+
+def record_failure(managers: Managers, stack: str, reason: str) -> None:
+    request = control.AbandonDeploymentRequest(name=stack, reason=reason)
+    with suppress(SwarmError):
+        managers.call(lambda stub: stub.AbandonDeployment, request, timeout=ABANDON_TIMEOUT)
 
 
 def takes_release(stack: Stack, current: CurrentObjects) -> bool:

@@ -10,6 +10,7 @@ from swarm.errors import DeadlineExceeded, Unavailable
 from swarm.feature_levels import RESTORED_LABEL
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import RELEASE_STATE_WAITING
 
 from orchestrator.cli.commands.source import managing
 from orchestrator.console.pages.source import source_parts
@@ -202,7 +203,7 @@ def test_a_new_image_follows_the_policy_of_its_stack(swarm: Swarm) -> None:
 
     assert "1111111 is request 4" in swarm.run("source sync s")
     (rehearsal,) = map(copy_of, swarm.api.snapshot.releases.running_rehearsals())
-    candidates.hold(rehearsal, "there is no way back")
+    rehearsal.state, rehearsal.error = RELEASE_STATE_WAITING, "there is no way back"
     swarm.served.commit([Update(rehearsal)])
     assert "request 4: there is no way back" in swarm.run("source sync s")
     assert (findings(swarm), len(swarm.history())) == (["needs-approval"], 1)

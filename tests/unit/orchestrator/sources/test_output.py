@@ -16,7 +16,7 @@ from orchestrator.cli.commands.source import managing
     ("logged", "error", "printed"),
     [
         ("Error: 2 mistakes:\n  a (b)\n  c\n", "2 mistakes:\n  a (b)\n  c", ""),
-        ("Error: request 4 waits: data stays\n  to accept that: approve\nWarning: w\n", "data stays", "Warning: w\n"),
+        ("Warning: w\n", "data stays", "Warning: w\n"),
         ("Error: too long to store\n", "too long", "Error: too long to store\n"),
         ("Error: another\n", "it was killed", "Error: another\n"),
     ],
@@ -24,11 +24,11 @@ from orchestrator.cli.commands.source import managing
 def test_the_log_leaves_out_only_the_error_that_ends_the_command(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], logged: str, error: str, printed: str
 ) -> None:
-    def record(**fields: object) -> Source:
+    def record(log: str, **fields: object) -> Source:
         deployment = SourceDeployment(id="d", commit="abc", subject="Two", **fields)
-        return Source(status={"log": f"Building\n{logged}", "deployments": [deployment]})
+        return Source(status={"log": f"Building\n{log}", "deployments": [deployment]})
 
-    records = [record(state=SourceDeployment.BUILDING), record(state=SourceDeployment.FAILED, error=error)]
+    records = [record("", state=SourceDeployment.BUILDING), record(logged, state=SourceDeployment.FAILED, error=error)]
     monkeypatch.setattr(managing, "SOURCES", Mock(get=Mock(side_effect=records)))
     monkeypatch.setattr(managing, "cluster_of", lambda _: Cluster())
     monkeypatch.setattr(managing, "POLL_PERIOD", 0)

@@ -20,6 +20,7 @@ from swarm.v1.stacks_pb2 import PRUNING_WHEN_SERVED, Release
 from orchestrator.api.services.requests import change_service
 from orchestrator.objects import plain
 from orchestrator.releases import draft, submission
+from orchestrator.releases.history import History
 from orchestrator.releases.progression import advance
 from orchestrator.services.rollbacks import restored_spec
 from orchestrator.stacks.model import Stack
@@ -89,9 +90,8 @@ def test_releases_keep_requests_guarded_and_their_rollbacks_remove_no_guard(
     for number in range(40):
         states, served = [world.snapshot], world.snapshot.releases.of_stack("s")
         if is_rollback := served and rng.random() < 0.4:
-            commits = submission.roll_back(
-                world.snapshot, "s", rng.choice(served).number, world.now, ids=world.new_id
-            ).commits
+            history = History(world.snapshot, "s", world.new_id)
+            commits = submission.roll_back(history, rng.choice(served), Release(), world.now).commits
         else:
             wanted, options = random_stack(rng), Release(pruning=PRUNING_WHEN_SERVED)
             wanted.secrets[0].data = users = USERS.replace(b"ann", b"user%d" % number)
