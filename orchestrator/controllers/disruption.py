@@ -3,6 +3,8 @@
 Each slot that does not serve counts against the update's parallelism, whatever the reason. So nothing completes an outage
 that a lost host has begun. A task that does not serve may always stop, so that a fix still goes out.
 
+A rollback needs only that another slot keeps serving. It does not wait for vacant slots, so it ends while a host is down.
+
 The slots of one drained node do not hold each other, or a node with two replicas could never be emptied. A host that shuts
 down waits only briefly, and only for tasks that are starting. So `node reboot` asks before it begins.
 
@@ -25,7 +27,7 @@ from orchestrator.queries.lookup import name_of_task
 from orchestrator.queries.pods import main_of
 from orchestrator.queries.update_status import IN_PROGRESS
 from orchestrator.scheduler.volumes.primaries import local_volumes
-from orchestrator.services.update_defaults import config_of
+from orchestrator.services.update_defaults import config_of, follows_rollback_settings
 from orchestrator.services.verdicts import failed_task
 from orchestrator.store import Snapshot
 from orchestrator.store.states import (
@@ -35,13 +37,20 @@ from orchestrator.store.states import (
     is_serving,
     is_unplaceable,
     is_unready,
+    is_wanted,
     needs_old_address,
 )
-from orchestrator.store.task_table import SlotKey
+from orchestrator.store.task_table import SlotKey, slot_key
 
 
 def serves(state: ServiceState, task: Task) -> bool:
     return is_healthy(task) and state.node_condition(task) not in (NodeCondition.LOST, NodeCondition.GONE)
+
+
+def is_vacant(state: ServiceState, slot: Slot) -> bool:
+    """Whether the slot does not serve, and its task with the current spec cannot be placed."""
+    is_waiting = is_unplaceable(slot.newest) and not state.is_dirty(slot.newest)
+    return is_waiting and not any(serves(state, task) for task in slot.current)
 
 
 def _stays_down(state: ServiceState, task: Task) -> bool:
@@ -51,6 +60,10 @@ def _stays_down(state: ServiceState, task: Task) -> bool:
 def _must_stop(state: ServiceState, task: Task) -> bool:
     """Whether a serving task is about to stop, whatever this rule says."""
     return state.is_shutting_down(task) or state.node_condition(task) is NodeCondition.DATA_MOVING
+
+
+def _keeps_serving(state: ServiceState, task: Task) -> bool:
+    return serves(state, task) and not _must_stop(state, task)
 
 
 def _is_drained(snapshot: Snapshot, task: Task) -> bool:
@@ -91,7 +104,18 @@ class Disruptions:
         if shuts_down or self.empties_node or _is_drained(self.state.snapshot, task):
             gaps = [gap for gap in gaps if gap.node_id != task.node_id]
         found = [gap.task for gap in gaps if gap.is_starting or not shuts_down]
-        return found if len(found) >= (config_of(self.state.service).parallelism or 1) else []
+        if len(found) < (config_of(self.state.service).parallelism or 1):
+            return []
+        is_rolled_back = self.state.is_rolling_back and self.state.is_dirty(task)
+        return [] if is_rolled_back and self._has_spare(task) else found
+
+    def _has_spare(self, task: Task) -> bool:
+        """Whether a task of another slot keeps serving."""
+        stopping = {slot_key(each) for each in (task, *(gap.task for gap in self._gaps))}
+        others = (each for each in self.state.snapshot.tasks.of_service(task.service_id) if is_wanted(each))
+        return any(
+            slot_key(each) not in stopping and not each.canary and _keeps_serving(self.state, each) for each in others
+        )
 
     def _protects(self, task: Task) -> bool:
         state, service = self.state, self.state.service
@@ -115,7 +139,7 @@ class Disruptions:
 
     def _is_missed(self, slot: Slot) -> bool:
         state, service = self.state, self.state.service
-        keeps_serving = any(serves(state, task) and not _must_stop(state, task) for task in slot.current)
+        keeps_serving = any(_keeps_serving(state, task) for task in slot.current)
         if not slot.current or slot.is_canary or keeps_serving:
             return False
         if service.update_status.state in IN_PROGRESS and failed_task(service, slot.tasks, state.now) is not None:
@@ -148,12 +172,14 @@ class Hold(NamedTuple):
 
 
 def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | None:
-    """Why an update or a drain waits, unless it only waits for tasks that are starting. `now` is the wall-clock time."""
+    """Why an update, a rollback or a drain waits, unless only for tasks that are starting. `now` is the wall-clock time."""
     revision = snapshot.revisions.get(service.revision_id)
     if revision is None or not has_defaults(snapshot.cluster, STOP_RULE) or main_of(snapshot, service.id) is not None:
         return None
     state = ServiceState(snapshot, service, revision, now)
     disruptions = Disruptions(state)
+    change = "rollback" if state.is_rolling_back else "update"
+    setting = "rollback" if follows_rollback_settings(service) else "update"
     keys = [key for key, tasks in snapshot.tasks.slots(service.id) if len(tasks) > 1 or _is_drained(snapshot, tasks[0])]
     for slot in state.slots(keys):
         if not slot.current:
@@ -163,8 +189,8 @@ def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | Non
         is_due = is_drain or new.status.state == new.desired_state == TASK_STATE_READY or needs_old_address(new)
         holding = disruptions.holding(old) if is_due else []
         if stuck := next((task for task in holding if _stays_down(state, task)), None):
-            what = f"the drain of {snapshot.nodes.name_of(old.node_id)}" if is_drain else "the update"
-            command = f"swarmctl service update --update-parallelism {len(holding) + 1} {service.spec.name}"
+            what = f"the drain of {snapshot.nodes.name_of(old.node_id)}" if is_drain else f"the {change}"
+            command = f"swarmctl service update --{setting}-parallelism {len(holding) + 1} {service.spec.name}"
             return Hold(
                 f"{what} does not stop {name_of_task(old)} while {name_of_task(stuck)} does not serve",
                 f"repair {name_of_task(stuck)} first. To accept the downtime: {command}",

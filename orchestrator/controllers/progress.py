@@ -2,7 +2,8 @@
 
 A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task
 completed and is not restarted. A change has converged when all slots have, no update is in progress, and the tasks have run
-for the monitor period. The monitor period catches processes that fail soon after their start.
+for the monitor period. The monitor period catches processes that fail soon after their start. A rollback does not wait for
+vacant slots (`disruption`), and its outcome names one.
 
 The managers decide this, so that clients need no copy of the rules for restarts.
 """
@@ -18,6 +19,7 @@ from typing import NamedTuple
 from swarm.clock import seconds_of
 from swarm.listeners import STARTED_ALTHOUGH
 from swarm.names import task_name
+from swarm.specs.scheduling.modes import is_job
 from swarm.specs.scheduling.schedules import next_firing, show_time
 from swarm.task_causes import cause_of
 from swarm.v1.control_pb2 import (
@@ -46,7 +48,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.controllers.canaries import canary_state
 from orchestrator.controllers.dependencies import describe, unmet_dependency
-from orchestrator.controllers.disruption import lasting_hold
+from orchestrator.controllers.disruption import is_vacant, lasting_hold
 from orchestrator.controllers.modes import Mode, mode_of
 from orchestrator.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.controllers.runs import has_timed_out
@@ -154,6 +156,9 @@ class RolloutProgress:
     arrived: list[Task] = field(default_factory=list)
     failed: list[Task] = field(default_factory=list)  # failed and not restarted
     pending: list[Task] = field(default_factory=list)
+    vacant: list[Task] = field(
+        default_factory=list
+    )  # a rollback does not wait for them; of a sidecar: its main service's
     stable_in: float | None = None  # seconds until the monitor period ends; None while tasks are pending
 
 
@@ -178,13 +183,17 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     slots = mode.awaited(state, state.slots())
     if slots is None:
         return RolloutProgress(OUTCOME_CONVERGED, f"service {service.spec.name} {_next_run(service, now)}")
+    main = main_of(snapshot, service.id)
+    if before.state == UPDATE_STATE_ROLLBACK_STARTED:
+        progress.vacant = _vacant(snapshot, main or service, now)
+        excused = {task.id for task in progress.vacant}
+        slots = [slot for slot in slots if slot.newest.id not in excused]
     for slot in slots:
         _list_for(state, mode, slot, progress).append(slot.newest)
     if service.stopped:
         progress.pending += [task for slot in state.slots() for task in slot.leaving]
-    main = main_of(snapshot, service.id)
     done = 0 if main is None else mode.completed(snapshot, main)  # these pods have no sidecars any more
-    if not progress.pending and len(slots) + done == mode.desired(snapshot, service):
+    if not progress.pending and len(slots) + done + len(progress.vacant) == mode.desired(snapshot, service):
         progress.stable_in = _stable_in(service, progress.arrived, now)
     waits = service.waiting and not service.stopped
     progress.outcome, progress.message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
@@ -192,6 +201,14 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
         hold = "; ".join(lasting_hold(snapshot, service, now) or ())
         progress.message = hold or stall_reason(snapshot, service, now) or _remark(state, slots)
     return progress
+
+
+def _vacant(snapshot: Snapshot, service: Service, now: float) -> list[Task]:
+    """The newest task of each vacant slot. Empty if all slots are vacant."""
+    state = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
+    slots = mode_of(service).awaited(state, state.slots()) or ()
+    found = [slot.newest for slot in slots if is_vacant(state, slot)]
+    return found if len(found) < len(slots) and not is_job(service.spec) else []
 
 
 def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutProgress:
@@ -281,7 +298,7 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
     remark = (
         "its update is still paused"
         if is_paused(service)
-        else _ended(progress.arrived) or closed_port(progress.arrived)
+        else vacancy(progress.vacant) or _ended(progress.arrived) or closed_port(progress.arrived)
     )
     return OUTCOME_CONVERGED, f"service {name} {verb}" + (f": {remark}" if remark else "")
 
@@ -305,6 +322,13 @@ def _ended(tasks: Sequence[Task]) -> str:
     if not completed:
         return ""
     return f"{_tasks(completed)} ran to the end" + (f", {_tasks(running)} running" if running else "")
+
+
+def vacancy(tasks: Sequence[Task]) -> str:
+    """Names a task that a rollback did not wait for."""
+    for task in tasks:
+        return f"{task_name(task.service_name, task.slot, task.node_id)} does not run yet: {task.status.message}"
+    return ""
 
 
 def closed_port(tasks: Sequence[Task]) -> str:

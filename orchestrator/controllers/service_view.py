@@ -25,6 +25,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_PENDING,
     TASK_STATE_RUNNING,
     TASK_STATE_SHUTDOWN,
+    UPDATE_STATE_ROLLBACK_STARTED,
     PortConfig,
     Service,
     ServiceRevision,
@@ -103,6 +104,11 @@ class ServiceState:
     def sidecars(self) -> Sequence[Service]:
         """Empty unless this is the main service of a pod."""
         return sidecars_of(self.snapshot, self.service.id)
+
+    @cached_property
+    def is_rolling_back(self) -> bool:
+        """Whether a rollback replaces the tasks: that of the service, or of one of its sidecars."""
+        return any(each.update_status.state == UPDATE_STATE_ROLLBACK_STARTED for each in (self.service, *self.sidecars))
 
     @cached_property
     def whole_spec(self) -> TaskSpec:

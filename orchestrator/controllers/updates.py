@@ -8,7 +8,8 @@ The whole state of an update is in the store: in the service and its tasks. Thes
   Slots whose new task cannot be placed do not count, so that the others proceed as far as `disruption` allows.
 * *failed*: `services.verdicts` says so.
 
-An update is complete when no slot is dirty or in flight and the last monitor period is over.
+An update is complete when no slot is dirty or in flight and the last monitor period is over. A rollback is complete even if
+some slots are vacant (`disruption`), but not if all are.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from swarm.v1.types_pb2 import (
     UpdateConfig,
 )
 
-from orchestrator.controllers.disruption import is_stuck, serves
+from orchestrator.controllers.disruption import is_stuck, is_vacant, serves
 from orchestrator.controllers.pace import awaits_verdict, outlived_at
 from orchestrator.controllers.pods.updates import after_pod_failure, failed_in_pod
 from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot
@@ -67,6 +68,7 @@ class _UpdateState:
     watched: list[float] = field(default_factory=list)  # when the monitor period of an updated slot ends
     unfinished: int = 0  # slots whose new task does not run yet
     unplaced: int = 0  # slots whose new task lacks a node or an address
+    vacant: int = 0  # those of them that have no serving task either
     failed: list[Task] = field(default_factory=list)  # one task of each failed slot
 
 
@@ -106,12 +108,13 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
         failed = after_pod_failure(view, service, reason, has_old_spec=has_old_spec)
         return UpdateDecision(tuple(map(Update, failed)), has_failed=True)
     if progress.dirty:
-        chosen = _chosen(view, _next_slots(service, slots, progress.dirty), progress, parallelism(config, total))
+        chosen = _chosen(view, _next_slots(view, slots, progress.dirty), progress, parallelism(config, total))
         for slot in chosen:
             order = config.order or view.default_order or stack_rollback_order(view.snapshot, service)
             changes += begin_update(view, slot, order)
         return UpdateDecision(tuple(changes), earliest(progress.settling), frozenset(slot.key for slot in chosen))
-    if progress.unfinished or progress.in_flight or progress.watched:
+    excused = progress.vacant if view.is_rolling_back and progress.vacant < total else 0
+    if progress.unfinished > excused or progress.in_flight or progress.watched:
         return UpdateDecision(tuple(changes), earliest([*progress.settling, *progress.watched]))
     changed = copy_of(service)
     complete(view.snapshot, changed, view.now)
@@ -131,12 +134,13 @@ def _chosen(view: ServiceView, candidates: list[Slot], progress: _UpdateState, m
     return broken[: max(0, room + progress.prepared)]
 
 
-def _next_slots(service: Service, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
-    """Slots that do not work come first. An ordered service gives up a working one only while all others work."""
-    if not service.spec.ordered:
+def _next_slots(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
+    """Slots that do not work come first. An ordered service gives up a working one only while all others work, or in a
+    rollback are vacant."""
+    if not view.service.spec.ordered:
         return sorted(dirty, key=lambda slot: (is_healthy(slot.newest), slot.key))
     highest_first = sorted(dirty, key=lambda slot: -slot.newest.slot)
-    if all(is_healthy(slot.newest) for slot in slots):
+    if all(is_healthy(slot.newest) or (view.is_rolling_back and is_vacant(view, slot)) for slot in slots):
         return highest_first
     return [slot for slot in highest_first if not is_healthy(slot.newest)]
 
@@ -168,6 +172,7 @@ def _measure(view: ServiceState, service: Service, config: UpdateConfig, slots: 
         elif failure is None:  # the update does not wait for failed slots
             progress.unfinished += 1
             progress.unplaced += is_unplaceable(newest)
+            progress.vacant += is_vacant(view, slot)
             is_prepared = newest.status.state == newest.desired_state == TASK_STATE_READY or needs_old_address(newest)
             progress.prepared += is_prepared and any(serves(view, task) for task in slot.older)
             progress.in_flight += _was_updated(view, slot) and not is_unplaceable(newest)

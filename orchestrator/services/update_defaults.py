@@ -156,11 +156,13 @@ def _settings(snapshot: Snapshot, container: types.ContainerSpec) -> Iterator[by
     yield from (config.spec.data for each in container.configs if (config := snapshot.get(kinds.CONFIG, each.id)))
 
 
+def follows_rollback_settings(service: Service) -> bool:
+    return service.update_status.state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_PAUSED)
+
+
 def config_of(service: Service) -> UpdateConfig:
     """The settings in force: those for rollbacks during a rollback."""
-    state = service.update_status.state
-    rolling_back = state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_PAUSED)
-    return service.spec.rollback if rolling_back else service.spec.update
+    return service.spec.rollback if follows_rollback_settings(service) else service.spec.update
 
 
 def monitor_period(config: UpdateConfig) -> float:
