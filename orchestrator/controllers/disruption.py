@@ -27,7 +27,7 @@ from orchestrator.queries.lookup import name_of_task
 from orchestrator.queries.pods import main_of
 from orchestrator.queries.update_status import IN_PROGRESS
 from orchestrator.scheduler.volumes.primaries import local_volumes
-from orchestrator.services.update_defaults import config_of, follows_rollback_settings
+from orchestrator.services.update_defaults import config_of, to_set_parallelism
 from orchestrator.services.verdicts import failed_task
 from orchestrator.store import Snapshot
 from orchestrator.store.states import (
@@ -179,7 +179,6 @@ def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | Non
     state = ServiceState(snapshot, service, revision, now)
     disruptions = Disruptions(state)
     change = "rollback" if state.is_rolling_back else "update"
-    setting = "rollback" if follows_rollback_settings(service) else "update"
     keys = [key for key, tasks in snapshot.tasks.slots(service.id) if len(tasks) > 1 or _is_drained(snapshot, tasks[0])]
     for slot in state.slots(keys):
         if not slot.current:
@@ -190,7 +189,7 @@ def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | Non
         holding = disruptions.holding(old) if is_due else []
         if stuck := next((task for task in holding if _stays_down(state, task)), None):
             what = f"the drain of {snapshot.nodes.name_of(old.node_id)}" if is_drain else f"the {change}"
-            command = f"swarmctl service update --{setting}-parallelism {len(holding) + 1} {service.spec.name}"
+            command = to_set_parallelism(snapshot, service, len(holding) + 1)
             return Hold(
                 f"{what} does not stop {name_of_task(old)} while {name_of_task(stuck)} does not serve",
                 f"repair {name_of_task(stuck)} first. To accept the downtime: {command}",

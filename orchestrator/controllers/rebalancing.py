@@ -39,7 +39,7 @@ from orchestrator.controllers.service_view import NodeCondition, ServiceState, S
 from orchestrator.queries.lookup import name_of_task
 from orchestrator.scheduler.filters import Demand, Refusals, whole_demand
 from orchestrator.scheduler.nodes import NodeTally, tally
-from orchestrator.services.update_defaults import parallelism
+from orchestrator.services.update_defaults import parallelism, to_set_parallelism
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_healthy, is_live
 
@@ -86,7 +86,7 @@ def plan_moves(snapshot: Snapshot, services: Iterable[Service], now: float) -> P
                     found.room -= 1
                     moved = True
     waiting = {move.task.service_id for move in plan.later} - {move.task.service_id for move in plan.begin}
-    plan.holds = [found.hold() for found in movable if found.missing and found.service.id in waiting]
+    plan.holds = [found.hold(snapshot) for found in movable if found.missing and found.service.id in waiting]
     return plan
 
 
@@ -147,10 +147,10 @@ class _Movable:
             [slot.newest for slot in slots if not any(serves(state, task) for task in slot.current)],
         )
 
-    def hold(self) -> str:
+    def hold(self, snapshot: Snapshot) -> str:
         name = self.service.spec.name
-        command = f"swarmctl service update --update-parallelism {len(self.missing) + 1} {name}"
-        return f"no task of {name} moves while {name_of_task(self.missing[0])} does not serve; repair it, or run `{command}`"
+        command = to_set_parallelism(snapshot, self.service, len(self.missing) + 1)
+        return f"no task of {name} moves while {name_of_task(self.missing[0])} does not serve; repair it, or: {command}"
 
     def best(self, *, own: bool) -> Move | None:
         """The move that improves the balance most, or None. If `own` is set, only moves that spread this service count."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.feature_levels import YIELDING_CLONES, has_defaults
 from swarm.v1.overview_pb2 import Finding
@@ -31,9 +32,10 @@ def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             if each.rehearsal.is_scheduled or not has_failed(each)  # new files may fail for reasons of their own
         ]
         if stack.scheduled.cron and tried and has_failed(last := tried[-1]):
-            advice = f"correct it, and try again: swarmctl stack deploy --rehearse-only --from-backups {name}"
+            advice = "correct it, and try again: " + swarmctl("stack deploy --rehearse-only --from-backups {}", name)
             if last.rehearsal.failed_task_id:
-                advice = f"read `swarmctl service logs --all {last.rehearsal.failed_task_id[:12]}`, {advice}"
+                logs = swarmctl("service logs --all {}", last.rehearsal.failed_task_id[:12])
+                advice = f"read `{logs}`, {advice}"
             problem = f"failed its rehearsal from the newest backups: {last.error}"
             yield finding("stack", name, "rehearsal", problem, advice, since=seconds_of(last.meta.updated_at))
 

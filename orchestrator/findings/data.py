@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.feature_levels import DATA_UPGRADES, has_defaults
 from swarm.names import some_of, superseded_volume
 from swarm.specs.scheduling.modes import is_job
@@ -31,7 +32,7 @@ def anonymous_data_findings(snapshot: Snapshot) -> Iterator[Finding]:
             service.spec.name,
             "anonymous-data",
             f"has data in an anonymous volume at {some_of(targets)}, and loses it at the next update or restart",
-            "first save the data (a dump, or `swarmctl cp`), then mount a named volume there; "
+            f"first save the data (a dump, or `{swarmctl('cp TASK:PATH DIRECTORY')}`), then mount a named volume there; "
             "if it may be lost, mount a tmpfs",
             severity=WARNING if has_defaults(snapshot.cluster, DATA_UPGRADES) and not is_meant else NOTE,
         )
@@ -44,10 +45,10 @@ def way_back(snapshot: Snapshot, service: Service) -> str:
     number = max((each.number for each in revisions if endangers_data(snapshot, service, each.spec)), default=0)
     if not number:
         return ""
-    rollback = f"swarmctl service rollback --to {number} {name}"
+    rollback = swarmctl("service rollback --to {} {}", number, name)
     if not (restores := _restore_commands(snapshot, service, number)):
         return f", or restore a backup of its data and return: {rollback}"
-    commands = " && ".join((f"swarmctl service stop {name}", *restores, rollback, f"swarmctl service start {name}"))
+    commands = " && ".join((swarmctl("service stop {}", name), *restores, rollback, swarmctl("service start {}", name)))
     return f", or return to the snapshot, which lacks all later writes: {commands}"
 
 
@@ -62,5 +63,5 @@ def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[
             volume = in_slot(template, service.spec.name, task.slot)
             kept = superseded_volume(volume, task.upgrade.snapshot_at.seconds)
             if any(used.name == kept for used in node.description.used_volumes):
-                commands[volume] = f"swarmctl volume backup {kept} | swarmctl volume restore {volume}"
+                commands[volume] = f"{swarmctl('volume backup {}', kept)} | {swarmctl('volume restore {}', volume)}"
     return sorted(commands.values())

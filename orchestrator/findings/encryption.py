@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.mesh import Phase, held_generations, phase_of, port_of
 from swarm.names import some_of
@@ -23,6 +24,7 @@ from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
 STEP_TIMEOUT = 120.0  # seconds for all nodes to apply a step of the mesh
+_ENCRYPT = swarmctl("swarm update --encrypted")
 
 
 def encryption_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
@@ -52,7 +54,7 @@ def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
 def inability(node: types.Node) -> Finding | None:
     """Why a node of a swarm with a mesh cannot create its keys. None if it can."""
     if is_too_old(node):
-        reason, advice = "its version is too old", "swarmctl swarm upgrade"
+        reason, advice = "its version is too old", swarmctl("swarm upgrade")
     elif node.description.mesh.error:
         reason, _, advice = node.description.mesh.error.partition("; ")
     else:
@@ -67,7 +69,7 @@ def inability(node: types.Node) -> Finding | None:
 def _ipv6(ready: Iterable[types.Node]) -> Iterator[Finding]:
     if names := _listed(filter(has_ipv6_tunnel, ready)):
         problem = f"Nodes with an IPv6 address cannot use overlay networks that are not encrypted: {names}"
-        yield finding("swarm", "", "ipv6-unencrypted", problem, "swarmctl swarm update --encrypted")
+        yield finding("swarm", "", "ipv6-unencrypted", problem, _ENCRYPT)
 
 
 def _stuck(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding]:
@@ -81,7 +83,7 @@ def _stuck(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding
             port = port_of(held_generations(mesh.step)[-1])
             advice = (
                 f"open UDP port {port} between all hosts, also in the provider's firewall; "
-                "`swarmctl doctor` shows where it is closed"
+                f"`{swarmctl('doctor')}` shows where it is closed"
             )
         yield finding("swarm", "", "key-rotation", problem, advice, since=since)
 
@@ -111,7 +113,7 @@ def _plain_ingress(snapshot: Snapshot) -> Iterator[Finding]:
             "Published ports and routes cross between hosts in clear text, although their services are on encrypted "
             f"networks: {some_of(names, MAX_NAMED)}"
         )
-        yield finding("swarm", "", "plain-ingress", problem, "swarmctl swarm update --encrypted", severity=NOTE)
+        yield finding("swarm", "", "plain-ingress", problem, _ENCRYPT, severity=NOTE)
 
 
 def _ready(snapshot: Snapshot) -> list[types.Node]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Literal, NamedTuple, NewType
 
 from swarm.clock import timestamp
 from swarm.v1.overview_pb2 import Finding
@@ -19,6 +19,23 @@ CRITICAL = "critical"  # a service, data or the control of the swarm is lost, or
 WARNING = "warning"
 NOTE = "note"
 SEVERITIES = (CRITICAL, WARNING, NOTE)
+
+# `tests/simulation/control_plane/test_advice.py` says for each kind how its advice is tried.
+Kind = Literal[
+    "address-doubled", "address-excluded", "address-unheld", "anonymous-data", "backup-failed", "backup-missing",
+    "backups-elsewhere", "ca-expiring", "ca-rotation", "canary", "canary-failed", "cannot-encrypt", "certificate-expired",
+    "cloned", "contents-conflict", "contents-set-aside", "copies-late", "copies-unusable", "copy-failed", "copy-in-use",
+    "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained", "egress-refused",
+    "few-managers", "firewall", "held", "hides-host-network", "holds-release", "home-lost", "image-failed", "image-lost",
+    "image-one-holder", "image-refused", "image-unreachable", "ipv6-unencrypted", "job-failed", "key-rotation",
+    "lacks-tasks", "left", "maintenance", "mixed-versions", "moving", "needs-approval", "new-image", "no-console",
+    "no-leader", "no-proxy", "no-relay", "no-team-limits", "not-listening", "not-ready", "not-removed", "notifications",
+    "other-contents", "paused", "plain-ingress", "plugin-failed", "pools-exhausted", "proxy-dns", "rehearsal", "restarting",
+    "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
+    "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
+    "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
+]  # fmt: skip
+OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
 Answers = Mapping[str, Running | None]  # what agents run, by node id; None: the node does not answer
 
@@ -56,9 +73,16 @@ def most_urgent_first(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def finding(
-    type_: str, name: str, kind: str, problem: str, advice: str, *, severity: str = WARNING, since: float = 0.0
+    type_: str,
+    name: str,
+    kind: Kind | OpenKind,
+    problem: str,
+    advice: str,
+    *,
+    severity: str = WARNING,
+    since: float = 0.0,
 ) -> Finding:
-    """`problem` completes a sentence that begins with type and name. `advice` is the command that helps, if there is one.
+    """`problem` completes a sentence that begins with type and name. `swarm.advice` makes the commands in `advice`.
 
     `kind` never changes: it identifies the finding in alerts and notifications. `since` is a wall-clock time, or 0."""
     made = Finding(

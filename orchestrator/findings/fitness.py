@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.names import VXLAN_PORT
 from swarm.task_causes import is_out_of_service, why_unfit
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, HostFault, Node, Unfitness
 
-from orchestrator.findings.finding import CRITICAL, WARNING, finding
+from orchestrator.findings.finding import CRITICAL, WARNING, Kind, finding
 from orchestrator.findings.paths import MESH_PORTS
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
-UNFIT = "unfit"
+UNFIT: Kind = "unfit"
 _SPARED = {
     Unfitness.SPARED_OLD_DEFAULTS: "this swarm has the defaults of an earlier version",
     Unfitness.SPARED_TOO_MANY: "too few other nodes are fit",
@@ -38,7 +39,7 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
     if unfit.spared:
         problem += f". It stays in service, because {_SPARED[unfit.spared]}"
         if unfit.spared == Unfitness.SPARED_OLD_DEFAULTS:
-            advice += ". To take unfit nodes out of service: swarmctl swarm update --defaults-level 8"
+            advice += ". To take unfit nodes out of service: " + swarmctl("swarm update --defaults-level 8")
     elif node.description.HasField("fault"):
         problem += ". It counts as down until that has ended"
     else:
@@ -54,6 +55,7 @@ def _repair(snapshot: Snapshot, fault: HostFault) -> str:
     ingress, port = snapshot.networks.ingress(), (snapshot.cluster or Cluster()).spec.data_path_port or VXLAN_PORT
     ports = MESH_PORTS if ingress is not None and ingress.encrypted else f"UDP port {port}"
     return (
-        f"open {ports} between all hosts, also in the provider's firewall. If `swarmctl doctor` finds no closed port, only "
-        "TCP is lost: check that host's `nft list ruleset bridge`, and try `ethtool -K INTERFACE tx off` there"
+        f"open {ports} between all hosts, also in the provider's firewall. "
+        f"If `{swarmctl('doctor')}` finds no closed port, only TCP is lost: "
+        "check that host's `nft list ruleset bridge`, and try `ethtool -K INTERFACE tx off` there"
     )

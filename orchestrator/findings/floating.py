@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from swarm.advice import swarmctl
 from swarm.names import some_of
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
-from orchestrator.findings.finding import CRITICAL, finding
+from orchestrator.findings.finding import CRITICAL, Kind, finding
 from orchestrator.findings.proxies import proxy_nodes
 from orchestrator.queries.floating import exclusion_of
 from orchestrator.queries.routes import all_routed
@@ -16,7 +17,9 @@ from orchestrator.queries.standby import is_on_standby
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
-UNHELD, DOUBLED, EXCLUDED = "address-unheld", "address-doubled", "address-excluded"
+UNHELD: Kind = "address-unheld"
+DOUBLED: Kind = "address-doubled"
+EXCLUDED: Kind = "address-excluded"
 
 
 def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
@@ -26,16 +29,15 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
     addresses = cluster.spec.proxy.addresses
     if not all_routed(snapshot):
         problem = f"no node holds {some_of(addresses)}: proxies run only while the swarm has a route"
-        yield finding(
-            "swarm", "", UNHELD, problem, "give a service a domain with `swarmctl service update --domain-add`"
-        )
+        advice = "give a service a domain: " + swarmctl("service update --domain-add DOMAIN SERVICE")
+        yield finding("swarm", "", UNHELD, problem, advice)
         return
     for node in sorted(proxy_nodes(snapshot), key=node_name):
         if reason := exclusion_of(node):
-            advice = "leave it out with `swarmctl swarm update --proxy-constraint`"
+            advice = "leave it out: " + swarmctl("swarm update --proxy-constraint CONSTRAINT")
             problem = f"cannot hold the floating address: {reason}"
             yield finding(
-                "node", node_name(node), EXCLUDED, problem, advice if node.behind_nat else "swarmctl swarm upgrade"
+                "node", node_name(node), EXCLUDED, problem, advice if node.behind_nat else swarmctl("swarm upgrade")
             )
     by_holders: dict[tuple[str, ...], list[str]] = {}  # they move together, so they usually share one finding
     for address in addresses:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.listeners import accepts, address_on, closed_targets, tcp_targets, where_listening
 from swarm.routing import routed_service, task_port
@@ -54,7 +55,7 @@ def _of_service(snapshot: Snapshot, service: types.Service, reports: Reports) ->
     elif listeners:
         advice = f"correct the port of {source}, or make the program listen on 0.0.0.0:{port}"
     else:
-        advice = f"swarmctl service logs {name}"
+        advice = swarmctl("service logs {}", name)
     yield finding(
         "service",
         name,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.task_causes import why_unfit
 from swarm.v1 import types_pb2 as types
@@ -11,6 +12,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.consensus import ConsensusStatus
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
+from orchestrator.queries.advice import reference
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
@@ -21,7 +23,7 @@ def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iter
     consensus = observed.consensus
     if observed.has_expired:  # it reaches no other manager, so it knows nothing about them
         problem = "The certificate of this manager has expired, so all nodes refuse it"
-        advice = "if its clock is right: swarmctl swarm rejoin"
+        advice = "if its clock is right: " + swarmctl("swarm rejoin")
         yield finding("manager", "", "certificate-expired", problem, advice, severity=CRITICAL)
         return
     if not consensus.members:
@@ -53,10 +55,15 @@ def has_expired(node: types.Node, now: float) -> bool:
 def way_back(node: types.Node | None, now: float) -> str:
     """The advice for a node that does not answer."""
     if node is not None and has_expired(node, now):
-        return "its certificate has expired: start swarmd there, and run `swarmctl swarm rejoin`"
+        return f"its certificate has expired: start swarmd there, and run `{swarmctl('swarm rejoin')}`"
     if node is not None and why_unfit(node):
         return f"repair that host, and reboot it: {why_unfit(node)}"
     return "start swarmd there"
+
+
+def to_give_up(node: str) -> str:
+    """The advice for a node whose host is lost."""
+    return f"{swarmctl('node replace {} HOST', node)}; or: {swarmctl('node rm --force {}', node)}"
 
 
 def _lost(
@@ -75,14 +82,14 @@ def _lost(
         # If its agent responds, its host is up. Only a leader checks this.
         if consensus.leader_id and node is not None and node.status.state == types.NODE_STATE_READY:
             if snapshot.cluster is not None and snapshot.cluster.spec.autolock:
-                advice = "it may wait for the unlock key. Run there: swarmctl swarm unlock"
+                advice = "it may wait for the unlock key. Run there: " + swarmctl("swarm unlock")
             else:
                 advice = "see on that host why it does not run: /var/lib/swarm/logs/manager.log"
         else:
             final = (
-                f"swarmctl node replace {name} HOST; or: swarmctl node rm --force {name}"
+                to_give_up(reference(snapshot, node) if node else node_id)
                 if left >= needed
-                else "swarmctl swarm recover, on a manager that is left"
+                else f"{swarmctl('swarm recover')}, on a manager that is left"
             )
             advice = f"{way_back(node, now)}. If the host is lost: {final}"
             if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
@@ -106,13 +113,13 @@ def _without_vote(snapshot: Snapshot, consensus: ConsensusStatus, now: float) ->
             continue
         since = seconds_of(node.meta.updated_at)  # the promotion, or a later change
         what = "has no vote yet" if node.id in members else "has not joined the other managers yet"
-        name = node_name(node)
+        demote = swarmctl("node demote {}", reference(snapshot, node))
         yield finding(
             "manager",
-            name,
+            node_name(node),
             "without-vote",
             f"{what}, so it protects the swarm from no failure",
-            f"see on that host why: /var/lib/swarm/logs/manager.log. To cancel the promotion: swarmctl node demote {name}",
+            f"see on that host why: /var/lib/swarm/logs/manager.log. To cancel the promotion: {demote}",
             severity=WARNING if now - since > JOIN_GRACE_PERIOD else NOTE,
             since=since,
         )
@@ -123,7 +130,9 @@ def _too_few(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding
     left_behind = [] if cluster is None else [each for each in cluster.revoked_nodes if each.epoch == cluster.epoch]
     can_promote = any(map(_can_be_promoted, snapshot.nodes))
     advice = (
-        "swarmctl node promote NODE" if can_promote else "add a host as a manager: swarmctl swarm join-token manager"
+        swarmctl("node promote NODE")
+        if can_promote
+        else "add a host as a manager: " + swarmctl("swarm join-token manager")
     )
     severity, since = NOTE, 0.0
     if count == 1 and len(left_behind) > 1:
@@ -131,7 +140,7 @@ def _too_few(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding
         severity, since = WARNING, min(seconds_of(each.at) for each in left_behind)
     elif count == 1 and len(snapshot.nodes) == 1:
         problem = "has one host. Keep a copy of its settings elsewhere"
-        advice = "swarmctl swarm snapshot save FILE"
+        advice = swarmctl("swarm snapshot save FILE")
     elif count == 1:
         problem = "has a single manager: if that host is lost, so is the swarm. Three protect it from a failure"
     elif count == 2:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.feature_levels import FIREWALL, level_of_node
 from swarm.names import DISK_FULL
@@ -12,8 +13,9 @@ from swarm.task_causes import has_left, has_only_lost_tunnels, is_out_of_service
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
-from orchestrator.findings.managers import lost_managers, way_back
+from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Kind, Observed, OpenKind, finding
+from orchestrator.findings.managers import lost_managers, to_give_up, way_back
+from orchestrator.queries.advice import reference
 from orchestrator.store import Snapshot
 from orchestrator.store.history import History
 from orchestrator.store.tables import node_name
@@ -35,7 +37,7 @@ def losses(history: History, now: float) -> Counter[str]:
 def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
     lost = lost_managers(observed.consensus)
     for node in sorted(snapshot.nodes, key=node_name):
-        state = node_state(node, now)
+        state = node_state(snapshot, node, now)
         if state is not None and node.id not in lost:
             yield state
         yield from _host_problems(node, observed.problems.get(node.id, ()))
@@ -47,14 +49,15 @@ def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterato
                 and level_of_node(node.description) < FIREWALL
             ):
                 problem = "runs a version that does not know --firewall, so its cluster ports are not protected"
-                yield finding("node", node_name(node), "firewall", problem, "swarmctl swarm upgrade")
-            if observed.losses.get(node.id, 0) >= FLAPS:
+                yield finding("node", node_name(node), "firewall", problem, swarmctl("swarm upgrade"))
+            if observed.losses.get(node.id, 0) >= FLAPS and node.spec.availability != types.AVAILABILITY_DRAIN:
+                drain = swarmctl("node update --availability drain {}", reference(snapshot, node))
                 yield finding(
                     "node",
                     node_name(node),
                     "unstable",
                     f"was lost {observed.losses[node.id]} times in the last hour",
-                    f"look at its host and network, or drain it: swarmctl node update --availability drain {node_name(node)}",
+                    f"look at its host and network, or drain it: {drain}",
                 )
         if node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):
             drained = node.spec.availability == types.AVAILABILITY_DRAIN
@@ -63,28 +66,29 @@ def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterato
                 node_name(node),
                 "drained" if drained else "paused",
                 "is drained and gets no tasks" if drained else "is paused and gets no new tasks",
-                f"swarmctl node update --availability active {node_name(node)}",
+                swarmctl("node update --availability active {}", reference(snapshot, node)),
                 severity=NOTE,
             )
 
 
-def node_state(node: types.Node, now: float) -> Finding | None:
+def node_state(snapshot: Snapshot, node: types.Node, now: float) -> Finding | None:
     """Whether the node is down, has left, has not connected yet, or is cloned."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)
     if is_out_of_service(node):  # `fitness` has its finding
         return None
+    kind: Kind
     match node.status.state:
         case types.NODE_STATE_READY:
             if not message:
                 return None
-            kind, problem, advice = "cloned", f"reports: {message}", f"swarmctl node inspect --pretty {name}"
+            kind, problem = "cloned", f"reports: {message}"
+            advice = swarmctl("node inspect --pretty {}", reference(snapshot, node))
         case types.NODE_STATE_DOWN if has_left(node):
-            kind, problem, advice, severity = "left", "left the swarm", f"swarmctl node rm {node.id}", NOTE
+            kind, problem, advice, severity = "left", "left the swarm", swarmctl("node rm {}", node.id), NOTE
         case types.NODE_STATE_DOWN:
             kind, problem = "down", f"is down: {message}" if message else "is down"
-            final = f"swarmctl node replace {name} HOST; or: swarmctl node rm --force {name}"
-            advice = f"{way_back(node, now)}. If the host is lost: {final}"
+            advice = f"{way_back(node, now)}. If the host is lost: {to_give_up(reference(snapshot, node))}"
         case _:
             since = seconds_of(node.meta.created_at)
             kind, problem, advice = "unconnected", "has not connected yet", "check that swarmd runs there"
@@ -101,7 +105,7 @@ def _host_problems(node: types.Node, observed: Sequence[types.HostProblem]) -> I
         yield finding(
             "node",
             node_name(node),
-            problem.kind,
+            OpenKind(problem.kind),
             problem.problem + (", so it gets no new tasks" if full else ""),
             problem.advice,
             severity=CRITICAL if full else WARNING,
@@ -114,7 +118,7 @@ def _port_conflicts(node: types.Node) -> Iterator[Finding]:
         yield finding(
             "node",
             node_name(node),
-            f"port-{conflict.port}",
+            OpenKind(f"port-{conflict.port}"),
             f"does not forward the published port {conflict.port}: {conflict.program} uses it",
             "stop that program, or publish another port",
         )

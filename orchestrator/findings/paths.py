@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from swarm.addresses import with_default_port
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.feature_levels import TUNNEL_ECHO, level_of_node
 from swarm.names import WIREGUARD_PORTS, some_of
@@ -14,7 +15,7 @@ from swarm.task_causes import has_only_lost_tunnels
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.finding import finding
+from orchestrator.findings.finding import OpenKind, finding
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
 
@@ -23,15 +24,16 @@ MAX_NAMED = 5  # nodes in one sentence
 TCP, TUNNEL, MTU, PUBLISHED, PROXY = "tcp", "tunnel", "mtu", "published", "proxy"
 MESH, MESH_MTU = "mesh", "mesh-mtu"  # paths through the mesh; their port is 0
 MTU_ADVICE = "give the interfaces of all hosts an MTU that the network between them can carry"
-_OPEN = "open {} between all hosts, also in the provider's firewall; `swarmctl swarm update --firewall` does it on the hosts"
+_FIREWALL = swarmctl("swarm update --firewall")
+_OPEN = f"open {{}} between all hosts, also in the provider's firewall; `{_FIREWALL}` does it on the hosts"
 _ADVICE = {
     TCP: _OPEN.format("TCP port {}"),
     TUNNEL: _OPEN.format("UDP port {}"),
     MTU: MTU_ADVICE,
     PUBLISHED: "the port works on that host itself, so let its firewall forward port {} to the containers; "
-    "`swarmctl swarm update --firewall` does it",
+    f"`{_FIREWALL}` does it",
     PROXY: "its proxy listens there, so open TCP port {} to everybody, also in the provider's firewall; "
-    "`swarmctl swarm update --firewall` does it on the host",
+    f"`{_FIREWALL}` does it on the host",
 }
 MESH_PORTS = "UDP ports {} and {}".format(*WIREGUARD_PORTS)
 _MESH_FINDINGS = {
@@ -42,7 +44,8 @@ _MESH_FINDINGS = {
     ),
     MESH_MTU: (
         "exchanges small encrypted packets with {}, but large ones are lost",
-        "swarmctl swarm update --path-mtu BYTES, with the MTU of the network between the hosts; if unsure, try 1400",
+        swarmctl("swarm update --path-mtu BYTES")
+        + ", with the MTU of the network between the hosts; if unsure, try 1400",
     ),
 }
 
@@ -123,7 +126,9 @@ def _mesh_findings(snapshot: Snapshot, use: str, paths: Iterable[Path]) -> Itera
         others[blamed].append(snapshot.nodes.name_of(other))
     problem, advice = _MESH_FINDINGS[use]
     for blamed, names in sorted(others.items()):
-        yield finding("node", snapshot.nodes.name_of(blamed), f"closed-{use}", problem.format(_listed(names)), advice)
+        yield finding(
+            "node", snapshot.nodes.name_of(blamed), OpenKind(f"closed-{use}"), problem.format(_listed(names)), advice
+        )
 
 
 def _port_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
@@ -147,7 +152,7 @@ def _port_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Find
         yield finding(
             "node",
             node_name(snapshot.nodes[blamed]),
-            f"{'blocked' if outgoing else 'closed'}-{use}-{min(ports)}",
+            OpenKind(f"{'blocked' if outgoing else 'closed'}-{use}-{min(ports)}"),
             f"{problem} ({_listed({closed[path] for path in paths})})",
             _ADVICE[use].format(", ".join(map(str, ports))),
         )

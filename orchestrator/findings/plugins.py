@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.names import some_of
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY
@@ -23,5 +24,6 @@ def plugin_findings(snapshot: Snapshot) -> Iterator[Finding]:
         driver = driver_on(failed[0], name)
         if driver.version or any(name in plugins_of(snapshot, service.spec.task) for service in snapshot.services):
             problem = f"on {some_of(list(map(node_name, failed)))} {driver.error}"
-            advice = f"swarmctl plugin inspect --pretty {name}" if driver.version else "restart the plugin on that host"
+            inspect = swarmctl("plugin inspect --pretty {}", name)
+            advice = inspect if driver.version else "restart the plugin on that host"
             yield finding("plugin", name, "plugin-failed", problem, advice)

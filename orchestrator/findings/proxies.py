@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.feature_levels import level_of_node
 from swarm.names import NO_PROXY, some_of
 from swarm.specs.https.console import ENABLE
@@ -13,6 +14,7 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
 from orchestrator.findings.finding import CRITICAL, Observed, finding
 from orchestrator.https.records import dns_names
+from orchestrator.queries.advice import reference
 from orchestrator.queries.routes import all_routed, closed_logins, console_service
 from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
@@ -47,7 +49,7 @@ def record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]
         return
     for node in sorted(proxy_nodes(snapshot), key=node_name):
         if not public_addresses(node):
-            advice = f"swarmctl node update --label-add {ADDRESS_LABEL}=IP {node_name(node)}"
+            advice = swarmctl("node update --label-add {}=IP {}", ADDRESS_LABEL, reference(snapshot, node))
             yield finding("node", node_name(node), "proxy-dns", "has no known public address for DNS", advice)
 
 
@@ -60,7 +62,7 @@ def _login_findings(snapshot: Snapshot, proxies: list[Node]) -> Iterator[Finding
     for node in proxies:
         if level_of_node(node.description) < features.USERS:
             problem = "has a proxy, but its swarmd is too old for the console"
-            yield finding("node", node_name(node), "no-console", problem, "swarmctl swarm upgrade")
+            yield finding("node", node_name(node), "no-console", problem, swarmctl("swarm upgrade"))
 
 
 def unserved_routes(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
@@ -87,12 +89,12 @@ def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
     if any(level_of_node(node.description) >= features.ROUTES for node in alive):
         return
     names = some_of(sorted(map(node_name, alive or selected))) if selected else ""
-    others = "change `swarmctl swarm update --proxy-constraint`"
+    others = "choose other nodes: " + swarmctl("swarm update --proxy-constraint CONSTRAINT")
     if alive:
-        reason, advice = f"the swarmd of {names} is too old", "swarmctl swarm upgrade"
+        reason, advice = f"the swarmd of {names} is too old", swarmctl("swarm upgrade")
     elif selected:
         reason, advice = "all proxy nodes are down", f"bring back {names}, or {others}"
     else:
         reason = f"no node meets {' and '.join(proxy.constraints or DEFAULT_CONSTRAINTS)}"
-        advice = f"label a node with `swarmctl node update --label-add`, or {others}"
+        advice = f"label a node with `{swarmctl('node update --label-add KEY=VALUE NODE')}`, or {others}"
     yield finding("swarm", "", "no-proxy", f"no node serves the domains: {reason}", advice, severity=CRITICAL)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.errors import SwarmError
-from swarm.names import STACK_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Service, Task
@@ -15,6 +15,7 @@ from swarm.v1.types_pb2 import Service, Task
 from orchestrator.controllers.runs import running_task
 from orchestrator.findings.data import way_back
 from orchestrator.findings.finding import NOTE, WARNING, finding
+from orchestrator.queries.advice import origin_of
 from orchestrator.services.changes import roll_back_service
 from orchestrator.services.databases import endangers_data
 from orchestrator.services.verdicts import has_crashed
@@ -35,7 +36,7 @@ def release_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
                     name,
                     "holds-release",
                     f"still runs, so release {release.number} of stack {release.stack} waits for it",
-                    f"wait, or interrupt it: swarmctl service stop {name}",
+                    "wait, or interrupt it: " + swarmctl("service stop {}", name),
                     severity=WARNING if now - since > LONG_WAIT else NOTE,
                     since=since,
                 )
@@ -51,7 +52,7 @@ def crashing_finding(
 ) -> Finding:
     """The finding for a service whose crashes made `release` fail. `running` says how many of its tasks run."""
     name = service.spec.name
-    advice = f"swarmctl service logs --all {name}{_or_return(snapshot, service, now)}"
+    advice = swarmctl("service logs --all {}", name) + _or_return(snapshot, service, now)
     problem = f"keeps failing ({running}), so release {release.number} does not count as served"
     errors = (
         each.status.error for each in sorted(snapshot.tasks.of_service(service.id), key=_age) if has_crashed(each)
@@ -64,8 +65,9 @@ def _age(task: Task) -> int:
 
 
 def paused_advice(snapshot: Snapshot, service: Service, now: float) -> str:
-    command = "stack deploy" if STACK_LABEL in service.spec.labels else "service update"
-    return f"correct it with `swarmctl {command}`{_or_return(snapshot, service, now) or way_back(snapshot, service)}"
+    update = swarmctl("service update [OPTIONS] {}", service.spec.name)
+    correct = origin_of(snapshot, service.spec.labels).correct("it", update)
+    return correct + (_or_return(snapshot, service, now) or way_back(snapshot, service))
 
 
 def _or_return(snapshot: Snapshot, service: Service, now: float) -> str:
@@ -75,5 +77,5 @@ def _or_return(snapshot: Snapshot, service: Service, now: float) -> str:
         return ""
     with suppress(SwarmError):
         if roll_back_service(snapshot, service, service.meta.version, now).changes:
-            return f", or return: swarmctl service rollback {service.spec.name}"
+            return ", or return: " + swarmctl("service rollback {}", service.spec.name)
     return ""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm import task_causes
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
 from swarm.feature_levels import level_of_node
@@ -23,9 +24,11 @@ from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.outages import start_timeout, unready_task, why_down
 from orchestrator.findings.releases import crashing_finding, paused_advice
 from orchestrator.findings.volumes import has_conflict, other_contents
+from orchestrator.queries.advice import origin_of, reference
 from orchestrator.queries.update_status import IN_PROGRESS, cause_of, is_paused, reason_of, was_rolled_back
-from orchestrator.scheduler.volumes import placement, remedies
+from orchestrator.scheduler.volumes import placement
 from orchestrator.scheduler.volumes.primaries import local_volumes
+from orchestrator.scheduler.volumes.waits import remedy_of
 from orchestrator.services.crashes import crash_loop, has_steady_task, late_crashes, newest_failed
 from orchestrator.services.verdicts import crashing_release
 from orchestrator.store import Snapshot
@@ -44,7 +47,7 @@ def service_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             if service.stopped:
                 yield _stopped(service)
             if closed := _in_maintenance(service.spec):
-                yield _maintenance(service.spec, closed)
+                yield _maintenance(snapshot, service.spec, closed)
             if service.HasField("canary"):
                 yield _canary(snapshot, counts, service, now)
 
@@ -70,8 +73,8 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             severity=severity,
             since=seconds_of(service.update_status.completed_at),
         )
-    elif data_lost := next(filter(None, map(remedies.split_status, unplaced)), None):
-        where, advice = data_lost
+    elif remedy := next(filter(None, map(remedy_of, unplaced)), None):
+        where, advice = remedy.problem, remedy.advice
         volumes = placement.volumes_with_primary(snapshot, service.spec.task, name, unplaced[0].slot)
         if volume := next((each for each in volumes if has_conflict(snapshot, each)), None):
             where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
@@ -89,7 +92,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             name,
             "job-failed",
             "failed in its last run" + (f": {reason}" if reason else ""),
-            f"swarmctl service logs --all {name}",
+            swarmctl("service logs --all {}", name),
             since=seconds_of(run.ended_at),
         )
     elif missing and (reason := counts.problem(service)):
@@ -98,7 +101,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             name,
             "lacks-tasks",
             f"lacks tasks ({_running(found)}): {reason}",
-            f"swarmctl service explain {name}" if unplaced else _advice(snapshot, service, newest_failed(tasks)),
+            swarmctl("service explain {}", name) if unplaced else _advice(snapshot, service, newest_failed(tasks)),
             severity=severity,
             since=waits_since,
         )
@@ -116,18 +119,19 @@ def _progress(
     """A service whose tasks have not failed, but do not all serve."""
     name, missing, unplaced = service.spec.name, found.running < found.left, _unplaced(tasks)
     reason = stall_reason(snapshot, service, now) if missing or _is_updating(service) else ""
-    advice, since = f"swarmctl service {'explain' if unplaced else 'ps'} {name}", _oldest(unplaced)
+    explain = swarmctl("service explain {}", name)
+    advice, since = explain if unplaced else swarmctl("service ps {}", name), _oldest(unplaced)
     if reason and (unplaced or _is_stalled(service, tasks, now)):
         verb = "cannot continue its update" if _is_updating(service) else "does not start"
         problem = f"{verb} ({_running(found)}): {reason}"
         yield finding("service", name, "stalled", problem, advice, severity=_severity(service, found), since=since)
     elif why := why_down(snapshot, service, tasks, found, now):
-        advice = advice if found.desired else f"swarmctl service explain {name}"
+        advice = advice if found.desired else explain
         yield finding("service", name, "down", f"is down: {why}", advice, severity=CRITICAL)
     elif (unready := unready_task(snapshot, service, found, now)) is not None:
         which = task_name(name, unready.slot, unready.node_id)
         problem = f"has {found.healthy} of {found.desired} tasks ready: {which}: {unready.status.message or 'starting'}"
-        advice = f"swarmctl service logs {name}"
+        advice = swarmctl("service logs {}", name)
         yield finding("service", name, "not-ready", problem, advice, severity=_severity(service, found))
     elif reason:
         yield finding("service", name, "starting", f"is starting ({_running(found)}): {reason}", advice, severity=NOTE)
@@ -152,17 +156,17 @@ def _stopped(service: types.Service) -> Finding:
     name = service.spec.name
     if service.HasField("restore_stop"):  # a start now would disturb the restore
         return finding("service", name, "stopped", "is stopped for the restore of a volume", "wait until that ends")
-    return finding("service", name, "stopped", "is stopped", f"swarmctl service start {name}", severity=NOTE)
+    return finding("service", name, "stopped", "is stopped", swarmctl("service start {}", name), severity=NOTE)
 
 
 def _in_maintenance(spec: types.ServiceSpec) -> list[str]:
     return [route_name(each) for each in spec.routes if each.maintenance or (spec.maintenance and not each.redirect)]
 
 
-def _maintenance(spec: types.ServiceSpec, routes: Sequence[str]) -> Finding:
-    advice = "remove the option maintenance from the route"
+def _maintenance(snapshot: Snapshot, spec: types.ServiceSpec, routes: Sequence[str]) -> Finding:
+    advice = origin_of(snapshot, spec.labels).lasting("remove the option maintenance from the route")
     if spec.maintenance:
-        advice = f"swarmctl service update --no-maintenance {spec.name}"
+        advice = swarmctl("service update --no-maintenance {}", spec.name)
     problem = f"is in maintenance at {some_of(routes)}"
     return finding("service", spec.name, "maintenance", problem, advice, severity=NOTE)
 
@@ -171,16 +175,15 @@ def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now:
     """A canary waits for a decision, so it is always worth a note."""
     name, canary = service.spec.name, service.canary
     what, since = f"has a canary of revision {canary.revision}", seconds_of(canary.started_at)
-    running, end = len(counts.canary_tasks(service)), f"swarmctl service rollback {name}"
+    running, end = len(counts.canary_tasks(service)), swarmctl("service rollback {}", name)
     crashing = crash_loop(service, [task for task in snapshot.tasks.of_service(service.id) if task.canary], now)
     if why := canary.failure or (crashing.reason if crashing else ""):
         problem = f"{what} that {'is paused' if canary.failure else 'keeps failing'}: {why}"
         return finding("service", name, "canary-failed", problem, f"end it: {end}", since=since)
     reason = stall_reason(snapshot, service, now) if running < canary.tasks else ""
     problem = f"{what} ({running} of {canary.tasks} running)" + (f": {reason}" if reason else "")
-    return finding(
-        "service", name, "canary", problem, f"swarmctl service promote {name}, or {end}", severity=NOTE, since=since
-    )
+    advice = f"{swarmctl('service promote {}', name)}, or {end}"
+    return finding("service", name, "canary", problem, advice, severity=NOTE, since=since)
 
 
 def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float) -> Iterator[Finding]:
@@ -192,16 +195,19 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
             name,
             "restarting",
             f"had to restart tasks {len(again)} times in the last hour: {again[-1].status.error}",
-            f"swarmctl service logs --all {name}",
+            swarmctl("service logs --all {}", name),
         )
     since = seconds_of(update.completed_at)
     if was_rolled_back(service) and now - since < ROLLED_BACK_FOR and cause_of(service) != types.UPDATE_CAUSE_STACK:
+        origin = origin_of(snapshot, service.spec.labels)
+        repeat = origin.deploy() if origin.stack else "repeat it"
+        stay = origin.lasting(swarmctl("service update {}", name))
         yield finding(
             "service",
             name,
             "rolled-back",
             f"runs its previous version, because the update failed: {reason_of(service)}",
-            f"correct the update and repeat it. To stay with this version: swarmctl service update {name}",
+            f"correct the update and {repeat}. To stay with this version: {stay}",
             since=since,
         )
     yield from _left_data(snapshot, service, tasks, now)
@@ -226,16 +232,18 @@ def _left_data(
     since = seconds_of(current.status.running_since)
     if before and is_live(current) and now - since < MOVED_FOR and _may_have(snapshot, before[-1].node_id, named):
         here, there = (snapshot.nodes.name_of(id_) for id_ in (current.node_id, before[-1].node_id))
-        volume = named[0]
+        volume, old = named[0], reference(snapshot, snapshot.nodes[before[-1].node_id])
+        new = reference(snapshot, snapshot.nodes.get(current.node_id) or types.Node(id=current.node_id))
         yield finding(
             "service",
             service.spec.name,
             "data-elsewhere",
             f"runs on {here}, but what it wrote to its volume {volume} before is on {there}",
             f"to continue with those older contents (the current ones become {volume}.before-TIME): "
-            f"swarmctl volume backup --node {there} {volume} | "
-            f"swarmctl volume restore --restart --node {here} {volume}. "
-            f"To discard them: swarmctl volume rm --node {there} {volume}, or if {there} is gone: swarmctl node rm {there}",
+            f"{swarmctl('volume backup --node {} {}', old, volume)} | "
+            f"{swarmctl('volume restore --restart --node {} {}', new, volume)}. "
+            f"To discard them: {swarmctl('volume rm --node {} {}', old, volume)}, "
+            f"or if {there} is gone: {swarmctl('node rm {}', old)}",
             since=since,
         )
     elif is_live(current) and now - since < MOVED_FOR:
@@ -281,13 +289,14 @@ def _advice(snapshot: Snapshot, service: types.Service, failed: types.Task | Non
     """The command that helps. Tasks that never started have no logs."""
     name = service.spec.name
     if failed is None or failed.status.state != types.TASK_STATE_REJECTED:
-        return f"swarmctl service logs --all {name}"
+        return swarmctl("service logs --all {}", name)
+    update = swarmctl("service update --image IMAGE {}", name)
+    correct = origin_of(snapshot, service.spec.labels).correct("its name", update)
     if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_DENIED:
-        correct = f"swarmctl service update --image IMAGE {name}"
-        return f"swarmctl login {_registry(snapshot, service)}. If the image's name is wrong: {correct}"
+        return f"{swarmctl('login {}', _registry(snapshot, service))}. If the image does not exist, {correct}"
     if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_NOT_FOUND:
-        return f"push the image, or correct its name: swarmctl service update --image IMAGE {name}"
-    return f"swarmctl service ps --no-trunc {name}"
+        return f"push the image, or {correct}"
+    return swarmctl("service ps --no-trunc {}", name)
 
 
 def _registry(snapshot: Snapshot, service: types.Service) -> str:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, OpenKind, finding
 from orchestrator.https.state import EXPIRED, EXPIRING, CertificateState, certificate_states
 from orchestrator.store import Snapshot
 
@@ -24,11 +25,19 @@ def site_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         for state in states[:NAMED]:
             severity = _severity(state, now)
             yield finding(
-                "certificate", state.name, kind, state.problem, state.advice, severity=severity, since=state.since
+                "certificate",
+                state.name,
+                OpenKind(kind),
+                state.problem,
+                state.advice,
+                severity=severity,
+                since=state.since,
             )
         if others := states[NAMED:]:
             problem = f"{len(others)} more certificates have a problem of the kind {kind}"
-            yield finding("certificate", "", kind, problem, "swarmctl route ls", severity=_severity(others[0], now))
+            yield finding(
+                "certificate", "", OpenKind(kind), problem, swarmctl("route ls"), severity=_severity(others[0], now)
+            )
 
 
 def _severity(state: CertificateState, now: float) -> str:

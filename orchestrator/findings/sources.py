@@ -4,26 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.names import some_of
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.sources_pb2 import FollowedImage, Source, SourceDeployment
 
-from orchestrator.findings.finding import NOTE, finding
+from orchestrator.findings.finding import NOTE, Kind, finding
 from orchestrator.stacks.states import approval_advice, is_waiting
 from orchestrator.store import Snapshot, kinds
 
-_SYNC = "to try again now: swarmctl source sync {name}"
-# The kind, the problem and the advice, by the state of an image.
-_OF_IMAGES = {
+# The kind, the problem and the advice, by the state of an image. Without advice, a retry may help.
+_OF_IMAGES: dict[FollowedImage.State.ValueType, tuple[Kind, str, str]] = {
     FollowedImage.AVAILABLE: ("new-image", "can update {images}", "deploy its files again"),
     FollowedImage.FAILED: (
         "image-failed",
         "does not retry {images}, which failed or was rolled back",
         "push a fixed image",
     ),
-    FollowedImage.REFUSED: ("image-refused", "cannot release {images}", _SYNC),
-    FollowedImage.UNREACHABLE: ("image-unreachable", "cannot look up {images}", _SYNC),
+    FollowedImage.REFUSED: ("image-refused", "cannot release {images}", ""),
+    FollowedImage.UNREACHABLE: ("image-unreachable", "cannot look up {images}", ""),
 }
 
 
@@ -39,21 +39,28 @@ def source_findings(snapshot: Snapshot) -> Iterator[Finding]:
         is_retrying = newest.retries and newest.state in (SourceDeployment.QUEUED, SourceDeployment.BUILDING)
         if source.spec.paused:
             problem = f"is paused, so {'pushes are not deployed' if source.spec.url else 'images are not polled'}"
-            yield finding("source", name, "paused", problem, f"swarmctl source resume {name}", severity=NOTE)
+            yield finding("source", name, "paused", problem, swarmctl("source resume {}", name), severity=NOTE)
         elif status.error:
             problem = f"cannot read {source.spec.url}: {status.error}"
-            yield finding("source", name, "unreachable", problem, _SYNC.format(name=name))
+            yield finding("source", name, "unreachable", problem, _to_retry(name))
         elif is_retrying or (newest.state == SourceDeployment.FAILED and not newest.waiting_request):
             again = ", and tries again" if is_retrying or newest.HasField("retry_at") else ""
             problem = f"failed to deploy commit {commit}{again}: {reason}"
-            yield finding("source", name, "deployment-failed", problem, f"swarmctl source logs {name}")
+            yield finding("source", name, "deployment-failed", problem, swarmctl("source logs {}", name))
         elif newest.state == SourceDeployment.ROLLED_BACK:
             yield finding("source", name, "rolled-back", f"had commit {commit} rolled back: {reason}", "push a fix")
         elif newest.state == SourceDeployment.SUPERSEDED:
-            problem, advice = f"does not run commit {commit}: {reason}", f"to deploy it: swarmctl source sync {name}"
+            problem, advice = (
+                f"does not run commit {commit}: {reason}",
+                "to deploy it: " + swarmctl("source sync {}", name),
+            )
             yield finding("source", name, "superseded", problem, advice, severity=NOTE)
         if source.spec.HasField("images") and not source.spec.paused:
             yield from _image_findings(source)
+
+
+def _to_retry(name: str) -> str:
+    return "to try again now: " + swarmctl("source sync {}", name)
 
 
 def _image_findings(source: Source) -> Iterator[Finding]:
@@ -64,4 +71,4 @@ def _image_findings(source: Source) -> Iterator[Finding]:
             continue
         text = problem.format(images=some_of([each.name for each in images]))
         reason = " ".join(images[0].error.split())
-        yield finding("source", name, kind, f"{text}: {reason}" if reason else text, advice.format(name=name))
+        yield finding("source", name, kind, f"{text}: {reason}" if reason else text, advice or _to_retry(name))

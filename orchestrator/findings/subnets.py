@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 
+from swarm.advice import swarmctl
 from swarm.names import DEFAULT_NETWORK, some_of
 from swarm.subnets import Ranges, is_summary
 from swarm.v1 import types_pb2 as types
@@ -30,10 +32,9 @@ def _overlap(snapshot: Snapshot, network: types.Network, hidden: Mapping[IPv4Net
     is_chosen = bool(network.spec.subnet or (snapshot.cluster and snapshot.cluster.spec.address_pools))
     is_harmless = is_chosen and all(map(is_summary, hidden))
     if network.spec.ingress:
-        advice = (
-            f"remove all routes and published ports, run `docker network rm {network.spec.name}`, and then: "
-            f"swarmctl network create --driver overlay --ingress {network.spec.name}"
-        )
+        remove = shlex.join(["docker", "network", "rm", network.spec.name])
+        create = swarmctl("network create --driver overlay --ingress {}", network.spec.name)
+        advice = f"remove all routes and published ports, run `{remove}`, and then: {create}"
     elif network.spec.name == DEFAULT_NETWORK:  # it cannot be removed, but a host sets it up only for its tasks
         advice = "give the services that run there a network of their own, with --network"
         is_harmless |= not any(task.node_id in names for task in snapshot.tasks.on_network(network.id))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.feature_levels import HEARTBEAT_LABEL, UPGRADE_LABEL
 from swarm.identity.keys import expiry
@@ -13,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.allocator.networks import DEFAULT_POOLS, DEFAULT_PREFIX_LENGTH
-from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
+from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, OpenKind, finding
 from orchestrator.identity import rotation
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
@@ -24,6 +25,7 @@ CA_EXPIRES_SOON = 90 * DAY  # all nodes need new certificates then
 CROWDED = 0.9  # share of a network's addresses in use
 SMALL_POOLS = 10  # networks
 NAMED = 3  # nodes of one version that are named
+_UPGRADE = swarmctl("swarm upgrade")
 
 
 def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
@@ -35,7 +37,7 @@ def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterat
     yield from _networks(snapshot)
     yield from _versions(snapshot)
     for team, why in sorted(observed.undelivered.items()):
-        command = f"swarmctl swarm notify --team {team}" if team else "swarmctl swarm notify"
+        command = swarmctl("swarm notify --team {}", team or None)
         problem = f"{'gets no notifications' if team else 'Notifications do not arrive'}: {why}"
         advice = f"{command} sends a test; {command} URL changes the receiver"
         yield finding("team" if team else "swarm", team, "notifications", problem, advice)
@@ -51,7 +53,7 @@ def _authority(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iterat
             "",
             "ca-expiring",
             f"The certificate of the swarm's CA {_expires(left)}",
-            "swarmctl swarm ca --rotate",
+            swarmctl("swarm ca --rotate"),
             severity=CRITICAL if left < EXPIRES_SOON else WARNING,
         )
     waiting = rotation.progress(snapshot)
@@ -81,9 +83,9 @@ def _certificates(cluster: types.Cluster, now: float) -> Iterator[Finding]:
             yield finding(
                 "certificate",
                 name,
-                f"{role}-expiring",
+                OpenKind(f"{role}-expiring"),
                 f"({role}) {_expires(left)}",
-                f"swarmctl cert issue --role {role} {name}",
+                swarmctl("cert issue --role {} {}", role, name),
             )
 
 
@@ -102,7 +104,7 @@ def _pools(snapshot: Snapshot, spec: types.ClusterSpec) -> Iterator[Finding]:
             "",
             "pools-exhausted",
             f"The swarm's address pools have room for {room} networks, and {used} are in use",
-            "swarmctl network create --subnet CIDR NAME uses other addresses; swarmctl network prune frees some",
+            f"{swarmctl('network create --subnet CIDR NAME')} uses other addresses; {swarmctl('network prune')} frees some",
             severity=WARNING if room >= SMALL_POOLS else NOTE,  # the operator chose small pools on purpose
         )
 
@@ -121,7 +123,7 @@ def _networks(snapshot: Snapshot) -> Iterator[Finding]:
                 name,
                 "crowded",
                 f"has few free addresses: {used} of {room} in {network.subnet} are in use",
-                f"attach services to a larger network: swarmctl network create --subnet CIDR {name}-2",
+                "attach services to a larger network: " + swarmctl("network create --subnet CIDR {}-2", name),
             )
 
 
@@ -133,7 +135,7 @@ def _upgrade(cluster: types.Cluster) -> Iterator[Finding]:
             "",
             "upgrade-running",
             "An upgrade is running or was interrupted. Until it ends, the swarm notices failed hosts later than usual",
-            "if it was interrupted, run the same `swarmctl swarm upgrade` again",
+            f"if it was interrupted, run the same `{_UPGRADE}` again",
             severity=NOTE,
         )
     if UPGRADE_LABEL in labels:
@@ -142,7 +144,7 @@ def _upgrade(cluster: types.Cluster) -> Iterator[Finding]:
             "",
             "upgrade-unfinished",
             f"The upgrade to {labels[UPGRADE_LABEL]} is not finished, so features that need a higher feature level stay off",
-            "swarmctl swarm upgrade --finish, once all nodes run it; or go back with --rollback",
+            swarmctl("swarm upgrade --finish") + ", once all nodes run it; or go back with --rollback",
             severity=NOTE,
         )
 
@@ -164,6 +166,6 @@ def _versions(snapshot: Snapshot) -> Iterator[Finding]:
             "",
             "mixed-versions",
             f"The nodes run different versions: {'; '.join(parts)}",
-            "swarmctl swarm upgrade" + (", or: swarmctl swarm upgrade --rollback" if is_unfinished else ""),
+            f"{_UPGRADE}, or: {swarmctl('swarm upgrade --rollback')}" if is_unfinished else _UPGRADE,
             severity=NOTE,
         )

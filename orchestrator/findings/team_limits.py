@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.names import some_of
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.syntax import wording
 from swarm.specs.teams.egress import HOST
-from swarm.specs.teams.ownership import Allowance, owns_name, who_can
+from swarm.specs.teams.ownership import ADMINISTRATOR_CAN, owns_name
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.teams_pb2 import TeamSpec
@@ -49,8 +50,8 @@ def _offer(cluster: types.Cluster | None) -> Iterator[Finding]:
             "",
             "no-team-limits",
             "Teams have no default limits, and can reach private networks and a cloud's credentials",
-            "allow what they need with `swarmctl team update --allow-add egress=CIDR TEAM`, then run "
-            "`swarmctl swarm update --team-limits`; --no-team-limits ends this note",
+            f"allow what they need with `{swarmctl('team update --allow-add egress=CIDR TEAM')}`, then run "
+            f"`{swarmctl('swarm update --team-limits')}`; --no-team-limits ends this note",
             severity=NOTE,
         )
 
@@ -64,13 +65,13 @@ def _destination(snapshot: Snapshot, report: types.LimitReport) -> str:
 
 def _refused(team: TeamSpec, service: types.Service, destinations: list[str]) -> Finding:
     """Only a note, because the service may work without the connection."""
-    flags = " ".join(f"--allow-add {Allowance.EGRESS}={each}" for each in destinations[:NAMED])
+    allow = swarmctl("team update --allow-add egress={} {}", destinations[:NAMED], team.name)
     return finding(
         "service",
         service.spec.name,
         "egress-refused",
         f"could not connect to {some_of(destinations)}: hosts and private networks are closed to team {team.name}",
-        f"if it needs that (give the subnet if the address can change), {who_can(team.name, flags)}",
+        f"if it needs that (give the subnet if the address can change), {ADMINISTRATOR_CAN}{allow}",
         severity=NOTE,
     )
 
@@ -89,7 +90,7 @@ def _large_volume(team: TeamSpec, service: types.Service, node: types.Node, repo
         name,
         "size-limit",
         problem,
-        f"delete files, or {who_can(team.name, '--limit-volume-size BYTES')}",
+        f"delete files, or {ADMINISTRATOR_CAN}{swarmctl('team update --limit-volume-size BYTES {}', team.name)}",
         severity=CRITICAL if is_full and report.is_enforced else WARNING,
     )
 
@@ -107,6 +108,6 @@ def _misplaced(snapshot: Snapshot, team: TeamSpec, service: types.Service) -> It
             service.spec.name,
             "team-constraint",
             f"still runs on {some_of(names)}, against the constraints of team {team.name}",
-            f"swarmctl service update --force {service.spec.name}",
+            swarmctl("service update --force {}", service.spec.name),
             severity=NOTE,
         )

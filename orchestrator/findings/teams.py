@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from swarm.advice import swarmctl
 from swarm.identity.authorization import is_member
 from swarm.identity.peers import Peer, Role
 from swarm.names import DISK_FULL
@@ -21,7 +22,7 @@ _FREE_SPACE = "delete files that your services no longer need, or ask an adminis
 _NODE_ADVICE = {
     DISK_FULL: _FREE_SPACE,
     "disk-filling": _FREE_SPACE,
-    "memory-short": "`swarmctl stats` shows what your tasks use. If that is as usual, tell an administrator",
+    "memory-short": f"`{swarmctl('stats')}` shows what your tasks use. If that is as usual, tell an administrator",
     "clock-differs": "ask an administrator to synchronise the clock of {node}",
     "unstable": "ask an administrator to repair or drain {node}",
     "unfit": "ask an administrator to repair {node}",
@@ -58,7 +59,8 @@ def _of_nodes(snapshot: Snapshot, findings: Sequence[Finding], seen: Snapshot, n
         if each.type not in ("node", "manager") or each.name not in nodes:
             continue
         # Administrators get only the manager's finding if its whole node is down.
-        found = node_state(nodes[each.name], now) if (each.type, each.kind) == ("manager", "unreachable") else each
+        is_lost_manager = (each.type, each.kind) == ("manager", "unreachable")
+        found = node_state(snapshot, nodes[each.name], now) if is_lost_manager else each
         if found is not None and found.type == "node" and found.kind in _NODE_ADVICE:
             shown = Finding()
             shown.CopyFrom(found)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.traffic import MIN_REQUESTS, WINDOW, are_mostly_errors, count, errors, total
 from swarm.v1.overview_pb2 import Finding
@@ -76,7 +77,7 @@ def traffic_findings(snapshot: Snapshot, failing: Mapping[str, Failing]) -> Iter
             continue
         name = service.spec.name
         problem = f"runs, but {seen.errors} of its last {seen.requests} requests got a server error (5xx)"
-        advice = f"swarmctl service logs {name}"
+        advice = swarmctl("service logs {}", name)
         if seen.is_silent:
             problem += ", because its tasks do not respond"
             advice = f"check that they listen on the route's port, on all addresses; {advice}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.names import UNFINISHED_DEPLOY
 from swarm.v1.overview_pb2 import Finding
 
@@ -23,11 +24,11 @@ def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
         if stop.volume and not stop.HasField("until"):
             problem = f"is stopped until its lost volume {stop.volume} is restored"
             advice = (
-                "if `swarmctl volume restore --restart` was interrupted, repeat it; "
-                f"if the volume's own node is back and still its primary: swarmctl service start {name}"
+                f"if `{swarmctl('volume restore --restart {}', stop.volume)}` was interrupted, repeat it; "
+                f"if the volume's own node is back and still its primary: {swarmctl('service start {}', name)}"
             )
             yield finding("service", name, "restore-unfinished", problem, advice, severity=CRITICAL)
         elif UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
             problem = "has no tasks until a deploy has replaced its network or handed over its volume"
-            advice = "if `swarmctl stack deploy` was interrupted, repeat it"
+            advice = f"if `{swarmctl('stack deploy')}` was interrupted, repeat it"
             yield finding("service", name, "deploy-unfinished", problem, advice, severity=CRITICAL)

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.leases import TAKEOVER_DELAY
 from swarm.names import is_superseded_volume, some_of
@@ -18,7 +19,8 @@ from swarm.volume_versions import Relation, compare
 
 from orchestrator.controllers.volumes.copies import awaited_until, can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
-from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
+from orchestrator.queries.advice import reference
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.scheduler.volumes.placement import (
     Copy,
@@ -27,12 +29,19 @@ from orchestrator.scheduler.volumes.placement import (
     is_lost,
     left_behind,
     newest_copy,
+    origin_of_constraints,
     report_of,
     to_allow_users,
     users_of,
     where_lost,
 )
-from orchestrator.scheduler.volumes.remedies import reference, remedy_commands, runs_despite_backup, undecided
+from orchestrator.scheduler.volumes.remedies import (
+    remedy_commands,
+    runs_despite_backup,
+    to_set_copies,
+    undecided,
+    volume_named,
+)
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
@@ -40,8 +49,8 @@ LATE = 600.0  # seconds, or five periods of the volume, after which a copy shoul
 FIRST_COPY_GRACE_PERIOD = 30.0  # seconds before the first copy from a new primary is expected
 MENTIONED_FOR = 86400.0  # seconds for which the promotion of a copy is mentioned
 MAX_NAMED = 5  # volumes in one finding
-_CONFLICT = "contents-conflict"
-_NODES = "swarmctl node ls shows which nodes are up"
+_CONFLICT: Kind = "contents-conflict"
+_NODES = f"{swarmctl('node ls')} shows which nodes are up"
 
 
 def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
@@ -104,13 +113,14 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
 
 def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
     source, target = map(snapshot.nodes.name_of, (volume.home.node_id, volume.home.next_node_id))
-    problem = _problem(snapshot, volume)
+    problem, node = _problem(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
+    back = swarmctl("service move SERVICE {}", reference(snapshot, node) if node else source)
     return finding(
         "volume",
         volume.spec.name,
         "moving",
         f"cannot move from {source} to {target}: {problem}" if problem else f"moves from {source} to {target}",
-        f"to keep it on {source}: end the drain, or: swarmctl service move SERVICE {source}" if problem else "",
+        f"to keep it on {source}: end the drain, or: {back}" if problem else "",
         severity=WARNING if problem else NOTE,
     )
 
@@ -146,7 +156,7 @@ def _after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: float) -> 
         if is_awaited and now < until:
             return (
                 f"its copy waits for {node_name(node)} until {show_time(until, '')}. To give it to another node now: "
-                f"swarmctl node update --availability drain {reference(snapshot, node)}"
+                + swarmctl("node update --availability drain {}", reference(snapshot, node))
             )
     return "remove the cause; the node tries again by itself"
 
@@ -156,12 +166,13 @@ def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
     copy = newest_copy(snapshot, volume)
     if copy is not None and (other := left_behind(snapshot, volume, copy.node)):
         problem = f"has a copy, but its tasks also need the volume {other}, which has none"
-        advice = f"swarmctl volume {'update' if snapshot.table(kinds.VOLUME).by_name(other) else 'create'} --copies 1 {other}"
+        advice = to_set_copies(snapshot, volume_named(snapshot, other), 1)
         return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
     if copy is None or not (allow := to_allow_users(snapshot, volume, copy.node)):
         return None
     problem = f"has its copy on {node_name(copy.node)}, where constraints forbid its tasks"
-    return finding("volume", volume.spec.name, "copies-unusable", problem, f"to allow them: {allow}", severity=NOTE)
+    advice = f"to allow them: {origin_of_constraints(snapshot, volume, copy.node).lasting(allow)}"
+    return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
 
 
 def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
@@ -177,7 +188,7 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         lost = snapshot.nodes[max(others)[1]]
         there = snapshot.nodes.name_of(lost.id)
         when = " when it is back" if lost.status.state == types.NODE_STATE_DOWN else ""
-        advice = f"{there} still has its own contents. To read them{when}: swarmctl volume backup --node {there} {name} > FILE"
+        advice = f"{there} still has its own contents. To read them{when}: {_to_read(reference(snapshot, lost), name)}"
     return finding(
         "volume",
         name,
@@ -187,6 +198,10 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         since=seconds_of(volume.home.since),
         severity=NOTE,
     )
+
+
+def _to_read(node: str, volume: str) -> str:
+    return swarmctl("volume backup --node {} {} > FILE", node, volume)
 
 
 def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
@@ -209,9 +224,10 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
             name,
             "other-contents",
             f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(shown)}",
-            f"to read them: swarmctl volume backup --node {unique[0]} {name} > FILE"
+            f"to read them: {_to_read(unique[0], name)}"
             if unique
-            else f"if you no longer need them: swarmctl volume rm --node {older[0] if len(older) == 1 else 'NODE'} {name}",
+            else "if you no longer need them: "
+            + swarmctl("volume rm --node {} {}", older[0] if len(older) == 1 else "NODE", name),
             severity=NOTE,
         )
 
@@ -231,13 +247,13 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:
         shown = [f"{used.name} on {node_name(node)}{_size(used, ' ({})')}" for used, node in found]
         total = sum(used.size_bytes for used, _ in found)
         in_all = f"; {memory(total)} in all" if total and len(found) > 1 else ""
-        names = " ".join(dict.fromkeys(used.name for used, _ in found[:MAX_NAMED]))
+        names = list(dict.fromkeys(used.name for used, _ in found[:MAX_NAMED]))
         yield finding(
             "volume",
             name,
             "contents-set-aside",
             f"keeps contents that were replaced: {some_of(shown, MAX_NAMED)}{in_all}",
-            f"if you no longer need them: swarmctl volume rm {names}",
+            "if you no longer need them: " + swarmctl("volume rm {}", names),
             severity=NOTE,
         )
 

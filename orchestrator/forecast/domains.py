@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from swarm.advice import swarmctl
 from swarm.forecast_outcomes import NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
@@ -14,7 +15,7 @@ from orchestrator.forecast.volumes import MORE_MANAGERS
 from orchestrator.https.records import dns_names
 from orchestrator.queries.floating import election_of, exclusion_of
 
-_MORE_PROXIES = "let more nodes be proxies: swarmctl swarm update --proxy-constraint CONSTRAINT"
+_MORE_PROXIES = "let more nodes be proxies: " + swarmctl("swarm update --proxy-constraint CONSTRAINT")
 
 
 def domain_effects(play: Play, services: Sequence[types.Service], effects: Sequence[Effect]) -> list[Effect]:
@@ -45,5 +46,5 @@ def _way_in(play: Play) -> tuple[str, str, str]:
         return NEEDS_PERSON, "no manager changes its DNS records", MORE_MANAGERS
     if lost and not floats:
         reason = "its DNS records or your load balancer may lead to the lost proxy"
-        return UNKNOWN, reason, "swarmctl swarm update --proxy-address ADDRESS"
+        return UNKNOWN, reason, swarmctl("swarm update --proxy-address ADDRESS")
     return UNAFFECTED, "", ""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from math import ceil
 
+from swarm.advice import swarmctl
 from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, inherit, rank
 from swarm.names import STACK_LABEL
 from swarm.specs.scheduling.modes import is_job
@@ -93,8 +94,8 @@ def _obstacle(play: Play, service: types.Service, problem: str) -> tuple[str, st
     if not play.has_quorum:
         return "the managers have no quorum", MORE_MANAGERS
     if image := missing_image(play.after, service.spec.task):
-        return f"no other node has its image {image}", "swarmctl status says why the image has no second holder"
-    return problem or "no other node can run it", f"swarmctl service explain {service.spec.name}"
+        return f"no other node has its image {image}", f"{swarmctl('status')} says why the image has no second holder"
+    return problem or "no other node can run it", swarmctl("service explain {}", service.spec.name)
 
 
 def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], effects: Mapping[str, Effect]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarm.advice import swarmctl
 from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, UNKNOWN
 from swarm.specs.storage.backups import left_behind
 from swarm.specs.templates import in_slot
@@ -11,11 +12,11 @@ from swarm.v1.overview_pb2 import Effect
 from orchestrator.forecast.playing import Play
 from orchestrator.scheduler.volumes.placement import Copy, is_lost, newest_copy, report_of
 from orchestrator.scheduler.volumes.primaries import local_volumes, primary_of
-from orchestrator.scheduler.volumes.remedies import volume_named
+from orchestrator.scheduler.volumes.remedies import to_set_copies, volume_named
 from orchestrator.store.states import is_wanted
 from orchestrator.store.tables import node_name
 
-MORE_MANAGERS = "add managers, so that a majority is left: swarmctl node promote NODE"
+MORE_MANAGERS = "add managers, so that a majority is left: " + swarmctl("node promote NODE")
 
 
 def lost_volumes(play: Play, service: types.Service) -> list[Effect]:
@@ -75,7 +76,5 @@ def _may_have_caught_up(play: Play, volume: types.Volume, copy: Copy) -> bool:
 def _advice(play: Play, volume: types.Volume) -> str:
     name, copies = volume.spec.name, volume.spec.copies
     if not copies.count or not copies.HasField("failover"):
-        return (
-            f"swarmctl volume {'update' if volume.id else 'create'} --copies {copies.count or 1} --failover 30s {name}"
-        )
-    return f"check its copies: swarmctl volume inspect {name}" if play.has_quorum else MORE_MANAGERS
+        return to_set_copies(play.after, volume, copies.count or 1, failover="30s")
+    return "check its copies: " + swarmctl("volume inspect {}", name) if play.has_quorum else MORE_MANAGERS

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from swarm.advice import swarmctl
 from swarm.clock import rfc3339, seconds_of
 from swarm.errors import InvalidArgument
 from swarm.identity.keys import expiry
@@ -58,7 +59,7 @@ def _of_secret(snapshot: Snapshot, domain: str, reference: RouteSecret, now: flo
         return CertificateState(issuer, VALID, domain, expires_at)
     state = EXPIRING if expires_at > now else EXPIRED
     problem = f"from the secret {reference.name} {_expires(expires_at - now)}"
-    advice = f"swarmctl secret update {reference.name} FILE"
+    advice = swarmctl("secret update {} FILE", reference.name)
     return CertificateState(issuer, state, domain, expires_at, "site-expiring", problem, advice)
 
 
@@ -76,14 +77,14 @@ def _of_issued(certificate: SiteCertificate, now: float) -> CertificateState:
     if certificate.issuer != INTERNAL and (is_late or left <= 0):
         found = replace(found, state=EXPIRING if left > 0 else EXPIRED, kind="site-expiring", problem=_expires(left))
     if not problem.kind:
-        return replace(found, advice=f"swarmctl route renew {name}") if found.kind else found
+        return replace(found, advice=swarmctl("route renew {}", name)) if found.kind else found
     verb = "cannot" if certificate.HasField("failure") else "may not"
     lead = "cannot be ordered" if certificate.issuer == INTERNAL else f"{_expires(left)} and {verb} be renewed"
     advice = problem.advice
     if not blames_check:
         if certificate.unchecked_address and problem.kind == ORDER_FAILED:
             advice = f"remove its AAAA record unless {certificate.unchecked_address} leads to a proxy node"
-        sooner = "" if problem.kind == RATE_LIMIT else f", or now with: swarmctl route renew {name}"
+        sooner = "" if problem.kind == RATE_LIMIT else ", or now with: " + swarmctl("route renew {}", name)
         retry = f"the swarm tries again at {rfc3339(certificate.retry_at.seconds, 0)}{sooner}"
         advice = f"{advice}; {retry}" if advice else retry
     return replace(

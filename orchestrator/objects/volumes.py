@@ -24,7 +24,8 @@ from orchestrator.queries.lookup import name_of_task
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, may_conflict, on_node, rivals
 from orchestrator.scheduler.volumes.placement import users_of
 from orchestrator.scheduler.volumes.primaries import local_volumes, primaries_of, primary_of
-from orchestrator.scheduler.volumes.remedies import CHOOSE, remedy_commands, volume_named
+from orchestrator.scheduler.volumes.remedies import remedy_commands, volume_named
+from orchestrator.scheduler.volumes.waits import Way
 from orchestrator.scheduler.volumes.writers import volume_names
 from orchestrator.services.references import check_driver
 from orchestrator.services.single_writers import check_declaration
@@ -158,7 +159,7 @@ def check_dispensable(snapshot: Snapshot, node: types.Node, name: str) -> None:
         for primary in filter(None, map(snapshot.nodes.get, sorted(primaries_of(snapshot, service, name)))):
             conflict = conflict_on(snapshot, name, primary)
             if conflict is not None and own in conflict.rivals:
-                raise InUse(f'volume "{name}" {conflict}{CHOOSE}{remedy_commands(snapshot, volume)}')
+                raise InUse(f'volume "{name}" {conflict}{Way.CHOOSE}{remedy_commands(snapshot, volume)}')
             if conflict is None and primary.id == node.id and _keeps_slot(snapshot, service, volume, node):
                 raise InUse(
                     f'volume "{name}" on node "{node_name(node)}" has the data of service "{service.spec.name}"; remove '

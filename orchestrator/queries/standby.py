@@ -9,12 +9,13 @@ The mark is a label, because a snapshot may have any feature level.
 
 from __future__ import annotations
 
+from swarm.advice import swarmctl
 from swarm.feature_levels import RESTORED_LABEL
 from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, Node
 
 from orchestrator.store.snapshot import Snapshot
 
-RESUME = "if the original is gone for good: swarmctl swarm resume"
+RESUME = "if the original is gone for good: " + swarmctl("swarm resume")
 ON_STANDBY = f"this restored swarm is on standby; {RESUME}"
 
 

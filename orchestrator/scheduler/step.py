@@ -54,11 +54,9 @@ from orchestrator.scheduler.volumes.companions import Companions, companions
 from orchestrator.scheduler.volumes.contents import awaited_node
 from orchestrator.scheduler.volumes.placement import NEEDS, set_primary, volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import (
-    START_ELSEWHERE,
-    awaits_data,
-    command_to_move,
     is_excluded_by_name,
     local_volumes,
+    may_start_elsewhere,
     primary_of,
     waits_for,
     why_missing,
@@ -242,7 +240,7 @@ class _Group:
         why = explain_one(next(reversed(refusals.counts)), refusals, self.demand)
         reason = f"it shares volumes with services on {node_name(found.node)}, which {why}"
         service = self.snapshot.services.get(task.service_id) or self.revision
-        return self._wait(task, awaits_data(reason, START_ELSEWHERE, command_to_move(service.spec, found.node)))
+        return self._wait(task, may_start_elsewhere(self.snapshot, reason, service.spec, found.node))
 
     def _place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
         """Assigns a loose sidecar to the node where most tasks of `partner` lack one."""
@@ -287,8 +285,8 @@ class _Group:
             return None
         (reason,) = refusals.counts
         service = self.snapshot.services.get(task.service_id) or self.revision
-        waiting = waits_for(found.node, explain_one(reason, refusals, self.demand), primary.volume, service.spec)
-        return list(self._wait(task, waiting))
+        why = explain_one(reason, refusals, self.demand)
+        return list(self._wait(task, waits_for(self.snapshot, found.node, why, primary.volume, service.spec)))
 
     def _why_missing(self, task: Task, found: NodeTally) -> Waiting | None:
         is_up = found.node.status.state == NODE_STATE_READY  # the remedies need the node
@@ -419,6 +417,7 @@ class _Group:
         status = assigned.status
         status.state, status.message = TASK_STATE_ASSIGNED, "assigned to a node"
         status.ClearField("cause")
+        status.ClearField("remedy")
         status.at.CopyFrom(self.at)
         found.take(assigned, self.demand.resources, self.demand.avoid)
         self.cache.changed(assigned.node_id, assigned.service_id)

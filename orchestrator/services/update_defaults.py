@@ -10,7 +10,9 @@ import re
 from collections.abc import Collection, Iterator
 from copy import deepcopy
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
+from swarm.feature_levels import SAFE_PARALLELISM, has_defaults
 from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.containers.devices import is_cdi_kind
 from swarm.specs.manifests import is_hook
@@ -19,6 +21,7 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import UPDATE_STATE_ROLLBACK_PAUSED, UPDATE_STATE_ROLLBACK_STARTED, Service, UpdateConfig
 
+from orchestrator.queries.advice import origin_of
 from orchestrator.queries.pods import main_of, sidecars_of
 from orchestrator.queries.task_networks import is_ingress
 from orchestrator.store import Snapshot, kinds
@@ -44,8 +47,9 @@ def has_safe_updates(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 
 def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    """A monitor period does not count as an update setting: users raise it to be safer."""
-    is_tuned = any(field.name != "monitor" for field, _ in spec.update.ListFields())
+    """Two update settings do not end them: users raise the monitor period to be safer, and the parallelism in an outage."""
+    harmless = ("monitor", "parallelism") if has_defaults(snapshot.cluster, SAFE_PARALLELISM) else ("monitor",)
+    is_tuned = any(field.name not in harmless for field, _ in spec.update.ListFields())
     return bool(spec.routes or STACK_LABEL in spec.labels) and not is_tuned and has_safe_updates(snapshot, spec)
 
 
@@ -163,6 +167,24 @@ def follows_rollback_settings(service: Service) -> bool:
 def config_of(service: Service) -> UpdateConfig:
     """The settings in force: those for rollbacks during a rollback."""
     return service.spec.rollback if follows_rollback_settings(service) else service.spec.update
+
+
+def to_set_parallelism(snapshot: Snapshot, service: Service, count: int) -> str:
+    """The advice that sets the parallelism in force. If that ends the safe defaults, the command repeats them."""
+    spec, origin = service.spec, origin_of(snapshot, service.spec.labels)
+    if follows_rollback_settings(service):
+        return origin.lasting(swarmctl("service update --rollback-parallelism {} {}", count, spec.name))
+    if has_defaults(snapshot.cluster, SAFE_PARALLELISM) or not has_safe_defaults(snapshot, spec):
+        return origin.lasting(swarmctl("service update --update-parallelism {} {}", count, spec.name))
+    order = "start-first" if default_order(snapshot, service) == types.UPDATE_ORDER_START_FIRST else "stop-first"
+    command = swarmctl(
+        "service update --update-parallelism {} --update-failure-action rollback --update-order {} --rollback-order {} {}",
+        count,
+        order,
+        None if spec.rollback.order else order,
+        spec.name,
+    )
+    return origin.lasting(command)
 
 
 def monitor_period(config: UpdateConfig) -> float:

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from swarm.clock import timestamp
-from swarm.v1.types_pb2 import TASK_CAUSE_UNSPECIFIED, Task, TaskCause
+from swarm.v1.types_pb2 import TASK_CAUSE_UNSPECIFIED, Remedy, Task, TaskCause
 
 from orchestrator.store.changes import Change, SetTaskStatus
-from orchestrator.store.features import writes_causes
+from orchestrator.store.features import REMEDIES, level_of, writes_causes
 from orchestrator.store.objects import copy_of
 from orchestrator.store.snapshot import Snapshot
 
@@ -33,6 +33,7 @@ class Waiting:
 
     message: str
     cause: TaskCause.ValueType = TASK_CAUSE_UNSPECIFIED
+    remedy: Remedy | None = None
 
 
 def waiting_because(snapshot: Snapshot, now: float, task: Task, reason: Waiting) -> Iterable[Change]:
@@ -41,5 +42,8 @@ def waiting_because(snapshot: Snapshot, now: float, task: Task, reason: Waiting)
     if (task.status.message, task.status.cause) != (reason.message, cause):
         status = copy_of(task).status
         status.message, status.cause = reason.message, cause
+        status.ClearField("remedy")
+        if reason.remedy is not None and level_of(snapshot.cluster) >= REMEDIES:
+            status.remedy.CopyFrom(reason.remedy)
         status.at.CopyFrom(timestamp(now))
         yield SetTaskStatus(task.id, status)

@@ -43,6 +43,7 @@ STOP_RULE = 8  # as a default: updates and drains stop no serving task while oth
 IGNORED_FILE_TIMES = 8  # as a default: `BuildOptions.ignore_times`
 WHOLE_CHECKOUTS = 8  # as a default: sources fetch submodules and the files of Git LFS
 DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
+SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 BUSYBOX_IMAGES = 8  # agents make the image of `doctor --full`

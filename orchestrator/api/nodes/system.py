@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from swarm.addresses import join_address
+from swarm.advice import swarmctl
 from swarm.clock import Clock
 from swarm.errors import SwarmError
 from swarm.ids import IdSource
@@ -173,7 +174,7 @@ class SystemService(SystemServicer):
         address = join_address(node.description.address, node.description.agent_port or AGENT_PORT)
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
         if has_left(node):
-            advice = f"swarmctl node rm {node.id}"
+            advice = swarmctl("node rm {}", node.id)
         elif has_expired(node, asked):
             advice = way_back(node, asked)
         elif node.behind_nat:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from swarm.advice import swarmctl
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.feature_levels import FINISH_UPGRADE, level_of_node
 from swarm.ids import IdSource
@@ -41,7 +42,8 @@ from orchestrator.scheduler.volumes.placement import (
     where_lost,
 )
 from orchestrator.scheduler.volumes.primaries import command_to_move, local_volumes, primaries_of
-from orchestrator.scheduler.volumes.remedies import CHOOSE, remedy_commands, volume_named
+from orchestrator.scheduler.volumes.remedies import remedy_commands, volume_named
+from orchestrator.scheduler.volumes.waits import Way
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
@@ -250,10 +252,9 @@ def _has_primary(snapshot: Snapshot, name: str) -> bool:
 def _advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     """Like `remedy_commands`, for a volume that has no copies or backups and was never moved."""
     down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
-    return (
-        f"{command_to_move(service.spec, next(down, types_pb2.Node()))} (without the data; if you have a backup, first: "
-        f"swarmctl volume restore --node NODE {name} < ARCHIVE)"
-    )
+    move = command_to_move(service.spec, next(down, types_pb2.Node()))
+    restore = swarmctl("volume restore --node NODE {} < ARCHIVE", name)
+    return f"{move} (without the data; if you have a backup, first: {restore})"
 
 
 def _moving(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, tuple[types_pb2.Service, str]]:
@@ -315,7 +316,7 @@ def _with_primary(
     primary = snapshot.nodes.get(volume.home.node_id)
     if primary is not None and not is_lost(snapshot, volume) and (conflict := conflict_on(snapshot, name, primary)):
         raise FailedPrecondition(
-            f'volume "{name}" {conflict}{CHOOSE}{remedy_commands(snapshot, volume_named(snapshot, name))}'
+            f'volume "{name}" {conflict}{Way.CHOOSE}{remedy_commands(snapshot, volume_named(snapshot, name))}'
         )
     return volume
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import lru_cache
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.errors import NotFound
 from swarm.specs.scheduling.schedules import next_firing
@@ -70,7 +71,7 @@ def obstacle(snapshot: Snapshot, subject: Subject) -> str:
     if primary.node_id and is_lost(snapshot, subject):
         return f"it {where_lost(snapshot, subject)}"
     if primary.conflict or awaited_node(snapshot) is not None:
-        return "it may not have the newest contents; `swarmctl status` says more"
+        return f"it may not have the newest contents; `{swarmctl('status')}` says more"
     held = report_of(snapshot.nodes.get(primary.node_id), subject)
     return "" if primary.node_id and held.generation >= primary.generation else "no container has used it yet"
 

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from urllib.parse import urljoin, urlsplit
 
 from dns.exception import DNSException
+from swarm.advice import swarmctl
 from swarm.specs.https.proxies import CHALLENGE_PATH
 from swarm.v1.acme_pb2 import AcmeJob
 
@@ -25,8 +26,8 @@ from orchestrator.https.orders import DEAD_ADDRESS, DNS_RECORD
 TIMEOUT = 5.0  # seconds
 MAX_ADDRESSES = 8  # of each type
 MAX_REDIRECTS = 10
-ANYWAY = "if only the leader cannot reach it, as behind some NAT routers: swarmctl swarm update --no-acme-check"
-_BY_DNS = "name a DNS provider with swarmctl swarm update --acme-dns-secret SECRET"
+ANYWAY = "if only the leader cannot reach it, as behind some NAT routers: " + swarmctl("swarm update --no-acme-check")
+_BY_DNS = "name a DNS provider with " + swarmctl("swarm update --acme-dns-secret SECRET")
 _TYPES = ("A", "AAAA")
 _NO_IPV6 = (errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 _REDIRECTS = (301, 302, 303, 307, 308)
@@ -59,7 +60,9 @@ def _addresses(job: AcmeJob, name: str) -> list[str]:
     try:
         return [address for type_ in _TYPES for address in lookups.cached(job, name, type_)[:MAX_ADDRESSES]]
     except DNSException as error:  # its text has timings, so each check would store a new one
-        advice = "check the domain's name servers; swarmctl swarm update --acme-resolver IP chooses another resolver"
+        advice = (
+            f"check the domain's name servers; {swarmctl('swarm update --acme-resolver IP')} chooses another resolver"
+        )
         raise Problem(DNS_RECORD, f"the lookup of {name} failed", advice) from error
 
 

@@ -15,6 +15,7 @@ from lexicon.client import Client
 from lexicon.config import ConfigResolver
 from lexicon.exceptions import ProviderNotAvailableError
 from lexicon.interfaces import Provider
+from swarm.advice import swarmctl
 from swarm.errors import InvalidArgument
 from swarm.specs.networking.domains import WILDCARD
 from swarm.specs.syntax.env_files import decoded, secret_entries
@@ -121,7 +122,7 @@ def _settings(job: AcmeJob) -> dict[str, str]:
             if secret
             else "a wildcard needs a DNS provider, and the swarm has none",
             "store lines such as provider=cloudflare and auth_token=TOKEN in a secret, and run: "
-            "swarmctl swarm update --acme-dns-secret SECRET",
+            + swarmctl("swarm update --acme-dns-secret SECRET"),
         )
     problem = f"the secret {job.spec.dns_secret} must have lines KEY=VALUE, and one of them must be provider=NAME"
     try:
@@ -135,7 +136,7 @@ def _settings(job: AcmeJob) -> dict[str, str]:
 
 
 def _correct(job: AcmeJob) -> str:
-    return f"check the provider's settings; swarmctl secret update {job.spec.dns_secret} FILE changes them"
+    return f"check the provider's settings; {swarmctl('secret update {} FILE', job.spec.dns_secret)} changes them"
 
 
 @contextlib.contextmanager

@@ -7,11 +7,11 @@ Later `orchestrator.controllers.volumes.primaries` changes it.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.advice import Origin, swarmctl
 from swarm.clock import timestamp
 from swarm.feature_levels import Need
 from swarm.specs.scheduling.constraints import parse_constraint
@@ -29,6 +29,7 @@ from swarm.v1.types_pb2 import (
 )
 from swarm.volume_versions import latest
 
+from orchestrator.queries.advice import origin_of
 from orchestrator.scheduler.volumes.contents import (
     Candidate,
     best_first,
@@ -156,13 +157,18 @@ def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> Copy 
 def to_allow(service: Service, node: Node) -> str:
     """The command that removes the constraints which keep a service off the node. Empty if there are none."""
     unmet = [text for text in service.spec.task.placement.constraints if not parse_constraint(text).allows(node)]
-    flags = " ".join(f"--constraint-rm {shlex.quote(text)}" for text in unmet)
-    return flags and f"swarmctl service update --detach {flags} {service.spec.name}"
+    return swarmctl("service update --detach --constraint-rm {} {}", unmet, service.spec.name) if unmet else ""
 
 
 def to_allow_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     """The same for all services that use the volume."""
     return " && ".join(sorted(filter(None, (to_allow(each, node) for each in users_of(snapshot, volume)))))
+
+
+def origin_of_constraints(snapshot: Snapshot, volume: Volume, node: Node) -> Origin:
+    """Of the constraints that `to_allow_users` removes. If some are those of a stack, it is that one."""
+    users = (each for each in users_of(snapshot, volume) if to_allow(each, node))
+    return max((origin_of(snapshot, each.spec.labels) for each in users), default=Origin())
 
 
 def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:

@@ -10,28 +10,28 @@ They also report volumes whose files are gone, as after a change of the disk. Ta
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from swarm.advice import swarmctl
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.volumes import binds, is_directory, volume_mounts
 from swarm.specs.templates import expanded, in_slot, values_of
-from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
+from swarm.v1.types_pb2 import Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
 
+from orchestrator.queries.advice import origin_of, reference
 from orchestrator.queries.clones import clone_owning
 from orchestrator.queries.pods import pod_of_task
 from orchestrator.scheduler.filters import Demand, demand_of
 from orchestrator.scheduler.volumes.contents import conflict_on
 from orchestrator.scheduler.volumes.placement import MISSING, copies_of, volume_sets, volumes_with_primary
+from orchestrator.scheduler.volumes.waits import Way, awaits_data
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.decisions import Waiting
 from orchestrator.store.states import has_run
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import SlotKey, slot_key
 
-START_ELSEWHERE = "; to start empty elsewhere: "  # between the reason and the command that helps
-START_EMPTY = "; to start empty: "  # the same if the task stays on its node
 _NAMES_ONE = ("node.hostname==", "node.id==")
 
 
@@ -188,15 +188,15 @@ def is_excluded_by_name(node: Node, demand: Demand) -> bool:
     )
 
 
-def awaits_data(problem: str, remedy: str, commands: str) -> Waiting:
-    """The status of a task that no node can give its data. `remedy` introduces the commands, as START_EMPTY does."""
-    return Waiting(f"no suitable node: {problem}{remedy}{commands}", TASK_CAUSE_AWAITS_DATA)
+def may_start_elsewhere(snapshot: Snapshot, reason: str, service: ServiceSpec, node: Node) -> Waiting:
+    """The status of a task that only its data binds to `node`."""
+    command = origin_of(snapshot, service.labels).lasting(command_to_move(service, node))
+    return awaits_data(reason, Way.START_ELSEWHERE, command)
 
 
-def waits_for(node: Node, why: str, volume: str, service: ServiceSpec) -> Waiting:
+def waits_for(snapshot: Snapshot, node: Node, why: str, volume: str, service: ServiceSpec) -> Waiting:
     """The status of a task that waits for its data. `why` completes a sentence that begins with the node."""
-    reason = f"its volume {volume} is on {node_name(node)}, which {why}"
-    return awaits_data(reason, START_ELSEWHERE, command_to_move(service, node))
+    return may_start_elsewhere(snapshot, f"its volume {volume} is on {node_name(node)}, which {why}", service, node)
 
 
 def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
@@ -207,16 +207,17 @@ def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
     name = next((name for name in names if name in node.description.missing_volumes), "")
     if not name:
         return None
-    there = node_name(node)
-    remove, restore = (f"swarmctl volume {verb} --node {there} {name}" for verb in ("rm", "restore"))
-    commands = f"{remove}, or with a backup: {restore} < ARCHIVE"
-    return awaits_data(f"its volume {name} {MISSING} {there}", START_EMPTY, commands)
+    there = reference(snapshot, node)
+    remove = swarmctl("volume rm --node {} {}", there, name)
+    restore = swarmctl("volume restore --node {} {} < ARCHIVE", there, name)
+    problem = f"its volume {name} {MISSING} {node_name(node)}"
+    return awaits_data(problem, Way.START_EMPTY, f"{remove}, or with a backup: {restore}", lacks_files=True)
 
 
 def command_to_move(service: ServiceSpec, source: Node) -> str:
     """The command that lets the tasks of a service leave `source`. It replaces a constraint that names the node."""
     named = [text for text in service.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
     if not named and most_replicas(service) > 1:  # naming one node would take all slots from their data
-        return f"swarmctl service update --constraint-add node.hostname!={source.description.hostname or 'NODE'} {service.name}"
-    removed = "".join(f"--constraint-rm {shlex.quote(text)} " for text in named)
-    return f"swarmctl service update {removed}--constraint-add node.hostname==NODE {service.name}"
+        hostname = source.description.hostname or "NODE"
+        return swarmctl("service update --constraint-add node.hostname!={} {}", hostname, service.name)
+    return swarmctl("service update --constraint-rm {} --constraint-add node.hostname==NODE {}", named, service.name)

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from swarm.advice import swarmctl
 from swarm.specs.storage.volumes import has_primary
-from swarm.task_causes import cause_of
 from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
-    TASK_CAUSE_AWAITS_DATA,
     TASK_CAUSE_NO_SUITABLE_NODE,
     Node,
     Service,
@@ -17,6 +16,7 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
+from orchestrator.queries.advice import origin_of, reference
 from orchestrator.scheduler.volumes.contents import (
     Candidate,
     Conflict,
@@ -27,45 +27,22 @@ from orchestrator.scheduler.volumes.contents import (
     on_node,
 )
 from orchestrator.scheduler.volumes.placement import (
-    MISSING,
     default_copy,
     has_slot_volumes,
     is_gone,
     is_lost,
+    origin_of_constraints,
     to_allow,
     to_allow_users,
     users_of,
     where_lost,
 )
-from orchestrator.scheduler.volumes.primaries import START_ELSEWHERE, START_EMPTY, awaits_data
+from orchestrator.scheduler.volumes.waits import Way, awaits_data
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.decisions import Waiting
 from orchestrator.store.states import is_serving
-from orchestrator.store.tables import node_name
 
-CONTINUE_ELSEWHERE = "; to continue elsewhere: "  # between the reason and the command that helps
-CHOOSE = "; choose its contents: "  # the same if there is nothing to wait for
-TOGETHER = "; to bring them together: "
 MAX_REMEDIES = 6
-_ALTERNATIVES = {
-    CONTINUE_ELSEWHERE: "continue elsewhere",
-    START_ELSEWHERE: "continue elsewhere, with an empty or a restored volume",
-    START_EMPTY: "start empty",
-}
-
-
-def split_status(task: Task) -> tuple[str, str] | None:
-    """Splits the status of a task that waits for its data into the problem and the advice. None for any other status."""
-    if cause_of(task.status) != TASK_CAUSE_AWAITS_DATA:
-        return None
-    for separator in (CHOOSE, TOGETHER, *_ALTERNATIVES):
-        problem, found, commands = task.status.message.removeprefix("no suitable node: ").partition(separator)
-        if found and separator in _ALTERNATIVES:
-            lost = "files" if MISSING in problem else "node"
-            return problem, f"bring the {lost} back. Or {_ALTERNATIVES[separator]}: {commands}"
-        if found:
-            return problem, separator.removeprefix("; ") + commands
-    return task.status.message, f"swarmctl service ps --no-trunc {task.service_name}"  # in a newer leader's words
 
 
 def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
@@ -73,21 +50,21 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     name, found = volume.spec.name, best_first(candidates(snapshot, volume.spec.name))
     if runs_despite_backup(snapshot, volume):
         found.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
-    commands = [_command(snapshot, volume, each, found) for each in found if each.is_reachable and not each.is_empty]
+    usable = [each for each in found if each.is_reachable and not each.is_empty]
+    remedies = [(_command(snapshot, volume, each, found), f"continues from {each}") for each in usable]
     absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
-    better = f"; a node that is down has {absent[0]}" if absent else ""
+    better = f"a node that is down has {absent[0]}" if absent else ""
+    empty = swarmctl("volume promote --empty --node NODE {}", name)
     if not any(each.is_reachable and not each.is_own for each in found) and (
-        not commands or (volume.home.node_id and is_lost(snapshot, volume))
+        not remedies or (volume.home.node_id and is_lost(snapshot, volume))
     ):
-        commands.append(
-            f"swarmctl volume restore --restart --node NODE {name} < ARCHIVE, or without a backup: "
-            f"swarmctl volume promote --empty --node NODE {name} ({better.removeprefix('; ') or 'no node has a copy'})"
-        )
+        restore = swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name)
+        remedies.append((f"{restore}, or without a backup: {empty}", better or "no node has a copy"))
     elif better:
-        commands[0] = f"{commands[0].removesuffix(')')}{better})"
+        remedies[0] = remedies[0][0], f"{remedies[0][1]}; {better}"
     if found and not volume.home.node_id and all(each.node is None for each in found):
-        commands.append(f"swarmctl volume promote --empty --node NODE {name} (starts empty; the backups stay)")
-    return ", or: ".join(commands[:MAX_REMEDIES])
+        remedies.append((empty, "starts empty; the backups stay"))
+    return ", or: ".join(f"{command} ({effect})" for command, effect in remedies[:MAX_REMEDIES])
 
 
 def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:
@@ -104,20 +81,15 @@ def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:
 def _command(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Sequence[Candidate]) -> str:
     name, node = volume.spec.name, chosen.node
     if node is None:
-        return f"swarmctl volume restore --at latest --restart --node NODE {name} (continues from {chosen})"
+        return swarmctl("volume restore --at latest --restart --node NODE {}", name)
     default = default_copy(snapshot, volume)
-    flags = f"--node {reference(snapshot, node)} "
     if chosen.is_own and on_node(found, node.id, own=False):
-        flags += "--own "
-    elif not chosen.is_own and default is not None and default.node.id == node.id:
-        flags = ""
-    commands = filter(None, (to_allow_users(snapshot, volume, node), f"swarmctl volume promote {flags}{name}"))
-    return f"{' && '.join(commands)} (continues from {chosen})"
-
-
-def reference(snapshot: Snapshot, node: Node) -> str:
-    """How a command names the node. A host that has joined again has the name of its earlier node."""
-    return node_name(node) if len(snapshot.nodes.named(node_name(node))) == 1 else node.id
+        promote = swarmctl("volume promote --node {} --own {}", reference(snapshot, node), name)
+    else:
+        is_default = not chosen.is_own and default is not None and default.node.id == node.id
+        promote = swarmctl("volume promote --node {} {}", None if is_default else reference(snapshot, node), name)
+    commands = " && ".join(filter(None, (to_allow_users(snapshot, volume, node), promote)))
+    return origin_of_constraints(snapshot, volume, node).lasting(commands)
 
 
 def volume_named(snapshot: Snapshot, name: str) -> Volume:
@@ -125,9 +97,19 @@ def volume_named(snapshot: Snapshot, name: str) -> Volume:
     return snapshot.table(kinds.VOLUME).by_name(name) or Volume(spec=VolumeSpec(name=name))
 
 
+def to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: str | None = None) -> str:
+    """The advice that gives a volume copies. It declares a blank one."""
+    if not volume.id:
+        return swarmctl("volume create --copies {} --failover {} {}", count, failover, volume.spec.name)
+    command = swarmctl("volume update --copies {} --failover {} {}", count, failover, volume.spec.name)
+    return origin_of(snapshot, volume.spec.labels).lasting(command)
+
+
 def waits_for_choice(snapshot: Snapshot, name: str, conflict: Conflict) -> Waiting:
     """The status of a task whose volume has newer or diverged contents."""
-    return awaits_data(f"its volume {name} {conflict}", CHOOSE, remedy_commands(snapshot, volume_named(snapshot, name)))
+    return awaits_data(
+        f"its volume {name} {conflict}", Way.CHOOSE, remedy_commands(snapshot, volume_named(snapshot, name))
+    )
 
 
 def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | None:
@@ -136,7 +118,9 @@ def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | No
         if has_unknown_backups(snapshot, volume):
             return Waiting(f"waits until the managers have looked at the backups of its volume {volume.spec.name}")
         if has_primary(volume) and not volume.home.node_id and (problem := undecided(snapshot, volume)):
-            return awaits_data(f"its volume {volume.spec.name} {problem}", CHOOSE, remedy_commands(snapshot, volume))
+            return awaits_data(
+                f"its volume {volume.spec.name} {problem}", Way.CHOOSE, remedy_commands(snapshot, volume)
+            )
     return None
 
 
@@ -152,7 +136,7 @@ def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]
     """Why the task cannot start on the primary node of its volumes, whatever the state of that node. None if it can."""
     if gone := next((volume for volume in volumes if is_gone(snapshot, volume)), None):
         reason = f"its volume {gone.spec.name} {where_lost(snapshot, gone)}"
-        return awaits_data(reason, CONTINUE_ELSEWHERE, remedy_commands(snapshot, gone))
+        return awaits_data(reason, Way.CONTINUE_ELSEWHERE, remedy_commands(snapshot, gone), lacks_files=True)
     primaries = {volume.home.node_id: volume.spec.name for volume in volumes}
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in primaries.items()]
     if len(primaries) > 1:
@@ -176,7 +160,7 @@ def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where:
         if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
             return waits_for_choice(snapshot, volume.spec.name, conflict)
     reason = f"its volumes are on different nodes ({', '.join(where)})"
-    return awaits_data(reason, TOGETHER, f"swarmctl service move {to_move(snapshot, task)} NODE")
+    return awaits_data(reason, Way.TOGETHER, swarmctl("service move {} NODE", to_move(snapshot, task)))
 
 
 def waits_for_primary(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> Waiting:
@@ -186,10 +170,11 @@ def waits_for_primary(snapshot: Snapshot, task: Task, volume: Volume, why: str) 
     there = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
     reason = f"its volume {name} is on {there}, which {why}"
     if primary is not None and primary.status.state == NODE_STATE_READY:
-        allow = to_allow(snapshot.services.get(task.service_id) or Service(), primary)
-        stay = allow and f" (or, to run there: {allow})"
-        return awaits_data(reason, CONTINUE_ELSEWHERE, f"swarmctl service move {to_move(snapshot, task)} NODE{stay}")
-    return awaits_data(reason, CONTINUE_ELSEWHERE, remedy_commands(snapshot, volume))
+        service = snapshot.services.get(task.service_id) or Service()
+        allow = origin_of(snapshot, service.spec.labels).lasting(to_allow(service, primary))
+        move = swarmctl("service move {} NODE", to_move(snapshot, task))
+        return awaits_data(reason, Way.CONTINUE_ELSEWHERE, f"{move} (or, to run there: {allow})" if allow else move)
+    return awaits_data(reason, Way.CONTINUE_ELSEWHERE, remedy_commands(snapshot, volume))
 
 
 def stayed_behind(snapshot: Snapshot, task: Task, name: str, holder: Node, here: Node) -> Waiting:
@@ -197,15 +182,15 @@ def stayed_behind(snapshot: Snapshot, task: Task, name: str, holder: Node, here:
     there, node = reference(snapshot, holder), reference(snapshot, here)
     commands = ", or: ".join(_reuniting_commands(snapshot, task, name, holder, node))
     return awaits_data(
-        f"its volume {name} is on {there}, but its other data is on {node}", CONTINUE_ELSEWHERE, commands
+        f"its volume {name} is on {there}, but its other data is on {node}", Way.CONTINUE_ELSEWHERE, commands
     )
 
 
 def _reuniting_commands(snapshot: Snapshot, task: Task, name: str, holder: Node, node: str) -> Iterator[str]:
     if holder.status.state == NODE_STATE_READY:
-        yield f"swarmctl service move {to_move(snapshot, task)} {node} (takes the volume along)"
-    yield f"swarmctl volume restore --restart --node {node} {name} < ARCHIVE"
-    yield f"swarmctl volume promote --empty --node {node} {name} (without its contents)"
+        yield swarmctl("service move {} {}", to_move(snapshot, task), node) + " (takes the volume along)"
+    yield swarmctl("volume restore --restart --node {} {} < ARCHIVE", node, name)
+    yield swarmctl("volume promote --empty --node {} {}", node, name) + " (without its contents)"
 
 
 def to_move(snapshot: Snapshot, task: Task) -> str:

@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from swarm.advice import swarmctl
 from swarm.errors import InvalidArgument
 from swarm.specs.networking.domains import WILDCARD
 from swarm.v1.routes_pb2 import Route
@@ -13,7 +14,7 @@ from swarm.v1.types_pb2 import ClusterSpec, ServiceSpec
 
 # The console's route travels as that of a service. No service can have this id or this name.
 CONSOLE_ID, CONSOLE_NAME = "console", "(console)"
-ENABLE = "swarmctl console enable --domain NAME"
+ENABLE = swarmctl("console enable --domain NAME")
 
 SITE_COOKIE = "__Host-swarm-site"
 SITE_COOKIE_SECONDS = 12 * 3600

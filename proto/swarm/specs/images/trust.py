@@ -6,6 +6,7 @@ import hashlib
 import re
 from collections.abc import Iterable
 
+from swarm.advice import swarmctl
 from swarm.errors import InvalidArgument, PermissionDenied
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.images.registries import registry_name, registry_of
@@ -14,7 +15,7 @@ from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
 EVERY_IMAGE = "*"
 
 _PROBLEMS = {
-    Verification.RESULT_UNSPECIFIED: ("has not been verified yet", "run `swarmctl trust verify` for it"),
+    Verification.RESULT_UNSPECIFIED: ("has not been verified yet", f"run `{swarmctl('trust verify IMAGE')}`"),
     Verification.RESULT_UNSIGNED: ("is not signed", "sign it in its registry with `cosign sign`"),
     Verification.RESULT_WRONG_SIGNER: ("has the wrong signer", "sign it with a key or identity of the rule"),
     Verification.RESULT_UNREACHABLE: ("cannot be verified, because its registry is unreachable", "try again later"),

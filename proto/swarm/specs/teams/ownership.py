@@ -72,9 +72,12 @@ def gives_root(entry: str) -> bool:
     return name in (Allowance.VOLUME_OPT, Allowance.PRIVILEGED, Allowance.HOST_PID)
 
 
+ADMINISTRATOR_CAN = "an administrator can allow it: "
+
+
 def who_can(team: str, flags: str) -> str:
     """The end of a refusal. `flags` are those of `team update`."""
-    return f"an administrator can allow it: swarmctl team update {flags} {team}"
+    return f"{ADMINISTRATOR_CAN}swarmctl team update {flags} {team}"
 
 
 def prefixes_of(team: TeamSpec) -> tuple[str, ...]:

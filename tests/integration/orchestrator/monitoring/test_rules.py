@@ -16,7 +16,7 @@ from orchestrator.findings.services import service_findings
 from orchestrator.monitoring.panels.definitions import UPDATES
 from orchestrator.monitoring.settings import DASHBOARDS, RULES
 from orchestrator.scheduler.volumes.primaries import waits_for
-from orchestrator.store import Create
+from orchestrator.store import Create, Snapshot
 from orchestrator.web.counters import TaskCounters
 from orchestrator.web.metrics import manager_page
 from tests.support.metrics import PROMTOOL, samples
@@ -42,7 +42,7 @@ async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path) ->
     db.spec.mode.replicated.replicas = 1
     waiting = task("t1", "", BACK, state=types.TASK_STATE_PENDING)
     waiting.service_id = db.id
-    waiting.status.message = waits_for(types.Node(id="w1"), "is not ready", "rows", db.spec).message
+    waiting.status.message = waits_for(Snapshot(), types.Node(id="w1"), "is not ready", "rows", db.spec).message
     await world.commit(Create(db), Create(waiting))
     snapshot = world.store.snapshot()
     (found,) = service_findings(snapshot, time.time())

@@ -260,13 +260,13 @@ def test_hosts_that_restart_are_no_fault_of_a_service() -> None:
 def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named() -> None:
     waiting = task("t1", types.TASK_STATE_PENDING, on="")
     db = service(volume="rows")
-    waiting.status.message = waits_for(three()[1], "is not ready", "rows", db.spec).message
+    waiting.status.message = waits_for(swarm(), three()[1], "is not ready", "rows", db.spec).message
     (found,) = of_service(db, waiting)
     assert (found.severity, found.kind) == ("critical", "waits-for-data")
     assert found.problem == "waits for its data (0 of 1 running): its volume rows is on m2, which is not ready"
     assert found.advice.endswith(": swarmctl service update --constraint-add node.hostname==NODE db")
     db.spec.task.placement.constraints[:] = ["node.role==worker", "node.hostname == m2"]
-    waiting.status.message = waits_for(three()[1], "is not ready", "rows", db.spec).message
+    waiting.status.message = waits_for(swarm(), three()[1], "is not ready", "rows", db.spec).message
     (found,) = of_service(db, waiting)
     assert "update --constraint-rm 'node.hostname == m2' --constraint-add node.hostname==NODE db" in found.advice
 

@@ -1,0 +1,60 @@
+"""Builds the commands in advice. Users paste them into a shell, often as root, and other users or hosts chose the names.
+
+Advice is a sentence with commands, and `swarmctl` makes each of them. Its template is a literal, so that a test can parse
+all templates with the real command line. Capitals in a template, such as NODE, are for the reader to fill in.
+
+The next deployment of a stack undoes a manual change. So advice that changes a setting goes through the object's `Origin`.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from typing import LiteralString, NamedTuple
+
+Value = str | int | Sequence[str] | None
+
+
+def swarmctl(template: LiteralString, *values: Value) -> str:
+    """A command line. Each `{}` takes the next value, quoted so that it stays one word.
+
+    A list repeats its word, and the flag before it: `--env {}` becomes `--env A --env B`. None leaves both out."""
+    if template.count("{}") != len(values):
+        raise ValueError(f"{template!r} does not take {len(values)} values")
+    words, left = ["swarmctl"], iter(values)
+    for word in template.split():
+        if "{}" not in word:
+            words.append(word)
+        elif isinstance(value := next(left), str | int):
+            words.append(word.format(shlex.quote(str(value))))
+        else:
+            flag = [words.pop()] if words[-1].startswith("--") else []
+            words += [part for each in value or () for part in (*flag, word.format(shlex.quote(each)))]
+    return " ".join(words)
+
+
+class Origin(NamedTuple):
+    """Where the settings of a service, volume or secret come from. Without a stack, they come from commands."""
+
+    stack: str = ""
+    is_followed: bool = False  # the stack follows a Git repository
+    is_paused: bool = False  # and deploys no push for now
+
+    def correct(self, what: str, command: str) -> str:
+        """The advice for a wrong setting. `command` corrects it outside of stacks."""
+        if not self.stack:
+            return f"correct {what}: {command}"
+        return f"correct {what} in the stack's files, and {self.deploy()}"
+
+    def deploy(self) -> str:
+        """How changed files of the stack go out. It continues a sentence."""
+        if not self.is_followed:
+            return f"run `{swarmctl('stack deploy {}', self.stack)}`"
+        return f"push after `{swarmctl('source resume {}', self.stack)}`" if self.is_paused else "push"
+
+    def lasting(self, command: str) -> str:
+        """For a command that changes a setting now. In a stack, it adds how to keep the change."""
+        if not self.stack or not command:
+            return command
+        how = "push the same change" if self.is_followed else "make the same change in the stack's files"
+        return f"{command} ({how}, or the next deployment undoes it)"
