@@ -10,7 +10,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted, SwarmError, Unavailable
+from swarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    ResourceExhausted,
+    SwarmError,
+    Unavailable,
+    kind_named,
+)
 from swarm.escaping import is_word
 from swarm.v1 import types_pb2 as types
 
@@ -108,7 +116,7 @@ class SwarmAttachments:
             async with asyncio.timeout(self._timeout):
                 response = await self._waiting[key]
             if response.error:
-                raise (NotFound if response.error.endswith("not found") else FailedPrecondition)(response.error)
+                raise _error_of(response)
             await wait_for_networks(frozenset({response.attachment.network_id}), NETWORK_TIMEOUT)
         except BaseException as error:
             self.release(container_id, network)
@@ -129,6 +137,14 @@ class SwarmAttachments:
             del self._requests[key]
         if gone and self._notify is not None:
             self._notify()
+
+
+def _error_of(response: types.ContainerAttachment) -> SwarmError:
+    """Before feature level 9 the managers write no kind, and this one sentence is the stored format of NotFound."""
+    if response.error_kind:
+        return kind_named(response.error_kind)(response.error)
+    is_missing = response.error == f"network {response.request.network} not found"
+    return (NotFound if is_missing else FailedPrecondition)(response.error)
 
 
 def _check(request: types.AttachmentRequest, requests: Iterable[types.AttachmentRequest]) -> None:

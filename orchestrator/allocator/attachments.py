@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from swarm.errors import FailedPrecondition, NotFound, SwarmError
 from swarm.v1.types_pb2 import AttachmentRequest, ContainerAttachment, Network, Node
 
 from orchestrator.allocator.networks import AddressPool
@@ -44,8 +45,9 @@ def _allocate(
     result = ContainerAttachment(request=request)
     network = snapshot.networks.get(request.network) or snapshot.networks.by_name(request.network)
     pool = pool_of(network.id) if network is not None else None
+    kind: type[SwarmError] = FailedPrecondition
     if network is None or pool is None:
-        result.error = f"network {request.network} not found"
+        kind, result.error = NotFound, f"network {request.network} not found"  # older agents read this sentence
     elif not network.spec.attachable:
         result.error = f"Could not attach to network {network.spec.name}: it is not manually attachable"
     elif _lacks_key(snapshot, node, request, network):
@@ -61,6 +63,8 @@ def _allocate(
             result.error = f'network "{network.spec.name}" has no free address'
         else:
             result.attachment.CopyFrom(pool.attachment(address, request.names))
+    if result.error and features.level_of(snapshot.cluster) >= features.ATTACHMENT_ERRORS:
+        result.error_kind = kind.__name__
     return result
 
 

@@ -23,6 +23,7 @@ from orchestrator.cli.pushing.archive import Archive, SavedImage, open_archive
 from orchestrator.cli.pushing.choosing import chosen_platforms, named, variant_for
 from orchestrator.cli.pushing.upload import upload
 from orchestrator.client.calls import listed
+from orchestrator.client.objects import get_node
 
 if TYPE_CHECKING:
     from orchestrator.client.session import Session
@@ -69,7 +70,8 @@ class SwarmPush:
         try:
             found = self._inspect(name, node)
         except NotFound as error:
-            if node and "is not on this node" in str(error):  # otherwise the node itself is unknown
+            if node:
+                get_node(self.client.control(), node)  # it raises if the node itself is unknown
                 raise NotFound(f"node {node} has no image {name}; check the name, or build it there first") from error
             raise
         platform = Platform(os=found.os or "linux", architecture=architecture_of(found.architecture))

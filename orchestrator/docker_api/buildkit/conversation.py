@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Any, cast
 
-from swarm.errors import FailedPrecondition, SwarmError, Unavailable
+from swarm.errors import FailedPrecondition, SwarmError, Unavailable, is_unknown_method
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput
 
@@ -19,7 +19,6 @@ log = logging.getLogger(__name__)
 MAX_UNSENT = 8  # messages
 _SHOWN = ("step", "warning", "files", "result")
 _FOLLOWING = ("read_files", "data")  # on a channel that is open
-_NO_SUCH_CALL = "does not offer this call"
 
 
 class Channel:
@@ -66,7 +65,7 @@ async def converse(node: Node, options: BuildOptions, serve: Serve) -> AsyncGene
                     channels[output.channel][0].received.put_nowait(output)
         raise Unavailable("the build was cut off; build again")
     except FailedPrecondition as error:
-        if _NO_SUCH_CALL in str(error):  # an upgrade has replaced the files, but the old daemon still runs
+        if is_unknown_method(error):  # an upgrade has replaced the files, but the old daemon still runs
             raise FailedPrecondition(
                 "the running swarmd is older than the installed one; restart it to build"
             ) from error

@@ -16,9 +16,9 @@ from agent.network.wiring import Interface, Wiring
 class Membership:
     """Answers each request that it is notified of."""
 
-    def __init__(self, asking: SwarmAttachments, *, error: str = "") -> None:
+    def __init__(self, asking: SwarmAttachments, *, error: str = "", kind: str = "") -> None:
         self.asking = asking
-        self.error = error
+        self.error, self.kind = error, kind
         self.received: list[list[str]] = []
         self.held: list[frozenset[str]] = []
         asking.begin(self.on_request, self.holds)
@@ -27,7 +27,9 @@ class Membership:
         self.received.append([request.container_id for request in self.asking.requests()])
         given = types.NetworkAttachment(network_id="n1", address="10.0.0.9/20")
         self.asking.answered(
-            types.ContainerAttachment(request=request, error=self.error, attachment=None if self.error else given)
+            types.ContainerAttachment(
+                request=request, error=self.error, error_kind=self.kind, attachment=None if self.error else given
+            )
             for request in self.asking.requests()
         )
 
@@ -46,13 +48,21 @@ async def test_a_container_gets_its_place_once_the_network_is_set_up() -> None:
     assert managers.received == [["c1"], []]
 
 
-async def test_a_refusal_takes_the_request_back() -> None:
+@pytest.mark.parametrize(
+    ("error", "kind", "raised"),
+    [
+        ("there is no network x", "NotFound", NotFound),
+        ("this node cannot encrypt: wireguard-go not found", "FailedPrecondition", FailedPrecondition),
+        ("network x not found", "", NotFound),  # before feature level 9
+        ("this node cannot encrypt: wireguard-go not found", "", FailedPrecondition),
+    ],
+)
+async def test_a_refusal_takes_the_request_back(error: str, kind: str, raised: type[Exception]) -> None:
     asking = SwarmAttachments(dict)
-    for error, kind in (("network x not found", NotFound), ("it is not manually attachable", FailedPrecondition)):
-        Membership(asking, error=error)
-        with pytest.raises(kind, match=error):
-            await asking.obtain("c1", "x", ["web"])
-        assert not asking.requests()
+    Membership(asking, error=error, kind=kind)
+    with pytest.raises(raised, match=error):
+        await asking.obtain("c1", "x", ["web"])
+    assert not asking.requests()
 
 
 async def test_what_managers_would_refuse_is_not_asked() -> None:

@@ -76,6 +76,12 @@ def test_a_request_that_cannot_be_met_is_answered_with_the_reason() -> None:
     ]
 
 
+def test_a_refusal_has_its_kind_once_all_managers_know_the_field() -> None:
+    for level, kinds in ((8, ["", ""]), (9, ["NotFound", "FailedPrecondition"])):
+        snap, _ = allocate(cluster(request("a", "nothing"), request("b", "default"), level=level))
+        assert [result.error_kind for result in snap.nodes["n1"].attachments] == kinds
+
+
 def test_no_request_is_answered_while_a_manager_is_older() -> None:
     """As a leader, it would give the address to a task."""
     assert not allocate(cluster(request("web"), level=features.ATTACHMENTS - 1))[0].nodes["n1"].attachments

@@ -178,6 +178,7 @@ def test_a_file_in_place_of_an_image_gets_a_hint(
 
 
 def test_the_node_that_lacks_an_image_is_named(script: Script, swarmctl: Run) -> None:
-    script.answers["Inspect"] = [NotFound("image web is not on this node"), NotFound('node "w9" not found')]
+    script.answers["Inspect"] = NotFound("in any words")
+    script.answers["GetNode"] = [control.GetNodeResponse(), NotFound('node "w9" not found')]
     assert "node w1 has no image web:latest" in swarmctl("image", "push", "--node", "w1", "web").err
     assert 'node "w9" not found' in swarmctl("image", "push", "--node", "w9", "web").err
