@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from swarm.advice import swarmctl
 from swarm.names import some_of
+from swarm.specs.https.proxies import DEFAULT_CONSTRAINTS
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
@@ -34,7 +35,12 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
         return
     for node in sorted(proxy_nodes(snapshot), key=node_name):
         if reason := exclusion_of(node):
-            advice = "leave it out: " + swarmctl("swarm update --proxy-constraint CONSTRAINT")
+            implied = (
+                () if cluster.spec.proxy.constraints else DEFAULT_CONSTRAINTS
+            )  # the first constraint replaces them
+            advice = "leave it out: " + swarmctl(
+                "swarm update --proxy-constraint {}", [*implied, f"node.id!={node.id}"]
+            )
             problem = f"cannot hold the floating address: {reason}"
             yield finding(
                 "node", node_name(node), EXCLUDED, problem, advice if node.behind_nat else swarmctl("swarm upgrade")

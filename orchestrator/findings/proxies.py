@@ -10,7 +10,7 @@ from swarm.names import NO_PROXY, some_of
 from swarm.specs.https.console import ENABLE
 from swarm.specs.https.proxies import ADDRESS_LABEL, DEFAULT_CONSTRAINTS, is_proxy_node, public_addresses
 from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Cluster, Node
 
 from orchestrator.findings.finding import CRITICAL, Observed, finding
 from orchestrator.https.records import dns_names
@@ -78,6 +78,12 @@ def cannot_run_proxy(node: Node) -> bool:
     return any(each.problem.startswith(NO_PROXY) for each in node.description.problems)
 
 
+def to_choose_proxies(snapshot: Snapshot) -> str:
+    """The command that replaces the constraints of the proxies. A further one could only select fewer nodes."""
+    constraints = (snapshot.cluster or Cluster()).spec.proxy.constraints
+    return swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint CONSTRAINT", constraints)
+
+
 def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
     """A finding if no node could serve a route."""
     if snapshot.cluster is None:
@@ -89,7 +95,7 @@ def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
     if any(level_of_node(node.description) >= features.ROUTES for node in alive):
         return
     names = some_of(sorted(map(node_name, alive or selected))) if selected else ""
-    others = "choose other nodes: " + swarmctl("swarm update --proxy-constraint CONSTRAINT")
+    others = f"choose other nodes: {to_choose_proxies(snapshot)}"
     if alive:
         reason, advice = f"the swarmd of {names} is too old", swarmctl("swarm upgrade")
     elif selected:

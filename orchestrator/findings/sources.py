@@ -70,5 +70,7 @@ def _image_findings(source: Source) -> Iterator[Finding]:
         if not images or (state == FollowedImage.AVAILABLE and source.spec.images.release):
             continue
         text = problem.format(images=some_of([each.name for each in images]))
+        if state == FollowedImage.AVAILABLE and source.spec.url:
+            advice = f"push, to {advice}"
         reason = " ".join(images[0].error.split())
         yield finding("source", name, kind, f"{text}: {reason}" if reason else text, advice or _to_retry(name))

@@ -85,7 +85,12 @@ def _certificates(cluster: types.Cluster, now: float) -> Iterator[Finding]:
                 name,
                 OpenKind(f"{role}-expiring"),
                 f"({role}) {_expires(left)}",
-                swarmctl("cert issue --role {} {}", role, name),
+                swarmctl(
+                    "cert issue --role {} --address {} --output DIRECTORY {}",
+                    role,
+                    "ADDRESS" if role == "server" else None,
+                    name,
+                ),
             )
 
 

@@ -9,13 +9,11 @@ from swarm.forecast_outcomes import NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, 
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
-from orchestrator.findings.proxies import proxy_nodes
+from orchestrator.findings.proxies import proxy_nodes, to_choose_proxies
 from orchestrator.forecast.playing import Play
 from orchestrator.forecast.volumes import MORE_MANAGERS
 from orchestrator.https.records import dns_names
 from orchestrator.queries.floating import election_of, exclusion_of
-
-_MORE_PROXIES = "let more nodes be proxies: " + swarmctl("swarm update --proxy-constraint CONSTRAINT")
 
 
 def domain_effects(play: Play, services: Sequence[types.Service], effects: Sequence[Effect]) -> list[Effect]:
@@ -37,7 +35,11 @@ def _way_in(play: Play) -> tuple[str, str, str]:
     left = [node for node in proxy_nodes(play.after) if node.status.state != types.NODE_STATE_DOWN]
     floats = election_of(play.before) is not None
     if not left or (floats and all(map(exclusion_of, left))):
-        return NEEDS_PERSON, "no proxy node is left for it", _MORE_PROXIES
+        return (
+            NEEDS_PERSON,
+            "no proxy node is left for it",
+            f"let more nodes be proxies: {to_choose_proxies(play.before)}",
+        )
     if any(node.description.proxy_addresses for node in lost):
         return RETURNS, "the floating address moves", ""
     if lost and dns_names(play.before):

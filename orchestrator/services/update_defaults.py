@@ -170,21 +170,29 @@ def config_of(service: Service) -> UpdateConfig:
 
 
 def to_set_parallelism(snapshot: Snapshot, service: Service, count: int) -> str:
-    """The advice that sets the parallelism in force. If that ends the safe defaults, the command repeats them."""
-    spec, origin = service.spec, origin_of(snapshot, service.spec.labels)
+    """The advice that sets the parallelism in force, and nothing else. It does not wait, because replicas are missing."""
+    spec = service.spec
+    is_unpinned = not spec.task.container.image_digest  # a digest would begin another update
     if follows_rollback_settings(service):
-        return origin.lasting(swarmctl("service update --rollback-parallelism {} {}", count, spec.name))
-    if has_defaults(snapshot.cluster, SAFE_PARALLELISM) or not has_safe_defaults(snapshot, spec):
-        return origin.lasting(swarmctl("service update --update-parallelism {} {}", count, spec.name))
-    order = "start-first" if default_order(snapshot, service) == types.UPDATE_ORDER_START_FIRST else "stop-first"
-    command = swarmctl(
-        "service update --update-parallelism {} --update-failure-action rollback --update-order {} --rollback-order {} {}",
-        count,
-        order,
-        None if spec.rollback.order else order,
-        spec.name,
-    )
-    return origin.lasting(command)
+        command = swarmctl(
+            "service update --detach --no-resolve-image? --rollback-parallelism {} {}", is_unpinned, count, spec.name
+        )
+    elif has_defaults(snapshot.cluster, SAFE_PARALLELISM) or not has_safe_defaults(snapshot, spec):
+        command = swarmctl(
+            "service update --detach --no-resolve-image? --update-parallelism {} {}", is_unpinned, count, spec.name
+        )
+    else:  # the setting ends the safe defaults, so the command repeats them
+        order = "start-first" if default_order(snapshot, service) == types.UPDATE_ORDER_START_FIRST else "stop-first"
+        command = swarmctl(
+            "service update --detach --no-resolve-image? --update-failure-action rollback --update-order {} "
+            "--rollback-order {} --update-parallelism {} {}",
+            is_unpinned,
+            order,
+            None if spec.rollback.order else order,
+            count,
+            spec.name,
+        )
+    return origin_of(snapshot, spec.labels).lasting(command)
 
 
 def monitor_period(config: UpdateConfig) -> float:

@@ -18,12 +18,15 @@ Value = str | int | Sequence[str] | None
 def swarmctl(template: LiteralString, *values: Value) -> str:
     """A command line. Each `{}` takes the next value, quoted so that it stays one word.
 
-    A list repeats its word, and the flag before it: `--env {}` becomes `--env A --env B`. None leaves both out."""
-    if template.count("{}") != len(values):
+    A list repeats its word, and the flag before it: `--env {}` becomes `--env A --env B`. None leaves both out.
+    A switch such as `--own?` takes the next value too, and appears if that is true."""
+    if template.count("{}") + template.count("?") != len(values):
         raise ValueError(f"{template!r} does not take {len(values)} values")
     words, left = ["swarmctl"], iter(values)
     for word in template.split():
-        if "{}" not in word:
+        if word.endswith("?"):
+            words += [word.removesuffix("?")] if next(left) else []
+        elif "{}" not in word:
             words.append(word)
         elif isinstance(value := next(left), str | int):
             words.append(word.format(shlex.quote(str(value))))

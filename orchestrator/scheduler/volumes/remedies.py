@@ -83,11 +83,11 @@ def _command(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Seque
     if node is None:
         return swarmctl("volume restore --at latest --restart --node NODE {}", name)
     default = default_copy(snapshot, volume)
-    if chosen.is_own and on_node(found, node.id, own=False):
-        promote = swarmctl("volume promote --node {} --own {}", reference(snapshot, node), name)
-    else:
-        is_default = not chosen.is_own and default is not None and default.node.id == node.id
-        promote = swarmctl("volume promote --node {} {}", None if is_default else reference(snapshot, node), name)
+    is_default = not chosen.is_own and default is not None and default.node.id == node.id
+    has_both = chosen.is_own and on_node(found, node.id, own=False) is not None
+    promote = swarmctl(
+        "volume promote --node {} --own? {}", None if is_default else reference(snapshot, node), has_both, name
+    )
     commands = " && ".join(filter(None, (to_allow_users(snapshot, volume, node), promote)))
     return origin_of_constraints(snapshot, volume, node).lasting(commands)
 

@@ -8,7 +8,7 @@ from typing import Any, cast
 from swarm.packing import unpacked
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
-from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, Task
+from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, Node, Task
 
 from orchestrator.dispatcher.assignments.tracker import Mirrors
 from orchestrator.store import Snapshot, Store, kinds
@@ -68,8 +68,8 @@ def objects_of_task(snapshot: Snapshot, task: Task) -> set[str]:
 
 def volumes_on(snapshot: Snapshot, node_id: str) -> set[str]:
     """The ids of the volumes whose primary node or copy the host has, or which it has old contents of."""
-    node = snapshot.nodes.get(node_id)
-    reported = {held.name for held in node.description.volumes} if node is not None else set()
+    description = (snapshot.nodes.get(node_id) or Node()).description
+    reported = {each.name for each in (*description.volumes, *description.used_volumes)}
     return {
         volume.id
         for volume in snapshot.table(kinds.VOLUME)

@@ -100,12 +100,12 @@ def test_an_update_waits_for_a_lost_member_and_never_leaves_fewer_than_two(lost:
     assert world.images() == ["better"] * 3 and not world.problems()
 
 
-def test_the_advice_overrides_the_wait() -> None:
+def test_more_parallelism_overrides_the_wait() -> None:
     world = Members()
     world.lose("n2")
     world.change(task=BETTER)
     world.run(60)
-    assert world.problems()["held"].advice.endswith("swarmctl service update --update-parallelism 2 db")
+    assert world.problems()["held"].advice.endswith(" --update-parallelism 2 db")
     world.change(update={"parallelism": 2})
     world.run(60)
     assert world.images() == ["better"] * 2 and "held" not in world.problems()

@@ -8,7 +8,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import grpc
 from swarm.audit.queue import AuditQueue
@@ -74,12 +74,17 @@ class Api:
     """`service` is the Control service; `images` maps references to digests or to the error that asking raises."""
 
     def __init__(
-        self, agent_channel: Callable[[types_pb2.Node], grpc.aio.Channel] = no_agents, *, enrolment_port: int = 2377
+        self,
+        agent_channel: Callable[[types_pb2.Node], grpc.aio.Channel] = no_agents,
+        *,
+        enrolment_port: int = 2377,
+        clock: ManualClock | None = None,
+        log: LocalConsensus | None = None,
     ) -> None:
-        self.clock = ManualClock(1_700_000_000.0)
+        self.clock = clock or ManualClock(1_700_000_000.0)
         self.ids = id_source(random.Random(7))
-        self.store = Store()
-        self.log = LocalConsensus(self.store, node_id="m1", address="127.0.0.1:2378")
+        self.log = log or LocalConsensus(Store(), node_id="m1", address="127.0.0.1:2378")
+        self.store = cast("Store", self.log.machine)
         self.transactions = Transactions(self.log, self.store, proposer="m1", clock=self.clock)
         self.authority = RootAuthority.create("cluster1", self.clock.wall())
         self.images: dict[str, str | Exception | node_pb2.ResolveImageResponse] = {}
@@ -190,8 +195,14 @@ class ServedApi:
         self.session = Session(Target(host=self.host).find())
         return self
 
+    async def _new_api(self) -> Api:
+        return await Api(self._agent_channel).start()
+
+    async def _carry_out_releases(self) -> None:
+        await self.api.service.releases.run(StrictSupervisor())
+
     async def _start(self) -> None:
-        self.api = await Api(self._agent_channel).start()
+        self.api = await self._new_api()
         self._server = RpcServer(audit=self.api.audit.add)
         self.api.service.register(self._server)
         self.api.users.register(self._server, self.api.forwarder)
@@ -203,7 +214,7 @@ class ServedApi:
             add_InsideServicer_to_server(inside, self._server.server)
         self._server.listen_unix(self._socket)
         await self._server.start()
-        self._releases = asyncio.create_task(self.api.service.releases.run(StrictSupervisor()))
+        self._releases = asyncio.create_task(self._carry_out_releases())
 
     def __exit__(self, *_: object) -> None:
         self.session.close()

@@ -1,0 +1,88 @@
+"""Lets the real command line work on a simulated world, through the real API."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import threading
+from pathlib import Path
+from typing import Any
+
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.cli import main as program
+from orchestrator.consensus import Committed
+from tests.simulation.control_plane.world import World
+from tests.support.consensus import LocalConsensus
+from tests.unit.orchestrator.api.support import Api, ServedApi
+
+STEP, PAUSE = 0.5, 0.02  # while a command waits: simulated seconds, and real ones between two steps
+MAX_PAUSES = 3000
+
+
+class _Agent:
+    """A channel to an agent that answers each call with an empty response."""
+
+    def unary_unary(self, path: str, *, response_deserializer: Any, **_: Any) -> Any:
+        return lambda *_, **__: asyncio.sleep(0, response_deserializer(b""))
+
+    unary_stream = stream_unary = stream_stream = unary_unary
+
+
+class _WorldLog(LocalConsensus):
+    """The API and the world take turns to write to one store."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world.store, node_id="n1")
+        self.world, self.lock, self.has_written = world, threading.Lock(), threading.Event()
+
+    async def propose(self, command: bytes, *, timeout: float) -> Committed:
+        with self.lock:
+            world = self.world
+            world.index += 1
+            committed = Committed(world.index, world.store.apply(world.index, command))
+            world.deliveries.follow([agent.node_id for agent in world.agents.values() if agent.reachable])
+            world.after(0.0, world.deliver)
+        self.has_written.set()
+        return committed
+
+    async def read_barrier(self, *, timeout: float) -> int:
+        return self.world.index
+
+
+class CommandLine(ServedApi):
+    """Node `n1` is the manager. Time passes during a command only after its first write."""
+
+    def __init__(self, world: World, socket: Path) -> None:
+        super().__init__(socket)
+        self.world, self.log = world, _WorldLog(world)
+
+    async def _new_api(self) -> Api:
+        return Api(lambda node: _Agent(), clock=self.world.clock, log=self.log)
+
+    async def _carry_out_releases(self) -> None:
+        """The world's leader does."""
+
+    def findings(self) -> list[Finding]:
+        return self.run(self.api.observer.findings())
+
+    def enter(self, line: str) -> None:
+        """Runs `swarmctl …`, or several joined by `&&`. Each must succeed."""
+        for command in line.split(" && "):
+            name, *words = shlex.split(command)
+            assert (name, self._exit_codes(words)) == ("swarmctl", [0]), command
+
+    def _exit_codes(self, words: list[str]) -> list[int]:
+        """Empty if the command crashes or does not end."""
+        codes: list[int] = []
+        self.log.has_written.clear()
+        thread = threading.Thread(target=lambda: codes.append(program.run(["--host", self.host, *words])), daemon=True)
+        thread.start()
+        for _ in range(MAX_PAUSES):
+            thread.join(PAUSE)
+            if not thread.is_alive():
+                break
+            if self.log.has_written.is_set():
+                with self.log.lock:
+                    self.world.run(STEP)
+        return codes
