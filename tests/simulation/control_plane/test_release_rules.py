@@ -190,7 +190,7 @@ def test_a_one_way_release_is_crossed_only_with_consent(world) -> None:
     world.until_quiet()
     world.ask(roll_back)
     for number in (0, 1):
-        with pytest.raises(FailedPrecondition, match="release 3 was approved as one-way.*--yes"):
+        with pytest.raises(FailedPrecondition, match=r"release 3 was approved as one-way.*--yes"):
             world.ask(roll_back, number)
     assert "one-way" in world.ask(roll_back, dry_run=True).warnings[0] and world.production() == {"C"}
     world.ask(roll_back, crosses_one_way=True)
