@@ -27,11 +27,9 @@ from orchestrator.queries.lookup import find
 from orchestrator.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.store.hidden import keep_hidden, values_at
 from orchestrator.validation import trust
-from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_SECRET_BYTES, check_file_spec
+from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_OBJECT_NAME, MAX_SECRET_BYTES, check_file_spec
 from orchestrator.validation.sources import check_source_spec
 from orchestrator.validation.teams import check_team_name, check_team_spec
-
-MAX_NAME = 64  # characters; more than in a DNS label, because these names are not used in DNS
 
 
 def _accept(*_: Any) -> None:
@@ -39,7 +37,7 @@ def _accept(*_: Any) -> None:
 
 
 def _check_name(name: str) -> None:
-    check_name("name", name, dots=True, maximum=MAX_NAME)
+    check_name("name", name, dots=True, maximum=MAX_OBJECT_NAME)
 
 
 def _check_room_for_rule(snapshot: Snapshot, _spec: Any) -> None:

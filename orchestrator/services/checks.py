@@ -1,35 +1,16 @@
-"""Checks a service's name, kernel settings, dependencies and ports against the rest of the swarm."""
+"""Checks a service's name, dependencies and ports against the rest of the swarm."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
-from swarm.names import STACK_LABEL, WIREGUARD_PORTS, capability_name, is_capability, is_container_sysctl
+from swarm.names import STACK_LABEL, WIREGUARD_PORTS
 from swarm.specs.networking.ports import PortKey, port_key
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, PortConfig, Service, ServiceSpec
 
 from orchestrator.allocator.networks import needs_mesh
 from orchestrator.store import Snapshot
-
-
-def check_kernel_names(spec: ServiceSpec, *, known: ServiceSpec) -> None:
-    """Raises InvalidArgument for a capability or sysctl that every node would refuse.
-
-    Names in `known`, the stored spec, pass. Older versions accepted them, and their services must still take updates."""
-    new, old = spec.task.container, known.task.container
-    stored = {capability_name(word) for word in (*old.capabilities_add, *old.capabilities_drop)}
-    for word in (*new.capabilities_add, *new.capabilities_drop):
-        if not is_capability(word) and capability_name(word) not in stored:
-            raise InvalidArgument(
-                f'service "{spec.name}": "{word[:80]}" is not a capability; `man 7 capabilities` lists them'
-            )
-    for name in sorted(new.sysctls):
-        if not is_container_sysctl(name) and name not in old.sysctls:
-            raise InvalidArgument(
-                f'service "{spec.name}": a container cannot set the sysctl "{name[:80]}"; it has only net.…, fs.mqueue.…, '
-                "kernel.msg…, kernel.sem, kernel.shm… and kernel.domainname, so set others on the host"
-            )
 
 
 def check_name_free(snapshot: Snapshot, name: str, *, own: Service) -> None:

@@ -28,6 +28,7 @@ from orchestrator.services.upgrades import snapshot_warnings
 from orchestrator.services.virtual_ips import check_virtual_ips
 from orchestrator.store import Change, Create, Snapshot, Update
 from orchestrator.teams.admission import check_changes
+from orchestrator.validation.services import check_kernel_names
 
 
 class Admitted(NamedTuple):
@@ -49,7 +50,7 @@ class Proposal:
 # Each raises a SwarmError.
 _CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
     lambda snapshot, it: checks.check_name_free(snapshot, it.new.spec.name, own=it.old),
-    lambda snapshot, it: checks.check_kernel_names(it.new.spec, known=it.old.spec),
+    lambda snapshot, it: check_kernel_names(it.new.spec, known=it.old.spec),
     lambda snapshot, it: checks.check_published_ports(snapshot, it.new.spec, service_id=it.old.id),
     lambda snapshot, it: check_routes(snapshot, it.new.spec, it.old.spec),
     lambda snapshot, it: check_writers(snapshot, it.new.spec),

@@ -8,14 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.errors import FailedPrecondition
-from swarm.specs.scheduling.modes import is_job, mode_name, most_replicas
-from swarm.specs.storage.volumes import binds, has_primary, is_directory, is_single_writer, plugin_of, volume_mounts
+from swarm.specs.scheduling.modes import is_job
+from swarm.specs.storage.volumes import binds, has_primary, is_single_writer, plugin_of, volume_mounts
 from swarm.specs.storage.writers import written_volumes
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_live
+from orchestrator.validation.services import check_sole_writer, starts_first, why_two_writers
 
 
 def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
@@ -23,27 +24,13 @@ def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
 
     A one-off command conflicts only with services that have tasks now."""
     is_one_off = spec.task.HasField("one_off")
-    advice = (
-        "stop that service first, or use `swarmctl exec`"
-        if is_one_off
-        else "change that, or mount the volume read-only"
-    )
     for mount in _written(spec):
-        others = [
-            (service.spec.name, each)
+        others = (
+            service.spec
             for service in snapshot.services
-            if service.spec.name != spec.name and not service.removing
-            for each in _written(service.spec)
-            if each.source == mount.source and "{{" not in mount.source
-            if not is_one_off or any(map(is_live, snapshot.tasks.of_service(service.id)))
-        ]
-        declared = volume_named(snapshot, mount.source).spec
-        if is_single_writer(declared, mount.volume.spec, *(each.volume.spec for _, each in others)):
-            why = _overlap(spec, mount, declared) or next((f'service "{name}" writes to it' for name, _ in others), "")
-            if why:
-                raise FailedPrecondition(
-                    f'service "{spec.name}": volume "{mount.source}" allows a single writer, but {why}; {advice}'
-                )
+            if not service.removing and (not is_one_off or any(map(is_live, snapshot.tasks.of_service(service.id))))
+        )
+        check_sole_writer(spec, mount, volume_named(snapshot, mount.source).spec, others)
 
 
 def check_declaration(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
@@ -58,7 +45,8 @@ def check_declaration(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
     ]
     names = sorted({spec.name for spec, _ in users})
     why = next(
-        (f'in service "{spec.name}" {why}' for spec, mount in users if (why := _overlap(spec, mount, volume))), ""
+        (f'in service "{spec.name}" {why}' for spec, mount in users if (why := why_two_writers(spec, mount, volume))),
+        "",
     )
     if why or len(names) > 1:
         why = why or f'services "{names[0]}" and "{names[1]}" write to it'
@@ -93,35 +81,19 @@ def _warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
     for mount in _written(spec):
         volume = volume_named(snapshot, mount.source)
         plugin = plugin_of(mount.volume.spec) or plugin_of(volume.spec)
-        if not (plugin or binds(mount.volume.spec, volume.spec)) or not (why := _overlap(spec, mount, volume.spec)):
+        if not (plugin or binds(mount.volume.spec, volume.spec)) or not (
+            why := why_two_writers(spec, mount, volume.spec)
+        ):
             continue
         if plugin:
             yield (
                 f"two tasks may write to the volume {mount.source} at once, because {why}; "
                 f"if the plugin {plugin} attaches a disk, one task can take it from the other"
             )
-        elif has_primary(volume) or _starts_first(spec):
+        elif has_primary(volume) or starts_first(spec):
             yield f"two tasks may write to the volume {mount.source} at once, because {why}"
         else:
             yield f"each node has its own volume {mount.source}, empty at first; replicas on one node write to it at once"
-
-
-def _overlap(spec: types.ServiceSpec, mount: types.Mount, declared: types.VolumeSpec) -> str:
-    """Why two tasks of the service may use the volume at once. Empty if they cannot."""
-    if ".Task.ID" in mount.source or ".Task.Name" in mount.source:
-        return ""
-    if _starts_first(spec):
-        return "the order of updates or rollbacks is start-first"
-    if mode_name(spec).startswith("global"):
-        is_shared = not is_directory(mount.volume.spec, declared) and "{{" not in mount.source
-        return "every node runs a task" if is_shared else ""
-    job = spec.mode.replicated_job
-    at_once = max(most_replicas(spec), min(job.max_concurrent, job.total_completions or job.max_concurrent))
-    return "there are several replicas" if at_once > 1 and ".Task.Slot" not in mount.source else ""
-
-
-def _starts_first(spec: types.ServiceSpec) -> bool:
-    return types.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order)
 
 
 def _written(spec: types.ServiceSpec) -> Iterator[types.Mount]:

@@ -8,6 +8,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.allocator.networks import AddressPool, allocate_network
 from orchestrator.allocator.rotation import Rotation
 from orchestrator.store import Snapshot
+from orchestrator.validation.services import address_subject, check_fixed_address
 
 
 def check_virtual_ips(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
@@ -15,12 +16,9 @@ def check_virtual_ips(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
     for wanted in spec.task.networks:
         if not wanted.virtual_ip:
             continue
-        subject = f'service "{spec.name}" cannot have the address {wanted.virtual_ip[:80]!r}'
-        network = snapshot.networks.get(wanted.network)
-        if network is None or not network.spec.subnet:
-            raise InvalidArgument(f"{subject}: that needs a network that was created with a subnet")
-        if spec.endpoint_mode == types.ENDPOINT_MODE_DNSRR:
-            raise InvalidArgument(f"{subject}: with the endpoint mode dnsrr it has no virtual IP")
+        subject = address_subject(spec, wanted.virtual_ip)
+        network = snapshot.networks.get(wanted.network) or types.Network()
+        check_fixed_address(spec, wanted.virtual_ip, network.spec)
         holders = [service for service in snapshot.services if _claims(service, network.id, wanted.virtual_ip)]
         for other in holders:
             if other.spec.name != spec.name and not other.removing:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from copy import deepcopy
 from pathlib import PurePosixPath
-from typing import Any
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.feature_levels import FINISH_UPGRADE, PODS
@@ -21,9 +20,8 @@ from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.handover import overlap, port_conflicts, taken_data
-from orchestrator.stacks.model import CurrentObjects, Kind, Stack, becomes_attachable
-from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_SECRET_BYTES, check_file_spec
-from orchestrator.validation.networks import check_network_spec
+from orchestrator.stacks.model import CurrentObjects, Stack, becomes_attachable
+from orchestrator.validation.rehearsals import check_backups
 
 MAX_LEFT_OVER = 20  # services that a warning names
 _SLOT = "{{.Task.Slot}}"
@@ -47,19 +45,15 @@ def refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[
             yield FailedPrecondition(f'secret "{secret.name}" is empty; a secret needs at least one byte')
 
 
-def invalid_objects(stack: Stack) -> Iterator[SwarmError]:
-    """What the managers would say about the specs of networks, secrets and configs."""
-    checks: Mapping[Kind, Callable[[Any], None]] = {
-        "network": check_network_spec,
-        "secret": check_file_spec(1, MAX_SECRET_BYTES),
-        "config": check_file_spec(0, MAX_CONFIG_BYTES),
-    }
-    for kind, check in checks.items():
-        for spec in stack.specs(kind):
-            try:
-                check(spec)
-            except InvalidArgument as error:
-                yield InvalidArgument(f'{kind} "{spec.name}": {error}')
+def policy_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]:
+    """Those of `x-release`. They do not hold for previews, which ignore the policy."""
+    mounted = {mount.source for spec in stack.services for mount in _volume_mounts(spec)}
+    volumes = [*stack.volumes, *(each.spec for each in current.volumes if each.spec.name in mounted)]
+    try:
+        if stack.policy and stack.policy.prove_backups:
+            check_backups(stack.name, stack.services, volumes)
+    except FailedPrecondition as error:
+        yield error
 
 
 def _sidecar_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]:

@@ -8,6 +8,7 @@ from swarm.specs.syntax.checks import refuse
 from swarm.specs.templates import SAMPLE, expanded_file
 from swarm.v1 import types_pb2
 
+MAX_OBJECT_NAME = 64  # characters; more than in a DNS label, because these names are not used in DNS
 MAX_SECRET_BYTES = 500 << 10
 MAX_CONFIG_BYTES = 1000 << 10  # fits into an entry of the log
 

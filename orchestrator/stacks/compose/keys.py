@@ -19,6 +19,7 @@ from orchestrator.stacks.compose.shapes import (
     Boolean,
     BuildSource,
     Command,
+    ExactCommand,
     File,
     HealthTest,
     Hosts,
@@ -347,7 +348,7 @@ SERVICE = Record({
     "healthcheck": HEALTH,
     "x-readiness": READINESS.about("A task gets requests only while this check passes"),
     "x-start-timeout": _duration().to("start-timeout"),
-    "x-clone": Record({"replicas": Number(), "environment": Pairs(bare=None), "restore": Command()}).about(
+    "x-clone": Record({"replicas": Number(), "environment": Pairs(bare=None), "restore": ExactCommand()}).about(
         "The smaller form of this service in previews and rehearsals"
     ),
     "x-shares-task-id": Boolean().for_manifests(),

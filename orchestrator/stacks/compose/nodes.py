@@ -32,6 +32,7 @@ class Node:
     line: int = 0
     key: str = ""  # services.web.ports[0]
     tag: str = ""  # RESET or OVERRIDE
+    has_anchor: bool = False  # the file defines a YAML anchor in this value
 
     def with_value(self, value: Any) -> Node:
         """Another value at the same position."""
@@ -122,7 +123,7 @@ def parse(text: str, file: str, problems: Problems) -> list[Node]:
         raise InvalidArgument(f"{file}:{line}: {problem}") from error
     except yaml.YAMLError as error:
         raise InvalidArgument(f"{file}: {error}") from error
-    builder = _Builder(file)
+    builder = _Builder(file, text)
     built = [builder.build(document, document.start_mark.line + 1, "", 0) for document in documents]
     for node in builder.repeated:
         if not all(map(is_manifest, built)):  # many charts repeat keys, and Helm allows it
@@ -137,6 +138,9 @@ def _syntax_error(text: str, error: yaml.MarkedYAMLError) -> tuple[int, str]:
     if mark is None:
         return 1, problem
     lines, number = dict(enumerate(text.splitlines(), 1)), mark.line + 1
+    for fence, line in lines.items():
+        if found := re.match(r" *(```|~~~)" if fence == number else "(```|~~~)", line):
+            return fence, f"{found[1]} is a fence of Markdown; remove the fences and the text around them"
     if "start any token" in problem or "tab character" in problem:
         character = lines.get(number, "")[mark.column :][:1]
         if character == "\t":
@@ -149,8 +153,8 @@ def _syntax_error(text: str, error: yaml.MarkedYAMLError) -> tuple[int, str]:
 
 
 class _Builder:
-    def __init__(self, file: str) -> None:
-        self._file = file
+    def __init__(self, file: str, text: str) -> None:
+        self._file, self._lines = file, text.splitlines()
         self._count = 0
         self.repeated: list[Node] = []  # keys that their mapping has already
 
@@ -178,7 +182,15 @@ class _Builder:
             ]
         elif source.tag == _NULL:
             value = None
-        return Node(value, self._file, line, key, source.tag if source.tag in (RESET, OVERRIDE) else "")
+        tag = source.tag if source.tag in (RESET, OVERRIDE) else ""
+        children = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+        has_anchor = self._is_anchor(source) or any(child.has_anchor and child.line >= line for child in children)
+        return Node(value, self._file, line, key, tag, has_anchor and source.start_mark.line + 1 >= line)
+
+    def _is_anchor(self, source: yaml.Node) -> bool:
+        """The parser keeps no anchors, but a value begins at its anchor. So does an alias, on an earlier line."""
+        mark = source.start_mark
+        return mark.line < len(self._lines) and self._lines[mark.line][mark.column :].startswith("&")
 
     def _mapping(self, source: yaml.MappingNode, key: str, depth: int) -> dict[str, Node]:
         own: dict[str, Node] = {}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import difflib
 
-from swarm.specs.scheduling.schedules import next_firing
-from swarm.v1.stacks_pb2 import ReleasePolicy
+from swarm.v1.stacks_pb2 import RehearsalSpec, ReleasePolicy
 
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
-from orchestrator.stacks.compose.shapes import Boolean, Command, ReadContext, Record, Table, Text, Texts
+from orchestrator.stacks.compose.shapes import Boolean, ExactCommand, ReadContext, Record, Table, Text, Texts
+from orchestrator.validation.rehearsals import check_destinations, check_schedule, check_size
 
 
 class _Policy(Record):
@@ -24,9 +24,9 @@ class _Policy(Record):
 POLICY = _Policy(
     {
         "rehearse": Boolean().about("Try each release and its rollback on a clone first"),
-        "checks": Table(Command()).about("For each service, a command that must succeed in the clone"),
+        "checks": Table(ExactCommand()).about("For each service, a command that must succeed in the clone"),
         "allow-egress": Texts().about("Addresses outside that the clone may connect to"),
-        "prove-backups": Text(lambda cron, _: next_firing(cron, "", 0)).about("When to restore the backups in a clone"),
+        "prove-backups": Text(lambda cron, _: check_schedule(cron)).about("When to restore the backups in a clone"),
     }
 )
 
@@ -43,4 +43,8 @@ def policy_of(model: Node, problems: Problems) -> ReleasePolicy | None:
         elif not command.value:
             problems.error(command, "needs a command")
         policy.checks.add(service=service, command=plain(command))
+    with problems.at(node.value.get("allow-egress", node)):
+        check_destinations(policy.egress)
+    with problems.at(node.value.get("checks", node)):
+        check_size(RehearsalSpec(checks=policy.checks, egress=policy.egress))
     return policy

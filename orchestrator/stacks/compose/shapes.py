@@ -17,30 +17,17 @@ from typing import Any, Self
 from swarm.builds.urls import is_url
 from swarm.errors import InvalidArgument
 
-from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems, plain
+from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems
 
 MAX_SPLIT = 1 << 16  # ports that the ranges of one file name together
-EXTENSIONS = {  # the swarm's own keys, and where they belong
-    "x-release": "at the top of the file",
-    "x-domains": "beside image",
-    "x-readiness": "beside image",
-    "x-start-timeout": "beside image",
-    "x-route-check": "beside image",
-    "x-clone": "beside image",
-    "x-url": "under healthcheck",
-    "x-schedule": "under deploy",
-    "x-autoscale": "under deploy",
-    "x-avoid": "under deploy.placement",
-    "x-copies": "in a volume of the top-level volumes",
-    "x-backups": "in a volume of the top-level volumes",
-}
-_GUARD = re.compile(r"\b(basic[-_]auth|allow)(=|':)")  # in the short or long syntax of a route
 MAX_SHOWN = 12  # keys that an error lists
 TRUTHS = {
     **dict.fromkeys(("true", "yes", "on", "y", "1"), True),
     **dict.fromkeys(("false", "no", "off", "n", "0"), False),
 }
 _QUOTED = re.compile(r"\\.|'[^']*'|\"(?:\\.|[^\"\\])*\"", re.DOTALL)
+_EXPANSION = re.compile(r"\$[\w({]|`")
+_SHELL = re.compile(r"(.*/)?(a|ba|da|k|z)?sh")
 Names = Callable[[str, str], str]  # ("volumes", "data") → what the swarm calls it
 Words = Callable[[Any, Names], Any]  # of the plain value
 
@@ -174,16 +161,51 @@ class Command(Shape):
             return Texts().read(node, context)
         if not isinstance(node.value, str):
             raise InvalidArgument("must be a string or a list of words")
-        mark = re.search(r"[|;&<>]", _QUOTED.sub("", node.value))
-        if mark:
+        return node.with_value([node.with_value(word) for word in self.split(node.value)])
+
+    def split(self, text: str) -> list[str]:
+        """Raises InvalidArgument."""
+        if mark := re.search(r"[|;&<>]", _QUOTED.sub("", text)):
             raise InvalidArgument(
                 f"no shell runs this, so {mark[0]!r} would be a plain word; write ['sh', '-c', '…'], or quote it"
             )
         try:
-            words = shlex.split(node.value)
+            return shlex.split(text)
         except ValueError as error:
-            raise InvalidArgument(f"{node.value!r} cannot be split into words: {str(error).lower()}") from error
-        return node.with_value([node.with_value(word) for word in words])
+            raise InvalidArgument(f"{text!r} cannot be split into words: {str(error).lower()}") from error
+
+
+class ExactCommand(Command):
+    """A command in one of the swarm's own keys. It is refused if a shell would read it differently.
+
+    Compose's keys must accept more, because files for Compose rely on that."""
+
+    def read(self, node: Node, context: ReadContext) -> Node:
+        found = super().read(node, context)
+        for word in found.value if isinstance(node.value, list) else ():
+            if word.value in ("&&", "||"):
+                raise InvalidArgument(
+                    f"no shell runs this, so {word.value!r} would be a plain word; write ['sh', '-c', '…']"
+                )
+        return found
+
+    def split(self, text: str) -> list[str]:
+        text = _QUOTED.sub(lambda part: "" if part[0] == "\\\n" else part[0], text).strip()  # continued lines
+        bare = _QUOTED.sub("_", text)
+        if re.search(r"[\n\r]", bare):
+            raise InvalidArgument(
+                "no shell runs this, so its lines would become one command; write ['sh', '-ec', '…'] around them"
+            )
+        words = super().split(text)
+        mark = _EXPANSION.search(bare) or re.search(r"\*|(?<!\S)#", bare)
+        if not mark and not any(map(_SHELL.fullmatch, words)):  # otherwise the quotes hold that shell's script
+            quoted = (re.sub(r"\\.", "", part) for part in _QUOTED.findall(text) if part[0] == '"')
+            mark = _EXPANSION.search(" ".join(quoted))
+        if mark:
+            raise InvalidArgument(
+                f"no shell runs this, so {mark[0][0]!r} would be plain text; write ['sh', '-c', '…'], or use single quotes"
+            )
+        return words
 
 
 class LineOrWords(Shape):
@@ -405,10 +427,6 @@ class Record(Shape):
         for key, child in {**{key: node.with_value(text) for key, text in self._defaults.items()}, **value}.items():
             with context.problems.at(child):
                 shape = self.shape_of(key)
-                if key not in self.fields and (advice := self._meant_extension(key)):
-                    if _GUARD.search(str(plain(child))):
-                        raise InvalidArgument(f"its guards would be ignored: {advice}")
-                    context.problems.warn(child, f"ignored: {advice}")
                 if child.tag == RESET or (child.value is None and shape.keeps_null):
                     found[key] = child
                 elif child.value is not None:
@@ -416,17 +434,6 @@ class Record(Shape):
                 elif isinstance(shape, Items):
                     raise InvalidArgument("a list must not be empty here; leave the key out, or write []")
         return node.with_value(found)
-
-    def _meant_extension(self, key: str) -> str:
-        """Advice if a key is nearly one of the swarm's extensions. At the top of a file, most hold YAML anchors."""
-        if "services" in self.fields:
-            return "do you mean x-release?" if difflib.get_close_matches(key.lower(), ["x-release"], 1, 0.85) else ""
-        for near in difflib.get_close_matches(key.lower(), EXTENSIONS, 1, cutoff=0.7):
-            if near in self.fields and not self.fields[near].refusal:
-                return f"do you mean {near}?"
-            if difflib.SequenceMatcher(None, key.lower(), near).ratio() >= 0.85:
-                return f"write {near} {EXTENSIONS[near]}"
-        return ""
 
     def shape_of(self, key: str) -> Shape:
         if key in self.fields:

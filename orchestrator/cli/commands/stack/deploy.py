@@ -8,7 +8,7 @@ from functools import partial
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from swarm.errors import AlreadyExists, FailedPrecondition
 from swarm.feature_levels import CLONES, FINISH_UPGRADE, REQUESTS
 from swarm.names import CLONE_LABEL
 from swarm.v1 import stacks_pb2 as stacks
@@ -81,10 +81,6 @@ def deploy(context: typer.Context, name: ProjectName = "", *, options: DeployFla
         stack = read_stack(
             context, options, name, builds=not options.no_build, on_name=partial(setattr, attempt, "stack")
         )
-        if not (stack.services or stack.networks or stack.secrets or stack.configs):
-            raise InvalidArgument(
-                "the files name nothing to deploy; if their services have profiles, choose one with --profile"
-            )
         deploy_stack(context, stack, options, attempt)
 
 

@@ -24,7 +24,7 @@ from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.stacks.current import check_with_managers, read_current
-from orchestrator.stacks.checks import left_over
+from orchestrator.stacks.checks import left_over, policy_refusals
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack
 from orchestrator.stacks.older_managers import adapt
@@ -60,12 +60,16 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     planned = plan(stack, current, prune=options.prune)
     show_warnings(planned.warnings)
     names = {network.id: network.spec.name for network in current.networks}
-    lines = [visible(f"Refused: {refusal}") for refusal in planned.refusals or checked.problems]
+    has_policy = stack.policy is not None or options.prune or not left_over(stack, current)
+    stored = stored_stack(managers, stack.name) if has_policy and current.has_level(REQUESTS) else None
+    takes_policy = stored is not None and not (stored.HasField("copy") or stored.HasField("expires_at"))
+    refusals = [*(planned.refusals or checked.problems), *(policy_refusals(stack, current) if takes_policy else ())]
+    lines = [visible(f"Refused: {refusal}") for refusal in refusals]
     steps = [*planned.changes, *([] if options.prune else removals(stack, current))]
     for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):
         lines += _lines(step, stack, names, prune=options.prune)
-    if current.has_level(REQUESTS) and (stack.policy is not None or options.prune or not left_over(stack, current)):
-        lines += _policy_lines(stored_stack(managers, stack.name), stack.policy or stacks.ReleasePolicy())
+    if stored is not None and takes_policy:
+        lines += _policy_lines(stored, stack.policy or stacks.ReleasePolicy())
     for line in lines or ("No difference",):
         output.finished_line(line)
     if current.has_level(STACK_RELEASES):
@@ -76,7 +80,7 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
 
 def _policy_lines(stored: stacks.Stack, new: stacks.ReleasePolicy) -> Iterator[str]:
     """Without values, because a check may have a password."""
-    if new != stored.policy and not (stored.HasField("copy") or stored.HasField("expires_at")):
+    if new != stored.policy:
         yield f"{'Changed' if new.ByteSize() else 'Removed'} release policy"
         for field in changed_fields(stored.policy, new):
             yield f"  ~ {_POLICY_KEYS.get(field, field)}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -21,13 +21,13 @@ from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.client import contexts
 from orchestrator.client.stacks.installed import read_installed
 from orchestrator.client.target import Target
-from orchestrator.stacks.checks import invalid_objects, refusals
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.installed import Installed
 from orchestrator.stacks.compose.loading import Project, Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.execution import refuse
-from orchestrator.stacks.model import CurrentObjects, Stack
+from orchestrator.stacks.model import Stack
+from orchestrator.stacks.offline import offline_refusals
 
 StackName = Annotated[str, typer.Argument(metavar="STACK", help="Name of the stack")]
 ProjectName = Annotated[
@@ -91,14 +91,23 @@ def read_stack(
         _check_context(project, context.find_root().obj, problems)
         deployed = cache(lambda: read_deployed(session(context).control(), project.name))
         keys = DataKeys(lambda: session(context).control(), project.name, is_optional=compares)
-        return converted(project, os.environ, user_files(), problems, builds=builds, deployed=deployed, data_key=keys)
+        stack = converted(project, os.environ, user_files(), problems, builds=builds, deployed=deployed, data_key=keys)
+    _check_not_empty(stack)
+    return stack
 
 
 def check_without_swarm(project: Project, problems: Problems) -> None:
     """Raises what `deploy` would raise on an empty swarm that has the external objects."""
     stack = converted(project, os.environ, user_files(), problems)
-    refuse(refusals(replace(stack, external=[]), CurrentObjects(), prune=False))
-    refuse(invalid_objects(stack))
+    _check_not_empty(stack)
+    refuse(offline_refusals(stack))
+
+
+def _check_not_empty(stack: Stack) -> None:
+    if not (stack.services or stack.networks or stack.secrets or stack.configs):
+        raise InvalidArgument(
+            "the files name nothing to deploy; if their services have profiles, choose one with --profile"
+        )
 
 
 def stack_of_text(text: str) -> Stack:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import textwrap
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -610,6 +611,20 @@ def test_an_option_that_yaml_split_from_its_route_is_refused(option: str) -> Non
         ("deploy: {x-domain: a.test}", "", "write x-domains beside image"),
         ("init: true", "x-relase: {rehearse: true}\nx-restart: 1\nx-base: 1", "do you mean x-release?"),
         ("x-backups: {to: /b}", "", "write x-backups in a volume"),
+        ("init: true", "x-rehearse: true", "write rehearse under x-release"),
+        ("init: true", "x-allow_egress: [all]", "write allow-egress under x-release"),
+        ("init: true", "x-release-policy: {checks: {web: smoke}}", "do you mean x-release?"),
+        ("init: true", "x-pipeline: {rehearse: true}", "write x-release at the top"),
+        ("init: true", "x-release: {x-rehearse: true}", "write rehearse under x-release"),
+        ("init: true", "x-contxt: production", "do you mean x-context?"),
+        ("init: true", "x-copies: 1", "write x-copies in a volume of the top-level volumes"),
+        ("x-release-policy: {rehearse: true}", "", "write x-release at the top"),
+        ("x-restore: ./restore", "", "write restore under x-clone"),
+        ("x-ordered: true", "", "write x-ordered under deploy"),
+        ("init: true", "secrets: {key: {content: a, x-sop: true}}", "do you mean x-sops?"),
+        ("init: true", "x-list: &list [a]\nx-rehearse: *list", "write rehearse under x-release"),
+        ("x-environment: {A: b}\nx-secrets: [a]\nx-limits: {cpus: 1}", "x-casaos: {main: web}", ""),
+        ("init: true", "x-release-defaults: &r\n  rehearse: true\nx-checks:\n  web: &web smoke", ""),
         ("x-common: 1\nx-logging: 1\nx-options: 1\nx-ports: 1", "x-domains: &domains [a.test]", ""),
     ],
 )
@@ -662,3 +677,59 @@ def test_the_route_check_is_turned_off_outside_the_spec_of_tasks() -> None:
 def test_a_misspelt_key_with_a_guard_is_refused_because_its_path_could_open() -> None:
     with pytest.raises(InvalidArgument, match="guards would be ignored: do you mean x-domains"):
         service("x-domain: ['a.test/admin,basic-auth=staff']")
+
+
+OWN_COMMANDS = {
+    "check": ("init: true", "x-release: {checks: {web: %s}}"),
+    "restore": ("x-clone: {restore: %s}", ""),
+}
+
+
+def own_command(key: str, written: str | list[str]) -> list[str]:
+    keys, others = (text.replace("%s", json.dumps(written).replace("$", "$$")) for text in OWN_COMMANDS[key])
+    made = stack(f"services:\n  web:\n    image: x\n    {keys}\n{others}")
+    return list(made.policy.checks[0].command if made.policy else made.services[0].clone.restore.args)
+
+
+@pytest.mark.parametrize("key", OWN_COMMANDS)
+@pytest.mark.parametrize(
+    "written",
+    [
+        "echo checking\nfalse\n",
+        "sh -c 'echo checking'\nfalse",
+        "test -n $ROWS",
+        'test -n "$(cat rows)"',
+        "test -n `cat rows`",
+        "test ! -e /data/*.broken",
+        "smoke # --all",
+        ["echo", "checking", "&&", "false"],
+    ],
+)
+def test_a_command_of_our_own_keys_is_refused_if_it_needs_a_shell(key: str, written: str | list[str]) -> None:
+    with pytest.raises(InvalidArgument, match=r"a.yaml:\d: .*no shell runs this.*write \['sh'"):
+        own_command(key, written)
+
+
+@pytest.mark.parametrize("key", OWN_COMMANDS)
+@pytest.mark.parametrize(
+    ("written", "words"),
+    [
+        ("\nsmoke --all\n", ["smoke", "--all"]),
+        ("smoke \\\n  --all\n", ["smoke", "--all"]),
+        ("sh -ec '\na\nb'", ["sh", "-ec", "\na\nb"]),
+        ('/bin/sh -c "test $ROWS"', ["/bin/sh", "-c", "test $ROWS"]),
+        ("""grep "a*$" '$b' c#d""", ["grep", "a*$", "$b", "c#d"]),
+    ],
+)
+def test_a_command_of_our_own_keys_runs_as_written(key: str, written: str, words: list[str]) -> None:
+    assert own_command(key, written) == words
+
+
+def test_the_command_of_a_service_may_have_several_lines_as_in_compose() -> None:
+    assert service("command: |\n  serve\n  --all $$A").task.container.args == ["serve", "--all", "$A"]
+
+
+@pytest.mark.parametrize("text", ["```yaml\n%s\n```", "Try this:\n\n```\n%s\n```", "~~~\n%s\n~~~", "%s\n```"])
+def test_a_fence_of_markdown_is_named(text: str) -> None:
+    with pytest.raises(InvalidArgument, match="is a fence of Markdown; remove"):
+        stack(text % "services:\n  web: {image: x}")

@@ -40,6 +40,7 @@ services:
 configs: {site: {content: one}}
 """
 SECOND = COMPOSE.replace("app:1", "app:2").replace("one", "two")
+SUBNET = "{ipam: {config: [{subnet: 10.9.0.0/24}]}}"
 
 
 class SilentAgent:
@@ -196,15 +197,60 @@ def test_init_containers_are_retried_only_if_the_managers_know_that(swarm: Swarm
         ("services: {a: {image: x, x-domains: [a.test]}, b: {image: x, x-domains: [a.test]}}", "a.test"),
         ("services: {a: {image: x}}\nnetworks: {n: {ipam: {config: [{subnet: 10.0.0.0/31}]}}}", "subnet"),
         ("services: {a: {image: x}}\nsecrets: {key: {content: ''}}", "is empty"),
+        ("services: {a: {image: x, profiles: [debug]}}", "nothing to deploy"),
+        ("services: {a: {image: x}}\nx-release: {allow-egress: [example.com]}", "is not a destination"),
+        ("services: {a: {image: x}}\nx-release: {allow-egress: ['10.0.0.9:0']}", "is not a destination"),
+        ("services: {a: {image: x}}\nx-release: {allow-egress: ['host:80']}", "the host's address"),
+        (f"services: {{a: {{image: x}}}}\nx-release: {{allow-egress: {['all'] * 33}}}", "at most 32"),
+        (f"services: {{a: {{image: x}}}}\nx-release: {{checks: {{a: {'x' * 20_000}}}}}", "too long"),
+        ("services: {a: {image: x}}\nx-release: {prove-backups: '0 0 31 2 *'}", "schedule"),
+        (
+            "services: {a: {image: x, volumes: ['v:/v']}}\nvolumes: {v: {}}\nx-release: {prove-backups: '@daily'}",
+            "has backups",
+        ),
+        ("services: {a: {image: x, cap_add: [NET_ADMINS]}}", "not a capability"),
+        ("services: {a: {image: x, sysctls: {vm.swappiness: 1}}}", "cannot set the sysctl"),
+        ("services: {a: {image: x, x-domains: [a.test]}, b: {image: x, ports: ['80:80']}}", "port 80/tcp"),
+        (
+            "services: {a: {image: x, ports: ['81:80']}, b: {image: x, ports: [{target: 1, published: 81, mode: host}]}}",
+            "port 81/tcp",
+        ),
+        ("services: {a: {image: x, networks: {n: {ipv4_address: 10.9.0.2}}}}\nnetworks: {n: {}}", "with a subnet"),
+        (
+            f"services: {{a: {{image: x, networks: {{n: {{ipv4_address: 10.8.0.2}}}}}}}}\nnetworks: {{n: {SUBNET}}}",
+            "10.8.0.2",
+        ),
+        (
+            f"services: {{a: {{image: x, networks: {{n: {{ipv4_address: 10.9.0.1}}}}}}}}\nnetworks: {{n: {SUBNET}}}",
+            "10.9.0.1",
+        ),
+        (
+            f"services: {{a: &a {{image: x, networks: {{n: {{ipv4_address: 10.9.0.2}}}}}}, b: *a}}\nnetworks: {{n: {SUBNET}}}",
+            "10.9.0.2",
+        ),
+        (f"services: {{a: {{image: x, networks: [m, n]}}}}\nnetworks: {{m: {SUBNET}, n: {SUBNET}}}", "overlaps"),
+        (
+            "services: {a: {image: x, scale: 2, volumes: ['v:/v']}}\nvolumes: {v: {labels: [swarm.single-writer=true]}}",
+            "single writer",
+        ),
+        ("services: {a: {image: x, volumes: ['v:/v']}}\nvolumes: {v: {name: a/b, x-copies: 1}}", "a/b"),
+        ("services: {a: {image: x, secrets: [k]}}\nsecrets: {k: {name: 'a b', content: c}}", "a b"),
+        ("services: {a: {image: x, deploy: {labels: {swarm.domain: 'a b'}}}}", "a b"),
+        ("services: {a: {image: x}, A: {image: x}}", "lower case"),
+        ("services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}", "depends on itself"),
+        ("services: {a: {image: 'X Y'}}", "X Y"),
     ],
+    ids=lambda text: text[-50:],
 )
-def test_config_refuses_what_deploy_refuses_in_any_swarm(
+def test_config_and_diff_refuse_what_deploy_refuses_in_any_swarm(
     swarm: Swarm, capsys: pytest.CaptureFixture[str], text: str, error: str
 ) -> None:
     swarm.file.write_text(text)
-    for command in ("config", "deploy"):
-        assert main.run(["-H", swarm.served.host, "stack", command, "-c", str(swarm.file), "s"]) != 0
-        assert error in capsys.readouterr().err
+    for command in ("deploy", "config", "diff"):
+        code = main.run(["-H", swarm.served.host, "stack", command, "-c", str(swarm.file), "s"])
+        printed = capsys.readouterr()
+        refusals = printed.err if code else "".join(line for line in printed.out.splitlines() if "Refused: " in line)
+        assert error in refusals and (code or command == "diff"), (command, printed)
 
 
 def test_config_needs_no_external_objects(swarm: Swarm) -> None:
