@@ -22,7 +22,7 @@ from orchestrator.clones import proofs, reports, stages
 from orchestrator.clones.answers import unready, verdicts, works
 from orchestrator.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.controllers.stall_reason import stall_reason
-from orchestrator.queries.clones import ANYWHERE, is_filled, stack_named
+from orchestrator.queries.clones import is_filled, stack_named
 from orchestrator.queries.requests import UNATTENDED, keeps_requests, request_of
 from orchestrator.queries.standby import is_on_standby
 from orchestrator.releases import candidates, submission
@@ -34,6 +34,7 @@ from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_outcome, has_served, is_finished
 from orchestrator.store import Create, Snapshot, Update, copy_of, features
 from orchestrator.store.states import is_unplaceable, is_wanted
+from orchestrator.validation.rehearsals import ANYWHERE
 
 PLACEMENT_TIMEOUT = 60.0  # seconds for which a task may fit no node
 MAX_DURATION = 6 * 3600.0  # seconds

@@ -11,8 +11,8 @@ from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, Not
 from swarm.ids import IdSource
 from swarm.names import STACK_LABEL
 from swarm.specs.containers.task_parts import containers_of
-from swarm.specs.scheduling.schedules import next_firing
 from swarm.specs.storage.volumes import plugin_of, volume_mounts
+from swarm.specs.syntax.checks import in_field
 from swarm.specs.teams.egress import is_open, parse_destination
 from swarm.specs.templates import in_service
 from swarm.v1 import stacks_pb2 as stacks
@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, ServiceSpec, VolumeSpec
 
 from orchestrator.clones import images
 from orchestrator.clones.volumes import check_unused_name, plan_volumes
-from orchestrator.queries.clones import ANYWHERE, stack_named
+from orchestrator.queries.clones import stack_named
 from orchestrator.queries.team_rules import team_limits_for
 from orchestrator.releases import recipes
 from orchestrator.releases.contents import current_objects, services_of
@@ -31,9 +31,7 @@ from orchestrator.stacks.isolation import isolated, own_name, project_path
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds
 from orchestrator.store.states import is_serving
-
-MAX_DESTINATIONS = 32
-MAX_CHECK_BYTES = 16 << 10
+from orchestrator.validation.rehearsals import ANYWHERE, check_backups, check_destinations, check_schedule, check_size
 
 
 def as_deployed(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> tuple[Stack, list[str]]:
@@ -138,17 +136,13 @@ def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack
 def _check_rehearsals(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> None:
     name = stack.name
     if cron := request.scheduled.cron or request.policy.prove_backups:
-        if next_firing(cron, "", 0) is None:
-            raise InvalidArgument(f"the schedule {cron!r} never fires; check its day and month")
-        restores_itself = any(spec.clone.restore.args for spec in stack.services)
-        if not restores_itself and not any(volume.backups.target for volume in _volumes(snapshot, stack)):
-            raise FailedPrecondition(f'no volume of stack "{name}" has backups to rehearse; give one `x-backups`')
+        check_schedule(cron)
+        check_backups(name, stack.services, _volumes(snapshot, stack))
     services = {spec.name for spec in stack.services}
     running = {service.spec.name for service in services_of(snapshot, name)}
     for spec in (request.rehearse, request.scheduled.spec, rehearsal_spec(request.policy)):
         _check_egress(snapshot, name, spec.egress)
-        if spec.ByteSize() > MAX_CHECK_BYTES:
-            raise InvalidArgument("the checks are too long; put the script into the image")
+        check_size(spec)
         if (spec.check_service or spec.check_command) and f"{name}_{spec.check_service}" not in services:
             raise NotFound(f'--rehearse-check: the files have no service "{spec.check_service[:80]}"')
         for check in spec.checks:
@@ -176,15 +170,13 @@ def _check_clone(snapshot: Snapshot, name: str, clone: stacks.StackCopy, stored:
 
 
 def _check_egress(snapshot: Snapshot, name: str, destinations: Sequence[str]) -> None:
-    if len(destinations) > MAX_DESTINATIONS:
-        raise InvalidArgument(f"allow-egress: at most {MAX_DESTINATIONS} destinations; name subnets")
+    with in_field("allow-egress"):
+        check_destinations(destinations)
     for text in destinations:
         if text == ANYWHERE:
             continue
         subnet, port = parse_destination(text)
-        if subnet is None:
-            raise InvalidArgument("allow-egress: write the host's address instead of `host`")
-        if not is_open(team_limits_for(snapshot, name).egress, subnet, port):
+        if subnet is None or not is_open(team_limits_for(snapshot, name).egress, subnet, port):
             raise PermissionDenied(f'allow-egress: the team of stack "{name}" may not connect to all of {text}')
 
 

@@ -10,8 +10,6 @@ from swarm.v1.types_pb2 import Egress
 from orchestrator.store import kinds
 from orchestrator.store.snapshot import Snapshot
 
-ANYWHERE = "all"  # in `StackCopy.egress`
-
 
 def stack_named(snapshot: Snapshot, name: str) -> Stack:
     """Empty if there is none."""

@@ -5,8 +5,9 @@ from __future__ import annotations
 from swarm.specs.teams.limits import task_limits
 from swarm.v1.types_pb2 import ServiceSpec, Task, TaskLimits
 
-from orchestrator.queries.clones import ANYWHERE, clone_egress, clone_owning
+from orchestrator.queries.clones import clone_egress, clone_owning
 from orchestrator.store.snapshot import Snapshot
+from orchestrator.validation.rehearsals import ANYWHERE
 
 
 def constraints_of(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:

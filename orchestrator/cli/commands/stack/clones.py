@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -16,6 +15,7 @@ from swarm.specs.containers.task_parts import image_users
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.scheduling.schedules import next_firing
 from swarm.specs.syntax import quantities
+from swarm.specs.syntax.checks import in_field
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 
@@ -26,6 +26,7 @@ from orchestrator.cli.progress import last_lines
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings
 from orchestrator.client.failover import Outage
+from orchestrator.stacks.compose.shapes import ExactCommand
 from orchestrator.stacks.isolation import isolated
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.states import approval_advice, has_outcome, has_served, is_waiting
@@ -81,8 +82,8 @@ def clone_request(flags: CloneFlags, policy: stacks.ReleasePolicy | None) -> con
     )
     if flags.rehearse_check is not None:
         spec.check_service, _, command = flags.rehearse_check.partition("=")
-        with suppress(ValueError):
-            spec.check_command.extend(shlex.split(command))
+        with in_field("--rehearse-check"):
+            spec.check_command.extend(ExactCommand().split(command))
         if not (spec.check_service and spec.check_command):
             raise InvalidArgument("--rehearse-check needs a service and a command, as in 'web=./manage.py check'")
     if flags.data_from is not None:

@@ -112,6 +112,12 @@ def test_a_wrong_policy_is_named(swarm: Swarm, policy: str, code: int, message: 
     assert message in swarm.deploy(f"{COMPOSE}x-release: {policy}", code=code)
 
 
+def test_the_check_of_a_flag_is_refused_if_it_needs_a_shell(swarm: Swarm) -> None:
+    assert "--rehearse-check: no shell runs this" in swarm.deploy(
+        COMPOSE, "--rehearse --rehearse-check web=true;false", 2
+    )
+
+
 def test_older_managers_get_no_policy(swarm: Swarm) -> None:
     swarm.set_level(7)
     assert "do not know x-release" in swarm.deploy(COMPOSE + POLICY, code=10)
