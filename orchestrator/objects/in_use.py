@@ -1,19 +1,27 @@
-"""Checks whether services still use an object."""
+"""Checks whether services still use an object, or may need it for a rollback."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from swarm.errors import InUse
-from swarm.names import some_of
-from swarm.v1.types_pb2 import ServiceSpec
+from swarm.names import STACK_LABEL, UNFINISHED_DEPLOY, some_of
+from swarm.specs.scheduling.modes import is_job
+from swarm.v1 import types_pb2 as types
+from swarm.v1.stacks_pb2 import Release
 
+from orchestrator.services.failure_actions import rollback_target
+from orchestrator.services.revisions import replaces
+from orchestrator.services.verdicts import is_held_back
+from orchestrator.stacks.states import has_outcome, has_served
 from orchestrator.store import Snapshot
+from orchestrator.store.states import is_wanted
 
 MAX_NAMED = 5  # services that the error names
+Uses = Callable[[types.ServiceSpec], bool]
 
 
-def check_unused(snapshot: Snapshot, what: str, uses: Callable[[ServiceSpec], bool]) -> None:
+def check_unused(snapshot: Snapshot, what: str, uses: Uses) -> None:
     """Raises InUse if `uses` is true for the spec of any service or canary. `what` names the object, as in `network "back"`."""
     services = sorted(
         service.spec.name
@@ -24,3 +32,46 @@ def check_unused(snapshot: Snapshot, what: str, uses: Callable[[ServiceSpec], bo
         named = some_of([f'"{service}"' for service in services], MAX_NAMED)
         users, them = ("service", "that") if len(services) == 1 else ("services", "those")
         raise InUse(f"{what} is used by {users} {named}; remove or update {them} first")
+
+
+def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") -> None:
+    """Like `check_unused`. Also raises InUse if an unfinished update or release may return to a spec that uses the object.
+
+    `stack` owns the object. Its releases can create it again, so they need not keep it, and may prune it at any time."""
+    check_unused(snapshot, what, uses)
+    is_pruned = any(release.pruning for release in snapshot.releases.named(stack))
+    for service in snapshot.services:
+        if service.removing or (is_pruned and service.spec.labels.get(STACK_LABEL) == stack):
+            continue
+        if _is_updating(snapshot, service) and (target := rollback_target(snapshot, service)) and uses(target.spec):
+            raise InUse(
+                f'{what} is used by service "{service.spec.name}", whose unfinished update may roll back to it; '
+                "repeat when an update of that service has completed"
+            )
+    for release in snapshot.releases:
+        is_open = not (has_outcome(release) or release.HasField("rehearsal"))
+        if is_open and release.stack != stack and any(map(uses, _specs_of(snapshot, release))):
+            raise InUse(
+                f'{what} is used by stack "{release.stack}", whose unfinished release {release.number} needs it or may '
+                "roll back to it; repeat when that release has finished"
+            )
+
+
+def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
+    """Also before the controllers have begun the update. The interim spec of a handover is meant to free its networks."""
+    state = service.update_status.state
+    if is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
+        return False
+    if state != types.UPDATE_STATE_UNSPECIFIED:
+        is_paused = state == types.UPDATE_STATE_PAUSED and is_held_back(snapshot, service)
+        return is_paused or state == types.UPDATE_STATE_UPDATING
+    ids = {task.revision_id for task in snapshot.tasks.of_service(service.id) if is_wanted(task)}
+    older = filter(None, map(snapshot.revisions.get, ids - {service.revision_id}))
+    return any(replaces(snapshot.revisions[service.revision_id], each) for each in older)
+
+
+def _specs_of(snapshot: Snapshot, release: Release) -> Iterator[types.ServiceSpec]:
+    """Its own, and those of the last release that served before it. They name objects, and may lack their ids."""
+    earlier = [each for each in snapshot.releases.of_stack(release.stack) if each.number < release.number]
+    for each in (release, *list(filter(has_served, earlier))[-1:]):
+        yield from each.contents.services

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InUse, InvalidArgument
 from swarm.ids import IdSource
-from swarm.names import DEFAULT_NETWORK
+from swarm.names import DEFAULT_NETWORK, STACK_LABEL
 from swarm.subnets import is_summary
 from swarm.v1 import types_pb2
 
 from orchestrator.allocator.hosts import networks_of, node_within
 from orchestrator.allocator.networks import is_encrypted
 from orchestrator.objects.encryption import check_encrypted_network
-from orchestrator.objects.in_use import check_unused
+from orchestrator.objects.in_use import check_removable
 from orchestrator.queries.task_networks import needs_ingress
 from orchestrator.store import Change, Create, Remove, Snapshot, kinds
 from orchestrator.store.tables import node_name
@@ -65,8 +65,11 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
                 raise FailedPrecondition(
                     f'network "{name}" carries the {carried} of service "{service.spec.name}"; remove them first'
                 )
-    check_unused(
-        snapshot, f'network "{name}"', lambda spec: any(used.network == network.id for used in spec.task.networks)
+    check_removable(
+        snapshot,
+        f'network "{name}"',
+        lambda spec: any(used.network in (network.id, name) for used in spec.task.networks),
+        network.spec.labels.get(STACK_LABEL, ""),
     )
     for task in snapshot.tasks.on_network(network.id):
         node = snapshot.nodes.get(task.node_id)

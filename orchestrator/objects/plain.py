@@ -12,17 +12,20 @@ from typing import Any
 from google.protobuf.any_pb2 import Any as Packed
 from swarm.errors import Conflict, InUse, InvalidArgument
 from swarm.ids import IdSource
+from swarm.names import STACK_LABEL
 from swarm.packing import unpacked
 from swarm.specs.https.console import ENABLE
+from swarm.specs.https.routes import route_secrets
 from swarm.specs.storage.volumes import check_volume_spec
 from swarm.specs.syntax.checks import check_labels, check_name
 from swarm.v1 import control_pb2
+from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.identity.users import specs as user_specs
 from orchestrator.identity.users.rights import users_of
 from orchestrator.objects import backups, logins, sources
 from orchestrator.objects import volumes as declarations
-from orchestrator.objects.in_use import check_unused
+from orchestrator.objects.in_use import check_removable
 from orchestrator.queries.lookup import find
 from orchestrator.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.store.hidden import keep_hidden, values_at
@@ -149,7 +152,12 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
     """Raises InUse, and what the kind's `removal` check raises."""
     versions = snapshot.table(kind).versions(obj.spec.name)
     keys = {(kind, version.id) for version in versions}
-    check_unused(snapshot, f'{kind.name} "{obj.spec.name}"', lambda spec: not keys.isdisjoint(kinds.used_by(spec)))
+
+    def uses(spec: ServiceSpec) -> bool:
+        named = [*kinds.references(spec.task), *((kinds.SECRET, each) for each in route_secrets(spec.routes))]
+        return any((of, each.id) in keys if each.id else (of, each.name) == (kind, obj.spec.name) for of, each in named)
+
+    check_removable(snapshot, f'{kind.name} "{obj.spec.name}"', uses, obj.spec.labels.get(STACK_LABEL, ""))
     PLAIN[kind].removal(snapshot, obj)
     return [Remove(*kinds.key_of(each)) for each in (*versions, *PLAIN[kind].dependents(snapshot, obj))]
 

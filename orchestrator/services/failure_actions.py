@@ -19,7 +19,7 @@ def after_failure(
     """The changed service. `has_old_spec`: the tasks from before the update had another spec, and not only other ports."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         return paused(snapshot, service, reason, now)
-    previous = _target(snapshot, service)
+    previous = rollback_target(snapshot, service)
     if failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK:
         try:
             if not has_old_spec:  # the previous revision belongs to an earlier update
@@ -43,7 +43,7 @@ def paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) 
     return changed
 
 
-def _target(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
+def rollback_target(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
     """The previous revision, unless a later version of a database opened its data just as this update replaced it."""
     previous = snapshot.revisions.get(service.previous_revision_id)
     opened = opened_revision(snapshot, service) if is_database(snapshot, service) else None

@@ -9,7 +9,8 @@ from pathlib import PurePosixPath
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.feature_levels import FINISH_UPGRADE, PODS
 from swarm.mesh import asks_for_encryption
-from swarm.names import CLONE_LABEL, some_of
+from swarm.names import CLONE_LABEL, PREDEFINED_NETWORKS, some_of
+from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.conflicts import route_conflicts
 from swarm.specs.https.secrets import check_contents
 from swarm.specs.networking.networks import RESERVED, partner_of
@@ -20,7 +21,7 @@ from swarm.specs.templates import in_service
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.handover import overlap, port_conflicts, taken_data
-from orchestrator.stacks.model import CurrentObjects, Stack, becomes_attachable
+from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack, becomes_attachable
 from orchestrator.validation.rehearsals import check_backups
 
 MAX_LEFT_OVER = 20  # services that a warning names
@@ -39,10 +40,29 @@ def refusals(stack: Stack, current: CurrentObjects, *, prune: bool) -> Iterator[
             yield NotFound(
                 f'{kind} "{name}" is external, but does not exist; create it first (`swarmctl {kind} create`)'
             )
+    yield from _lost_objects(stack, current)
     yield from _network_refusals(stack, current, prune=prune)
     for secret in stack.secrets:
         if not secret.data:  # an update without content would keep the old one
             yield FailedPrecondition(f'secret "{secret.name}" is empty; a secret needs at least one byte')
+
+
+def _lost_objects(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]:
+    """The external objects of an earlier release that were removed since. Only the specs of its services name them."""
+    known = {*stack.external, *(("network", name) for name in PREDEFINED_NETWORKS)}
+    for kind in KINDS:
+        known |= {(kind, spec.name) for spec in stack.specs(kind)}
+        known |= {(kind, key) for each in current.objects(kind) for key in (each.id, each.spec.name)}
+    for spec in stack.services:
+        used: list[tuple[Kind, str]] = [("network", each.network) for each in spec.task.networks]
+        used += [("secret", each.name) for container in containers_of(spec.task) for each in container.secrets]
+        used += [("config", each.name) for each in configs_of(spec.task)]
+        for kind, name in used:
+            if name and (kind, name) not in known:
+                yield NotFound(
+                    f'service "{spec.name}" needs the {kind} "{name}", which no longer exists; '
+                    f"create it again (`swarmctl {kind} create`), or deploy files without it"
+                )
 
 
 def policy_refusals(stack: Stack, current: CurrentObjects) -> Iterator[SwarmError]:

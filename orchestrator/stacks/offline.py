@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Network
 from itertools import combinations
 from typing import Any
 
-from swarm.errors import AlreadyExists, InvalidArgument, SwarmError
+from swarm.errors import AlreadyExists, InvalidArgument, NotFound, SwarmError
 from swarm.specs.https.proxies import publishes_proxy_port
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.syntax.checks import check_labels, check_name, in_field
@@ -25,7 +24,7 @@ from orchestrator.validation.services import address_subject, check_fixed_addres
 
 
 def offline_refusals(stack: Stack) -> Iterator[SwarmError]:
-    yield from refusals(replace(stack, external=[]), CurrentObjects(), prune=False)
+    yield from (error for error in refusals(stack, CurrentObjects(), prune=False) if not isinstance(error, NotFound))
     if errors := list(_errors(_object_checks(stack))):
         yield from errors
         return  # the other checks expect valid subnets

@@ -30,7 +30,7 @@ from orchestrator.api.nodes.agents import call_agent
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.controllers.volumes.backups import repository
 from orchestrator.objects.backups import backed_up
-from orchestrator.objects.in_use import check_unused
+from orchestrator.objects.in_use import check_removable
 from orchestrator.objects.volumes import check_dispensable, check_idle, mounts_volume, services_using, tasks_using
 from orchestrator.queries.lookup import find_node, name_of_task
 from orchestrator.scheduler.volumes.contents import candidates, on_node
@@ -86,7 +86,7 @@ class NodeVolumes:
             nodes: Iterable[types_pb2.Node] = [find_node(snapshot, request.node)]
             await self._check_unshared(snapshot, find_node(snapshot, request.node), name)
         else:
-            check_unused(snapshot, f'volume "{name}"', lambda user: mounts_volume(user.task, name))
+            check_removable(snapshot, f'volume "{name}"', lambda user: mounts_volume(user.task, name))
             nodes = snapshot.nodes if is_volume_name(name) else ()  # older versions declared names of one letter
         for node in nodes:
             check_idle(snapshot, node, name)
