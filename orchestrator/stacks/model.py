@@ -55,6 +55,7 @@ class Stack:
     services: list[types.ServiceSpec] = field(default_factory=list)  # each after those that it depends on
     external: list[tuple[Kind, str]] = field(default_factory=list)
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)  # of .env and the shell; diffs hide them
+    uncounted: Collection[str] = ()  # the services for which the files state no number of replicas
     has_manifests: bool = False  # of Kubernetes
     policy: ReleasePolicy | None = None  # `x-release`
 

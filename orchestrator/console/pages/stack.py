@@ -34,7 +34,11 @@ def stack_page(details: StackDetails, traffic: Traffic | None) -> Page:
         last = details.history.releases[0]
         warnings += (f"Release #{last.number} warned: {text}" for text in last.warnings)
     if drift := list(details.history.drift):
-        outlook = ". The next deployment from Git undoes that" if details.history.source.spec.url else ""
+        outlook = (
+            ". The next deployment from Git restores the settings in its files"
+            if details.history.source.spec.url
+            else ""
+        )
         warnings.append(f"Changed since the last release: {some_of(drift)}{outlook}")
     team = (f"Team {details.team}", team_path(details.team)) if details.team else None
     title = (above(("Stacks", "stacks"), team), tag("h1", details.name))

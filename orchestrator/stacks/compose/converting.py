@@ -113,11 +113,16 @@ def converted(
         each for key, spec in ordered.items() for each in with_steps(key, spec, project, convert, problems)
     ]
     problems.check()
+    stack.uncounted = {spec.name for key, spec in ordered.items() if not _states_replicas(services[key])}
     stack.secrets += mounted.secrets.values()
     stack.configs += mounted.configs.values()
     stack.variables = environment
     _reserve_addresses(stack)
     return stack
+
+
+def _states_replicas(service: Node) -> bool:
+    return "scale" in service.value or "replicas" in (service.get("deploy") or {})
 
 
 def _reserve_addresses(stack: Stack) -> None:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Annotated
 
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition
-from swarm.feature_levels import CLONES, FINISH_UPGRADE, REQUESTS
+from swarm.feature_levels import CLONES, FINISH_UPGRADE, KEPT_REPLICAS, REQUESTS, has_defaults
 from swarm.names import CLONE_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
@@ -19,7 +19,8 @@ from orchestrator.cli.commands.stack.clones import CloneFlags, as_planned, clone
 from orchestrator.cli.commands.stack.empty_volumes import confirm_empty_volumes
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
 from orchestrator.cli.commands.stack.following import Deadline, Follower
-from orchestrator.cli.commands.stack.images import build_images, check_images, check_pinning, note_build
+from orchestrator.cli.commands.stack.images import Built, build_images, check_images, check_pinning, note_build
+from orchestrator.cli.commands.stack.manual_changes import undone_changes
 from orchestrator.cli.commands.stack.submitting import Attempt, recording_failure, submit, takes_release
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.forecasts import note_forecast
@@ -30,7 +31,7 @@ from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import retry_conflicts
-from orchestrator.client.stacks.current import check_with_managers, read_current, read_swarm
+from orchestrator.client.stacks.current import check_with_managers, of_stack, read_current, read_swarm
 from orchestrator.client.stacks.removal import begin_removal, finish_removal
 from orchestrator.client.stacks.target import RemoteTarget
 from orchestrator.stacks.checks import left_over, left_over_warnings, replaced_secrets
@@ -38,6 +39,7 @@ from orchestrator.stacks.execution import NOTHING_DEPLOYED, execute, leave_timeo
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.older_managers import adapt
 from orchestrator.stacks.plan import Plan, plan
+from orchestrator.stacks.replicas import keep_replicas
 
 
 @dataclass
@@ -92,6 +94,7 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     managers = made.control()
     current, cluster = read_swarm(managers)
     show_warnings(adapt(stack, current))
+    kept = keep_replicas(stack, current) if has_defaults(cluster, KEPT_REPLICAS) else []
     stack = as_planned(managers, stack, current, asked.copy)
     is_clone = any(CLONE_LABEL in spec.labels for spec in stack.services)
     is_temporary = is_clone or asked.HasField("expires")
@@ -104,23 +107,22 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
     # The managers check a release anyway, but nobody wants to wait for a build first.
     if builds or not is_release or stack.has_manifests:
         _check_first(managers, stack, first, current, builds=bool(builds))
-    show_warnings([*first.warnings, *([] if options.prune else left_over_warnings(stack, current))])
+    _warn(managers, stack, first, current, options)
     leaves_data = options.yes or confirm_empty_volumes(managers, stack, current, prune=options.prune)
     attempt.failure = "a build failed"
     built = build_images(made, stack, cluster, quiet=options.quiet) if builds else {}
     attempt.failure = "it was refused"
+    if builds and not is_clone and has_defaults(cluster, KEPT_REPLICAS):  # a user may have scaled during the builds
+        kept = keep_replicas(stack, read_current(managers, of_stack(stack.name)))
     if current.has_level(REQUESTS):
-        asked.recipes.update({each.digest: each.recipe for each in built.values() if each.digest and each.recipe})
-        asked.leaves_data = leaves_data
-        if options.prune or not left_over(stack, current):  # files with a part of the stack do not remove its policy
-            asked.policy.SetInParent()
+        _complete(asked, built, leaves_data=leaves_data, is_whole=options.prune or not left_over(stack, current))
     asked.built.extend(built if is_temporary else ())
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
     logins = {name: service_login(managers, image) for name, image in images.items()}
     refused = check_images(managers, stack, resolving, current, no_build=options.no_build)
 
-    show_notes = partial(_show_notes, stack, first, current, quiet=options.quiet)
+    show_notes = partial(_show_notes, stack, [*first.notes, *kept], current, quiet=options.quiet)
     if is_release:
         begun = submit(managers, stack, resolving, logins, _pruning(options), options=asked)
         attempt.failure = ""
@@ -140,6 +142,20 @@ def deploy_stack(context: typer.Context, stack: Stack, options: DeployFlags, att
         _deploy_from_here(target, stack, options, show_notes)
 
 
+def _warn(managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, options: DeployFlags) -> None:
+    show_warnings([*planned.warnings, *([] if options.prune else left_over_warnings(stack, current))])
+    if not options.rehearse_only:
+        resolves = options.resolve_image == "always" or bool(stack.builds and not options.no_build)
+        show_warnings(undone_changes(managers, stack, planned, current, resolves=resolves))
+
+
+def _complete(asked: DeployStackRequest, built: Mapping[str, Built], *, leaves_data: bool, is_whole: bool) -> None:
+    asked.recipes.update({each.digest: each.recipe for each in built.values() if each.digest and each.recipe})
+    asked.leaves_data = leaves_data
+    if is_whole:  # files with a part of the stack do not remove its policy
+        asked.policy.SetInParent()
+
+
 def _check_first(managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, *, builds: bool) -> None:
     names = [name for build in stack.builds for name in (build.image, *build.tags)] if builds else []
     if checked := check_with_managers(managers, stack, planned, current, names):
@@ -147,8 +163,8 @@ def _check_first(managers: Managers, stack: Stack, planned: Plan, current: Curre
         show_warnings(list(replaced_secrets(stack, current, checked.changed)))
 
 
-def _show_notes(stack: Stack, planned: Plan, current: CurrentObjects, *, quiet: bool) -> None:
-    for note in planned.notes:
+def _show_notes(stack: Stack, notes: list[str], current: CurrentObjects, *, quiet: bool) -> None:
+    for note in notes:
         output.note(note)
     if not quiet:
         for spec in stack.services:

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 from swarm.errors import PermissionDenied
 from swarm.escaping import visible
-from swarm.feature_levels import REQUESTS, STACK_RELEASES
+from swarm.feature_levels import KEPT_REPLICAS, REQUESTS, STACK_RELEASES, has_defaults
 from swarm.names import CLONE_LABEL
 from swarm.packing import unpacked
 from swarm.v1 import control_pb2 as control
@@ -17,18 +17,20 @@ from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.cli.commands.stack.clones import as_planned, stored_stack, tag_builds
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
+from orchestrator.cli.commands.stack.manual_changes import undone_changes
 from orchestrator.cli.commands.stack.releases import note_drift
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.spec_diff import shown_differences
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.stacks.current import check_with_managers, read_current
+from orchestrator.client.stacks.current import check_with_managers, read_swarm
 from orchestrator.stacks.checks import left_over, policy_refusals
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack
 from orchestrator.stacks.older_managers import adapt
 from orchestrator.stacks.plan import Create, Plan, Remove, Step, Update, plan, removals
+from orchestrator.stacks.replicas import keep_replicas
 from orchestrator.wording.spec_diff import changed_fields
 
 # `inspect --pretty` shows only a part of these fields, under these titles.
@@ -49,8 +51,9 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     """
     stack = read_stack(context, options, name, compares=True)
     managers = session(context).control()
-    current = read_current(managers)
+    current, cluster = read_swarm(managers)
     show_warnings(adapt(stack, current))
+    kept = keep_replicas(stack, current) if has_defaults(cluster, KEPT_REPLICAS) else []
     stack = as_planned(managers, stack, current)
     if any(CLONE_LABEL in spec.labels for spec in stack.services):
         tag_builds(stack, current)
@@ -58,7 +61,7 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     checked = _checked(managers, stack, plan(stack, current, prune=options.prune), current)
     current = replace(current, same_content=set(_same_content(managers, stack, current, checked)))
     planned = plan(stack, current, prune=options.prune)
-    show_warnings(planned.warnings)
+    show_warnings([*planned.warnings, *undone_changes(managers, stack, planned, current)])
     names = {network.id: network.spec.name for network in current.networks}
     has_policy = stack.policy is not None or options.prune or not left_over(stack, current)
     stored = stored_stack(managers, stack.name) if has_policy and current.has_level(REQUESTS) else None
@@ -72,6 +75,8 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
         lines += _policy_lines(stored, stack.policy or stacks.ReleasePolicy())
     for line in lines or ("No difference",):
         output.finished_line(line)
+    for note in kept:
+        output.note(note)
     if current.has_level(STACK_RELEASES):
         note_drift(managers, stack.name)
     if stack.builds:

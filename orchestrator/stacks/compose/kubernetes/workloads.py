@@ -82,7 +82,9 @@ def _long_running(pod: Pod) -> Keys:
     if kind == "DaemonSet":
         return {"mode": "global", **keys}
     keys["x-ordered"] = is_ordered
-    return {"replicas": spec["replicas"].put(spec["replicas"].number(1)), **keys, **autoscaling(pod)}
+    if spec["replicas"].peek() is not None:
+        keys["replicas"] = spec["replicas"].put(spec["replicas"].number(1))
+    return {**keys, **autoscaling(pod)}
 
 
 def _job(pod: Pod) -> Keys:

@@ -1,0 +1,39 @@
+"""Keeps the replica counts that the files of a stack do not state."""
+
+from __future__ import annotations
+
+from swarm.specs.networking.networks import partner_of
+from swarm.specs.scheduling.modes import current_replicas, mode_name
+from swarm.v1.types_pb2 import Service, ServiceSpec
+
+from orchestrator.stacks.model import CurrentObjects, Stack
+
+
+def keep_replicas(stack: Stack, current: CurrentObjects) -> list[str]:
+    """Changes the stack. Returns a note for each service that keeps another count than a new one would get."""
+    stored = {name: each for name, each in current.by_name("service").items() if mode_name(each.spec) == "replicated"}
+    specs = {
+        spec.name: spec for spec in stack.services if spec.name in stack.uncounted and mode_name(spec) == "replicated"
+    }
+    notes = []
+    for name, spec in specs.items():  # a sidecar comes after its partner
+        main = partner_of(spec.task)
+        is_in_pod = (
+            main in specs and main in stored and stored.get(name, stored[main]).spec.mode == stored[main].spec.mode
+        )
+        if is_in_pod:
+            spec.mode.CopyFrom(specs[main].mode)
+        elif name in stored:
+            count = spec.mode.replicated.replicas = _kept(stored[name], spec)
+            if count != 1:
+                least = "at least " if count and spec.autoscale.max_replicas else ""
+                notes.append(f"{name} keeps {least}{count} replicas, because the files state no number")
+    return notes
+
+
+def _kept(stored: Service, spec: ServiceSpec) -> int:
+    """With autoscaling, the number in a spec is the minimum. The managers keep the count above it."""
+    if not spec.autoscale.max_replicas:
+        return current_replicas(stored)
+    most = spec.autoscale.max_replicas if stored.spec.autoscale.max_replicas else 1
+    return min(stored.spec.mode.replicated.replicas, most)
