@@ -21,7 +21,7 @@ from swarm.errors import FailedPrecondition, NotFound
 from swarm.feature_levels import REQUESTS
 from swarm.ids import IdSource
 from swarm.names import HOOK_LABEL, STACK_LABEL
-from swarm.specs.commands import command_job
+from swarm.specs.commands import arguments_for, command_job
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import written_data
 from swarm.specs.syntax.checks import MAX_NAME
@@ -178,7 +178,7 @@ def _jobs(
         job.labels.update(spec.labels)
         job.labels.pop(HOOK_LABEL, None)
         job.update.failure_action = types.FAILURE_ACTION_PAUSE
-        job.task.container.args[:] = command
+        job.task.container.args[:] = arguments_for(job.task.container, command)
         _add_logins(snapshot, rehearsal, original, job.name, wanted)
         jobs.append(job)
     return jobs

@@ -16,6 +16,7 @@ from typing import Any, Self
 
 from swarm.builds.urls import is_url
 from swarm.errors import InvalidArgument
+from swarm.specs.commands import is_shell
 
 from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems
 
@@ -27,7 +28,6 @@ TRUTHS = {
 }
 _QUOTED = re.compile(r"\\.|'[^']*'|\"(?:\\.|[^\"\\])*\"", re.DOTALL)
 _EXPANSION = re.compile(r"\$[\w({]|`")
-_SHELL = re.compile(r"(.*/)?(a|ba|da|k|z)?sh")
 Names = Callable[[str, str], str]  # ("volumes", "data") → what the swarm calls it
 Words = Callable[[Any, Names], Any]  # of the plain value
 
@@ -198,7 +198,7 @@ class ExactCommand(Command):
             )
         words = super().split(text)
         mark = _EXPANSION.search(bare) or re.search(r"\*|(?<!\S)#", bare)
-        if not mark and not any(map(_SHELL.fullmatch, words)):  # otherwise the quotes hold that shell's script
+        if not mark and not any(map(is_shell, words)):  # otherwise the quotes hold that shell's script
             quoted = (re.sub(r"\\.", "", part) for part in _QUOTED.findall(text) if part[0] == '"')
             mark = _EXPANSION.search(" ".join(quoted))
         if mark:

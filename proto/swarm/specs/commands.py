@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+from collections.abc import Sequence
+
 from swarm.specs.containers.devices import is_cdi_kind
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.scheduling.modes import set_mode
@@ -37,3 +41,14 @@ def command_job(service: types.Service, name: str) -> types.ServiceSpec:
     for entry in service.spec.clone.env:
         job.clone.env.append(as_first_replica(entry, service))
     return job
+
+
+def is_shell(program: str) -> bool:
+    return re.fullmatch(r"(.*/)?(a|ba|da|k|z)?sh", program) is not None
+
+
+def arguments_for(container: types.ContainerSpec, command: Sequence[str]) -> list[str]:
+    """The arguments with which the container runs the whole command. An entrypoint `sh -c` would run only its first word."""
+    entrypoint = container.command
+    takes_script = any(map(is_shell, entrypoint)) and re.fullmatch(r"-[a-z]*c[a-z]*", entrypoint[-1])
+    return [shlex.join(command)] if takes_script and len(command) > 1 else list(command)
