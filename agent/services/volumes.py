@@ -14,7 +14,7 @@ from swarm import volume_versions
 from swarm.clock import Clock
 from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.host import durable
-from swarm.names import is_volume_name
+from swarm.names import is_superseded_volume, is_volume_name
 from swarm.rpc.streams import first_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -117,7 +117,15 @@ class NodeVolumesService(NodeVolumesServicer):
 
     def _clone(self, request: node.CloneVolumesRequest, frozen: Frozen) -> Responses:
         from agent.volumes.replication.cloning import clone
+        from agent.volumes.upgrades import keep_for_release
 
+        if request.are_snapshots:
+            for each in request.volumes:
+                if not is_superseded_volume(_checked(each.name)) or each.name.rpartition(".")[0] != _checked(
+                    each.source
+                ):
+                    raise InvalidArgument(f"{each.name} is not the name of a snapshot of {each.source}")
+            return clone(self.volumes, request, frozen, self.clock, partial(keep_for_release, self.volumes))
         for each in request.volumes:
             if not _checked(each.name).startswith(f"{request.stack}_") or _checked(each.source) == each.name:
                 raise InvalidArgument(f"{each.name} is not a new volume of the stack {request.stack[:80]}")

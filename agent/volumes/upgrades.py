@@ -1,4 +1,4 @@
-"""The snapshots that a node keeps before a database gets another version, and their return.
+"""The snapshots that a node keeps before a database gets another version or a stack a one-way release, and their return.
 
 A snapshot is an ordinary volume, `NAME.before-TIME`. It returns as a copy and never changes, so a power cut at any step leaves
 it whole. Its label has a fingerprint of its files: a snapshot to which a user has written is never pruned.
@@ -15,7 +15,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from pathlib import Path
 
 from swarm.clock import Clock
-from swarm.errors import InUse
+from swarm.errors import AlreadyExists, InUse
 from swarm.host import durable
 
 from agent.host.disk import check_room, within_room
@@ -30,7 +30,8 @@ SNAPSHOT, FAILED = (
     "swarm.before-upgrade",
     "swarm.failed-upgrade",
 )  # labels; the second marks the files that were set aside
-KEPT = {SNAPSHOT: 2, FAILED: 1}  # for each volume
+RELEASE = "swarm.before-release"  # the label of a snapshot before a one-way release; upgrades do not displace it
+KEPT = {SNAPSHOT: 2, FAILED: 1, RELEASE: 2}  # for each volume
 _LIMITS = Limits(max_frozen=3600.0)  # the database is down anyway
 
 
@@ -58,6 +59,17 @@ async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quies
     async with _copied(store, snapshots, quiesce, clock) as contents:
         for name, content in contents.items():
             store.keep(snapshots[name], content, {SNAPSHOT: await fingerprint(content)})
+
+
+async def keep_for_release(store: VolumeStore, volume: str, name: str, content: Path) -> None:
+    """Makes the captured `content` the volume's snapshot `name`. It replaces an earlier attempt. Raises OSError, SwarmError."""
+    await durable.sync_trees(content)
+    if store.path(name).exists():
+        if not await _is_as_kept(store, name, RELEASE):
+            raise AlreadyExists(f"the volume {name} exists already")
+        await store.remove(name)
+    await _prune(store, volume, RELEASE)
+    store.keep(name, content, {RELEASE: await fingerprint(content)})
 
 
 async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Callable[[], bool], clock: Clock) -> None:

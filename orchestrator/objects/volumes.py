@@ -28,7 +28,7 @@ from orchestrator.scheduler.volumes.remedies import CHOOSE, remedy_commands, vol
 from orchestrator.scheduler.volumes.writers import volume_names
 from orchestrator.services.references import check_driver
 from orchestrator.services.single_writers import check_declaration
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import is_ended, is_wanted
 from orchestrator.store.tables import node_name
 
@@ -128,6 +128,19 @@ def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
     for (_, name), tasks in tasks_using(snapshot).items():
         found[name].update(task.service_name for task in tasks)
     return found
+
+
+def holders_of(snapshot: Snapshot, volume: str) -> list[types.Node]:
+    """The nodes whose contents count: the primary node, those with tasks, or else the one that used it last."""
+    declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
+    if primary := snapshot.nodes.get(declared.home.node_id):
+        return [primary]
+    holders, using = snapshot.nodes.with_volume(volume), tasks_using(snapshot)
+
+    def used_at(node: types.Node) -> int:
+        return max((each.used_at.seconds for each in node.description.used_volumes if each.name == volume), default=0)
+
+    return [node for node in holders if (node.id, volume) in using] or sorted(holders, key=used_at)[-1:]
 
 
 def check_idle(snapshot: Snapshot, node: types.Node, name: str, other_way: str = "") -> None:

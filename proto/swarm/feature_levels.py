@@ -42,6 +42,7 @@ DEPLOYMENT_HINTS = 7  # `retries_steps` and `for_deployment`: older managers ref
 STOP_RULE = 8  # as a default: updates and drains stop no serving task while other replicas are down
 IGNORED_FILE_TIMES = 8  # as a default: `BuildOptions.ignore_times`
 WHOLE_CHECKOUTS = 8  # as a default: sources fetch submodules and the files of Git LFS
+ONE_WAY_RELEASES = 9  # `Release.one_way` and `Release.snapshots`
 KEPT_REPLICAS = 9  # as a default: a deployment keeps a replica count that its files do not state
 DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
@@ -25,14 +25,16 @@ from agent.volumes.store import VolumeStore
 
 FIRST_REPORT = 2.0  # seconds; later reports come less often, because each one counts the files and adds a line
 LONGEST_SILENCE = 60.0  # seconds
+Keep = Callable[[str, str, Path], Awaitable[None]]  # takes the name of a volume, that of its snapshot, and the files
 
 
 async def clone(
-    store: VolumeStore, request: CloneVolumesRequest, frozen: Frozen, clock: Clock
+    store: VolumeStore, request: CloneVolumesRequest, frozen: Frozen, clock: Clock, keep: Keep | None = None
 ) -> AsyncGenerator[CloneVolumesResponse, None]:
     """Yields the progress, and then the result. Raises SwarmError.
 
-    No volume appears before all are complete. A second call replaces what the first one made."""
+    No volume appears before all are complete. A second call replaces what the first one made.
+    With `keep`, the copies become snapshots instead of volumes of a clone."""
     response = CloneVolumesResponse()
     async with AsyncExitStack() as stack:
         places = {each.name: await stack.enter_async_context(store.scratch()) for each in request.volumes}
@@ -66,9 +68,16 @@ async def clone(
                 copied = sum(await tree_sizes(list(places.values())))
                 yield CloneVolumesResponse(copied_bytes=copied, size_bytes=total and max(total, copied))
         await filling
-        for name, place in places.items():
-            await _install(store, VolumeSpec(name=name, labels={STACK_LABEL: request.stack}), place / CONTENT)
-            response.size_bytes += await store.size(name) or 0
+        for each in request.volumes:
+            content = places[each.name] / CONTENT
+            try:
+                if keep is None:
+                    await _install(store, VolumeSpec(name=each.name, labels={STACK_LABEL: request.stack}), content)
+                else:
+                    await keep(each.source, each.name, content)
+            except OSError as error:
+                raise disk_error(error, content) from error
+            response.size_bytes += await store.size(each.name) or 0
     yield response
 
 
@@ -108,12 +117,9 @@ async def _restore(repository: BackupRepository, place: Path) -> Backup:
 
 
 async def _install(store: VolumeStore, spec: VolumeSpec, content: Path) -> None:
-    try:
-        await durable.sync_trees(content)
-        async with store.at_rest(spec.name) as path:
-            if path.exists() and store.labels(spec.name) != dict(spec.labels):
-                raise AlreadyExists(f"the volume {spec.name} exists already; choose another name for the stack")
-            store.replace(spec.name, content, spec)
-            store.history.restored(spec.name, None, None)
-    except OSError as error:
-        raise disk_error(error, content) from error
+    await durable.sync_trees(content)
+    async with store.at_rest(spec.name) as path:
+        if path.exists() and store.labels(spec.name) != dict(spec.labels):
+            raise AlreadyExists(f"the volume {spec.name} exists already; choose another name for the stack")
+        store.replace(spec.name, content, spec)
+        store.history.restored(spec.name, None, None)

@@ -12,6 +12,7 @@ from typing import Any
 from swarm.errors import ResourceExhausted, Unavailable, kind_named
 
 from orchestrator.clones.keeping import CloneKeeper, Nodes
+from orchestrator.manager.release_snapshots import ReleaseSnapshots
 from orchestrator.releases.carrying import Carrier
 from orchestrator.sources.follower import SourceFollower
 from orchestrator.sources.workers import Workers
@@ -66,6 +67,7 @@ class Leader:
             loops = [carrier.run(StrictSupervisor()), carrier.reap()]
             if self.nodes is not None:
                 loops.append(CloneKeeper(carrier, self.nodes).run(StrictSupervisor()))
+                loops.append(ReleaseSnapshots(carrier, self.nodes).run(StrictSupervisor()))
             if self.meters is not None:
                 loops.append(MeteredAutoscaler(world, self, self.meters).run())
             if self.workers is not None:

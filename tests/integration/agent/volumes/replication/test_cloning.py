@@ -6,6 +6,7 @@ import asyncio
 import itertools
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -13,11 +14,13 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from swarm.clock import SystemClock
 from swarm.errors import ResourceExhausted, Unavailable
+from swarm.names import superseded_volume
 from swarm.v1.node_pb2 import CloneVolumesRequest
 
 from agent.host.layout import Directories
 from agent.volumes.replication import cloning, together
 from agent.volumes.store import SCRATCH, VolumeStore
+from agent.volumes.upgrades import keep_for_release
 
 pytestmark = pytest.mark.slow
 SIZE = 8 << 20  # large files are copied before the freeze
@@ -127,3 +130,19 @@ async def test_containers_wait_for_other_nodes_but_not_for_ever(
         events.append("fail")
     assert events == ["signal", "freeze", *(["signal", "thaw"] if answers == 2 else ["thaw", "fail"])]
     assert store.path("pr_data").exists() == (answers == 2)
+
+
+async def test_a_node_keeps_two_snapshots_of_releases_and_a_second_attempt_replaces_the_first(tmp_path: Path) -> None:
+    store, freezer = VolumeStore(Directories(tmp_path / "state", tmp_path / "run")), SlowFreezer()
+    store.path("data").mkdir(parents=True)
+    freezer.may_freeze.set()
+    frozen: Any = freezer.frozen
+    for at, text in ((1, "one"), (2, "two"), (3, "attempt"), (3, "three")):
+        (store.path("data") / "rows").write_text(text)
+        request = CloneVolumesRequest(volumes=[{"source": "data", "name": superseded_volume("data", at)}])
+        async for _ in cloning.clone(store, request, frozen, SystemClock(), partial(keep_for_release, store)):
+            pass
+    assert [each.read_text() for each in sorted(store.path("data").parent.glob("data.before-*/rows"))] == [
+        "two",
+        "three",
+    ]

@@ -1,0 +1,122 @@
+"""The leader's loop that takes the snapshots of one-way releases, while the services keep running.
+
+All nodes capture their volumes at one instant, as for a clone. A new leader begins again, and replaces what was taken.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+from swarm.audit.calls import acting_for
+from swarm.errors import Conflict, DeadlineExceeded, OutcomeUnknown, SwarmError, Unavailable
+from swarm.names import SNAPSHOT_LABEL
+from swarm.rpc.cancellation import carried_through, first_failure
+from swarm.specs.syntax import wording
+from swarm.supervision import Supervisor
+from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
+from swarm.v1.stacks_pb2 import RELEASE_STATE_FAILED, Release
+from swarm.v1.types_pb2 import Node
+
+from orchestrator.clones.keeping import Nodes
+from orchestrator.objects.snapshots import are_snapshots_due, plan_snapshots
+from orchestrator.releases.carrying import Carrier
+from orchestrator.releases.history import end
+from orchestrator.store import Snapshot, Update, copy_of, kinds
+from orchestrator.store.jobs import Job, run_jobs
+from orchestrator.store.tables import node_name
+from orchestrator.store.threads import in_thread
+
+RETRY_DELAYS = (1.0, 2.0, 4.0, 8.0, 16.0)  # seconds; they outlast a restart of swarmd
+_PASSING = (Unavailable, OutcomeUnknown, Conflict)
+
+
+@dataclass
+class ReleaseSnapshots:
+    carrier: Carrier
+    nodes: Nodes
+
+    async def run(self, supervisor: Supervisor) -> None:
+        """Runs until cancelled."""
+        await run_jobs(self.carrier.store, [kinds.RELEASE], self._jobs, supervisor)
+
+    def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
+        for release in filter(are_snapshots_due, snapshot.releases):
+            yield Job(
+                f"snapshots for release {release.number} of {release.stack}", partial(self._run, release), release.id
+            )
+
+    async def _run(self, release: Release) -> None:
+        with suppress(*_PASSING):  # of the store; the job runs again
+            await self._record(release, [f"Taking snapshots, because release {release.number} has no way back"])
+            try:
+                lines, warnings = await self._take_with_retries(release)
+            except SwarmError as error:
+                await self._record(release, error=error)
+            else:
+                await self._record(release, lines, warnings, are_taken=True)
+
+    async def _take_with_retries(self, release: Release) -> tuple[list[str], list[str]]:
+        for delay in RETRY_DELAYS:
+            with suppress(*_PASSING):
+                return await self._take(release)
+            await asyncio.sleep(delay)
+        return await self._take(release)
+
+    async def _take(self, release: Release) -> tuple[list[str], list[str]]:
+        """Returns lines for the release, and warnings."""
+        snapshot = self.carrier.store.snapshot()
+        requests, warnings = await in_thread(snapshot, partial(plan_snapshots, release=release))
+        if not requests:
+            return ["  No local volume has data"], warnings
+        barrier = asyncio.Barrier(len(requests))
+        async with first_failure() as group:
+            tasks = [group.create_task(self._on(snapshot.nodes[id_], each, barrier)) for id_, each in requests.items()]
+        return [line for task in tasks for line in task.result()], warnings
+
+    async def _on(self, node: Node, request: CloneVolumesRequest, barrier: asyncio.Barrier) -> list[str]:
+        async def on_progress(progress: CloneVolumesResponse) -> None:
+            if progress.waits:
+                await barrier.wait()
+
+        try:
+            made = await self.nodes.clone(node, request, on_progress)
+        except SwarmError as error:
+            raise type(error)(
+                f"{', '.join(each.source for each in request.volumes)} on {node_name(node)}: {error}"
+            ) from error
+        summary = (
+            f"  {node_name(node)}: {wording.memory(made.size_bytes)}; writes paused for {made.frozen_seconds:.2f} s"
+        )
+        return [summary, *(f"    {each.name}" for each in request.volumes)]
+
+    async def _record(
+        self,
+        release: Release,
+        lines: Iterable[str] = (),
+        warnings: Iterable[str] = (),
+        *,
+        are_taken: bool = False,
+        error: SwarmError | None = None,
+    ) -> None:
+        """Writes nothing if the release no longer waits."""
+        async with self.carrier.writing:
+            stored = self.carrier.store.snapshot().releases.get(release.id)
+            if stored is None or not are_snapshots_due(stored):
+                return
+            changed = copy_of(stored)
+            changed.steps.extend(line for line in lines if are_taken or line not in stored.steps)
+            changed.warnings.extend(warnings)
+            changed.snapshots.are_taken = are_taken
+            if error is not None:
+                advice = (
+                    f"correct that and deploy again, or give the volume's services the label {SNAPSHOT_LABEL}=false"
+                )
+                failure = DeadlineExceeded(f"nothing was changed, because a snapshot failed: {error};\n  {advice}")
+                end(changed, RELEASE_STATE_FAILED, failure)
+            if changed != stored:
+                with acting_for(release.actor):
+                    await carried_through(self.carrier.commit([[Update(changed)]]))  # the write may end this job
