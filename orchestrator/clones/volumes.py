@@ -19,7 +19,7 @@ from swarm.specs.templates import in_slot
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import StackCopy
 
-from orchestrator.objects.volumes import services_using, tasks_using
+from orchestrator.objects.volumes import holders_of, services_using
 from orchestrator.queries.team_rules import constraints_of
 from orchestrator.releases.contents import current_objects, services_of
 from orchestrator.services.databases import is_database
@@ -169,24 +169,11 @@ def _named_after_stack(name: str, clone: StackCopy, own: str, volumes: Sequence[
 
 def _needed_holders(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
     """If several nodes have a volume of this name, the clone needs no more of them than it has tasks."""
-    nodes = sorted(_holders(snapshot, volume), key=lambda node: (any(_obstacles(snapshot, node, mounting)), node.id))
+    nodes = sorted(holders_of(snapshot, volume), key=lambda node: (any(_obstacles(snapshot, node, mounting)), node.id))
     tasks = Counter[str]()
     for spec in mounting:
         tasks[spec.name] = max(tasks[spec.name], len(nodes) if replicas_of(spec) is None else most_replicas(spec))
     return nodes[: max(1, tasks.total())]
-
-
-def _holders(snapshot: Snapshot, volume: str) -> list[types.Node]:
-    """The nodes whose contents count: the primary node, those with tasks, or else the one that used it last."""
-    declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
-    if primary := snapshot.nodes.get(declared.home.node_id):
-        return [primary]
-    holders, using = snapshot.nodes.with_volume(volume), tasks_using(snapshot)
-
-    def used_at(node: types.Node) -> int:
-        return max((each.used_at.seconds for each in node.description.used_volumes if each.name == volume), default=0)
-
-    return [node for node in holders if (node.id, volume) in using] or sorted(holders, key=used_at)[-1:]
 
 
 def _backup_nodes(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
@@ -194,7 +181,7 @@ def _backup_nodes(snapshot: Snapshot, volume: str, mounting: Sequence[types.Serv
     declared = snapshot.table(kinds.VOLUME).by_name(volume)
     if declared is None or not declared.spec.backups.target:
         return []
-    nodes = [*_holders(snapshot, volume), *sorted(snapshot.nodes, key=lambda node: node.id)]
+    nodes = [*holders_of(snapshot, volume), *sorted(snapshot.nodes, key=lambda node: node.id)]
     return [next((node for node in nodes if not any(_obstacles(snapshot, node, mounting))), nodes[0])]
 
 

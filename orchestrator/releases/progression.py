@@ -12,6 +12,7 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
+from orchestrator.objects.snapshots import ask_for_snapshots
 from orchestrator.queries.clones import is_filled, stack_named
 from orchestrator.releases.contents import by_name, captured, current_objects
 from orchestrator.releases.crashes import is_watched, reassess
@@ -114,6 +115,8 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
             _conclude(history, release, Outcome(state, error))
             return []
     if _waits_for_jobs(release, draft, [step.stored.spec.name for step in planned.pruned if step.kind == "service"]):
+        return []
+    if ask_for_snapshots(release, now):
         return []
     release.CopyFrom(draft.release)
     if is_whole:
