@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.errors import Conflict, DeadlineExceeded, SwarmError
+from swarm.feature_levels import ONE_WAY_RELEASES
 from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, StackRequest
@@ -12,7 +13,7 @@ from orchestrator.releases.contents import stack_of
 from orchestrator.releases.history import MAX_ERROR, Commits, History, end
 from orchestrator.releases.policy import deploy_with_policy
 from orchestrator.stacks.states import has_outcome, is_waiting, shrink
-from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds
+from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, features, kinds
 
 KEPT = 5  # finished rehearsals of each stack, besides the last scheduled one
 
@@ -51,7 +52,10 @@ def release(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -
     if request_of(snapshot, rehearsal).trigger == StackRequest.TRIGGER_IMAGE:
         _check_unchanged(History(snapshot, rehearsal.stack, ids), rehearsal, now)
     if not rehearsal.rehearsal.spec.only:
-        begun = deploy_with_policy(snapshot, stack_of(snapshot, rehearsal), options_of(rehearsal), now, ids)
+        wanted = options_of(rehearsal)
+        if features.level_of(snapshot.cluster) >= ONE_WAY_RELEASES:
+            wanted.one_way = rehearsal.rehearsal.way_back == stacks.Rehearsal.WAY_BACK_FAILS
+        begun = deploy_with_policy(snapshot, stack_of(snapshot, rehearsal), wanted, now, ids)
         commits, rehearsal.rehearsal.released_as = begun.commits, begun.release.number
     rehearsal.state, rehearsal.error, rehearsal.error_kind = stacks.RELEASE_STATE_SERVED, "", ""
     shrink(rehearsal)
