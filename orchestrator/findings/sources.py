@@ -36,7 +36,7 @@ def source_findings(snapshot: Snapshot) -> Iterator[Finding]:
         name, status = source.spec.name, source.status
         newest = next(iter(status.deployments), SourceDeployment())
         commit, reason = newest.commit[:7], " ".join(newest.error.splitlines()[:2])
-        is_retrying = newest.retries and newest.state in (SourceDeployment.QUEUED, SourceDeployment.BUILDING)
+        is_retrying = newest.error and newest.state in (SourceDeployment.QUEUED, SourceDeployment.BUILDING)
         if source.spec.paused:
             problem = f"is paused, so {'pushes are not deployed' if source.spec.url else 'images are not polled'}"
             yield finding("source", name, "paused", problem, swarmctl("source resume {}", name), severity=NOTE)
@@ -45,8 +45,11 @@ def source_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield finding("source", name, "unreachable", problem, _to_retry(name))
         elif is_retrying or (newest.state == SourceDeployment.FAILED and not newest.waiting_request):
             again = ", and tries again" if is_retrying or newest.HasField("retry_at") else ""
+            advice = swarmctl("source logs {}", name)
+            if newest.retries and not again:
+                again, advice = f" in {newest.retries + 1} attempts", f"push a fix; or, {_to_retry(name)}"
             problem = f"failed to deploy commit {commit}{again}: {reason}"
-            yield finding("source", name, "deployment-failed", problem, swarmctl("source logs {}", name))
+            yield finding("source", name, "deployment-failed", problem, advice)
         elif newest.state == SourceDeployment.ROLLED_BACK:
             yield finding("source", name, "rolled-back", f"had commit {commit} rolled back: {reason}", "push a fix")
         elif newest.state == SourceDeployment.SUPERSEDED:
@@ -56,21 +59,24 @@ def source_findings(snapshot: Snapshot) -> Iterator[Finding]:
             )
             yield finding("source", name, "superseded", problem, advice, severity=NOTE)
         if source.spec.HasField("images") and not source.spec.paused:
-            yield from _image_findings(source)
+            yield from _image_findings(snapshot, source)
 
 
 def _to_retry(name: str) -> str:
     return "to try again now: " + swarmctl("source sync {}", name)
 
 
-def _image_findings(source: Source) -> Iterator[Finding]:
+def _image_findings(snapshot: Snapshot, source: Source) -> Iterator[Finding]:
     name = source.spec.name
-    for state, (kind, problem, advice) in _OF_IMAGES.items():
+    held = next(filter(is_waiting, snapshot.releases.rehearsals_of(name)), None)
+    for state, (kind, problem, usual) in _OF_IMAGES.items():
         images = [each for each in source.status.images if each.state == state]
-        if not images or (state == FollowedImage.AVAILABLE and source.spec.images.release):
+        text, advice = problem.format(images=some_of([each.name for each in images])), usual
+        if not images or (state == FollowedImage.AVAILABLE and source.spec.images.release and held is None):
             continue
-        text = problem.format(images=some_of([each.name for each in images]))
-        if state == FollowedImage.AVAILABLE and source.spec.url:
+        if state == FollowedImage.AVAILABLE and source.spec.images.release and held is not None:
+            text, advice = f"{text}, but request {held.request} comes first", approval_advice(name, held.request)
+        elif state == FollowedImage.AVAILABLE and source.spec.url:
             advice = f"push, to {advice}"
         reason = " ".join(images[0].error.split())
         yield finding("source", name, kind, f"{text}: {reason}" if reason else text, advice or _to_retry(name))

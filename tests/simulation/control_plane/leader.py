@@ -13,6 +13,7 @@ from typing import Any
 from swarm.errors import ResourceExhausted, Unavailable, kind_named
 
 from orchestrator.clones.keeping import CloneKeeper, Nodes
+from orchestrator.manager.release_snapshots import ReleaseSnapshots
 from orchestrator.releases.carrying import Carrier
 from orchestrator.requests.approval import conclude
 from orchestrator.requests.keeping import keep_requests
@@ -105,6 +106,7 @@ class Leader:
             loops = [carrier.run(StrictSupervisor()), carrier.reap(), keep_requests(carrier)]
             if self.nodes is not None:
                 loops.append(CloneKeeper(carrier, self.nodes, conclude).run(StrictSupervisor()))
+                loops.append(ReleaseSnapshots(carrier, self.nodes).run(StrictSupervisor()))
             if self.meters is not None:
                 loops.append(MeteredAutoscaler(world, self, self.meters).run())
             if self.workers is not None:

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 from swarm.errors import PermissionDenied
 from swarm.escaping import visible
-from swarm.feature_levels import REQUESTS, STACK_RELEASES
+from swarm.feature_levels import KEPT_REPLICAS, REQUESTS, STACK_RELEASES, has_defaults
 from swarm.names import CLONE_LABEL
 from swarm.packing import unpacked
 from swarm.v1 import control_pb2 as control
@@ -17,18 +17,20 @@ from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.cli.commands.stack.clones import as_planned, stored_stack, tag_builds
 from orchestrator.cli.commands.stack.files import FileFlags, ProjectName, read_stack
+from orchestrator.cli.commands.stack.manual_changes import undone_changes
 from orchestrator.cli.commands.stack.releases import note_drift
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.spec_diff import shown_differences
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
-from orchestrator.client.stacks.current import check_with_managers, read_current
-from orchestrator.stacks.checks import left_over
+from orchestrator.client.stacks.current import check_with_managers, read_swarm
+from orchestrator.stacks.checks import left_over, policy_refusals
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import KINDS, CurrentObjects, Kind, Stack
 from orchestrator.stacks.older_managers import adapt
 from orchestrator.stacks.plan import Create, Plan, Remove, Step, Update, plan, removals
+from orchestrator.stacks.replicas import keep_replicas
 from orchestrator.wording.spec_diff import changed_fields
 
 # `inspect --pretty` shows only a part of these fields, under these titles.
@@ -49,8 +51,9 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     """
     stack = read_stack(context, options, name, compares=True)
     managers = session(context).control()
-    current = read_current(managers)
+    current, cluster = read_swarm(managers)
     show_warnings(adapt(stack, current))
+    kept = keep_replicas(stack, current) if has_defaults(cluster, KEPT_REPLICAS) else []
     stack = as_planned(managers, stack, current)
     if any(CLONE_LABEL in spec.labels for spec in stack.services):
         tag_builds(stack, current)
@@ -58,16 +61,22 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
     checked = _checked(managers, stack, plan(stack, current, prune=options.prune), current)
     current = replace(current, same_content=set(_same_content(managers, stack, current, checked)))
     planned = plan(stack, current, prune=options.prune)
-    show_warnings(planned.warnings)
+    show_warnings([*planned.warnings, *undone_changes(managers, stack, planned, current)])
     names = {network.id: network.spec.name for network in current.networks}
-    lines = [visible(f"Refused: {refusal}") for refusal in planned.refusals or checked.problems]
+    has_policy = stack.policy is not None or options.prune or not left_over(stack, current)
+    stored = stored_stack(managers, stack.name) if has_policy and current.has_level(REQUESTS) else None
+    takes_policy = stored is not None and not (stored.HasField("copy") or stored.HasField("expires_at"))
+    refusals = [*(planned.refusals or checked.problems), *(policy_refusals(stack, current) if takes_policy else ())]
+    lines = [visible(f"Refused: {refusal}") for refusal in refusals]
     steps = [*planned.changes, *([] if options.prune else removals(stack, current))]
     for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):
         lines += _lines(step, stack, names, prune=options.prune)
-    if current.has_level(REQUESTS) and (stack.policy is not None or options.prune or not left_over(stack, current)):
-        lines += _policy_lines(stored_stack(managers, stack.name), stack.policy or stacks.ReleasePolicy())
+    if stored is not None and takes_policy:
+        lines += _policy_lines(stored, stack.policy or stacks.ReleasePolicy())
     for line in lines or ("No difference",):
         output.finished_line(line)
+    for note in kept:
+        output.note(note)
     if current.has_level(STACK_RELEASES):
         note_drift(managers, stack.name)
     if stack.builds:
@@ -76,7 +85,7 @@ def diff(context: typer.Context, name: ProjectName = "", *, options: DiffFlags) 
 
 def _policy_lines(stored: stacks.Stack, new: stacks.ReleasePolicy) -> Iterator[str]:
     """Without values, because a check may have a password."""
-    if new != stored.policy and not (stored.HasField("copy") or stored.HasField("expires_at")):
+    if new != stored.policy:
         yield f"{'Changed' if new.ByteSize() else 'Removed'} release policy"
         for field in changed_fields(stored.policy, new):
             yield f"  ~ {_POLICY_KEYS.get(field, field)}"
