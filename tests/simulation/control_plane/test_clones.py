@@ -101,7 +101,8 @@ class CloneWorld(PodWorld):
         await on_progress(CloneVolumesResponse(copied_bytes=120 << 20, size_bytes=1 << 30))
         if self.clone_error:
             raise self.clone_error
-        assert not any(each.spec.name.startswith(f"{request.stack}_") for each in self.snapshot.services)
+        is_running = any(each.spec.name.startswith(f"{request.stack}_") for each in self.snapshot.services)
+        assert request.are_snapshots or not is_running
         self._report(node.id, self._volumes(node.id) | {each.name for each in request.volumes})
         await self._reach(node)
         return CloneVolumesResponse()

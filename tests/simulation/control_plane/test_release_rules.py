@@ -118,7 +118,7 @@ def test_a_rollback_goes_out_beside_the_rehearsal_of_a_fix_which_then_waits(worl
     assert git.newest.state == SourceDeployment.REHEARSING
     world.ask(roll_back)
     assert (world.production(), world.stages()[1:]) == ({"A"}, ["waiting", "served"])
-    assert "would undo what was changed in shop_migrate, shop_web and shop_worker" in git.newest.error
+    assert "would undo what was changed in shop_migrate, shop_web, shop_worker" in git.newest.error
     world.ask(approve, git.newest.waiting_request)
     assert world.production() == {"C"} and git.newest.state == SourceDeployment.SERVED
 
