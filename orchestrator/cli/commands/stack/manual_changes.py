@@ -13,7 +13,8 @@ from copy import deepcopy
 
 from swarm.errors import NotFound, PermissionDenied
 from swarm.feature_levels import STACK_RELEASES
-from swarm.specs.containers.task_parts import image_users
+from swarm.specs.containers.secret_variables import secrets_of
+from swarm.specs.containers.task_parts import configs_of, containers_of, image_users
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
@@ -21,7 +22,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.invocation import Managers
 from orchestrator.client.stacks.current import check_with_managers
 from orchestrator.stacks.model import CurrentObjects, Stack
-from orchestrator.stacks.plan import Create, Plan, Update
+from orchestrator.stacks.plan import Create, Plan, Step, Update
 from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.wording.spec_diff import HIDDEN, Difference, differences
 
@@ -32,7 +33,7 @@ def undone_changes(
     managers: Managers, stack: Stack, planned: Plan, current: CurrentObjects, *, resolves: bool = True
 ) -> list[str]:
     """One warning, or none. `resolves`: the deployment looks up or builds the images again."""
-    if not (current.has_level(STACK_RELEASES) and any(stack.owns(each.spec) for each in current.services)):
+    if not (current.has_level(STACK_RELEASES) and _may_undo(stack, planned, current)):
         return []
     history = _history(managers, stack.name)
     last, sources = history.releases[:1], {each.source for each in history.releases}
@@ -51,6 +52,20 @@ def undone_changes(
         for line in lines
     )
     return ["\n".join(["deploying these files undoes manual changes:", *wrapped])] if lines else []
+
+
+def _may_undo(stack: Stack, planned: Plan, current: CurrentObjects) -> bool:
+    """False saves a round trip: the stack is new, or runs as its files say."""
+
+    def differs(step: Step) -> bool:
+        if not isinstance(step, Update):
+            return step.kind == "service"
+        if step.kind != "service":
+            return step.new_version and step.stored.number > 1
+        went_back = step.stored.update_status.cause == types.UPDATE_CAUSE_REQUEST
+        return went_back or any(differences(_unpinned(step.stored.spec), _unpinned(step.result), {}))
+
+    return any(stack.owns(each.spec) for each in current.services) and any(map(differs, planned.steps))
 
 
 def _history(managers: Managers, name: str, with_contents: Iterable[int] = ()) -> control.GetStackResponse:
@@ -159,9 +174,11 @@ def _values(difference: Difference) -> set[str]:
 
 
 def _unpinned(spec: types.ServiceSpec) -> types.ServiceSpec:
-    """Without what the managers add when they look up an image."""
+    """Without what the managers add: what they know of the images, and the versions of secrets and configs."""
     made = deepcopy(spec)
     for container in image_users(made.task):
         container.image_digest, container.image_in_swarm = "", False
+    for file in (*secrets_of(*containers_of(made.task)), *configs_of(made.task)):
+        file.id = ""
     del made.task.placement.platforms[:], made.image_ports[:]
     return made

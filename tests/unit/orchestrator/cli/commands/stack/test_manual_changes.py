@@ -92,6 +92,10 @@ def test_a_rollback_a_removal_and_new_content_are_named(swarm: Swarm) -> None:
         "other: its removal",
         "secret key: its content",
     ]
+    for content, lines in (("three", ["secret key: its content"]), ("four", [])):
+        swarm.file.write_text("four")
+        swarm.run(f"secret update s_key {swarm.file}")
+        assert undone(swarm.deploy(both("web:2").replace("one", content), "-q --detach")) == lines
 
 
 @pytest.mark.parametrize("count", [0, 3])
