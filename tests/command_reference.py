@@ -33,7 +33,6 @@ from orchestrator.cli.startup.lazy import walk
 from orchestrator.controllers import runs
 from orchestrator.identity import certificates
 from orchestrator.images import publishing
-from orchestrator.objects import plain
 from orchestrator.objects.logins import MAX_LOGINS
 from orchestrator.services.revisions import KEPT_REVISIONS
 from orchestrator.stacks.compose import interpolation, nodes, project_files, shapes
@@ -77,7 +76,7 @@ LIMITS = {
     ),
     "Other objects": (
         ("labels of one object; together", f"{checks.MAX_LABELS}; {_size(checks.MAX_LABEL_BYTES)}"),
-        ("name of a secret, config or volume", f"{plain.MAX_NAME} characters"),
+        ("name of a secret, config or volume", f"{files.MAX_OBJECT_NAME} characters"),
         ("secret", _size(files.MAX_SECRET_BYTES)),
         ("config", _size(files.MAX_CONFIG_BYTES)),
         ("subnet of a network", f"/{networks.SMALLEST_PREFIX} to /{networks.LONGEST_PREFIX}"),

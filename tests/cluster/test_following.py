@@ -297,7 +297,7 @@ def test_the_console_shows_what_a_stack_follows_and_pauses_it(swarm: TestLab, se
         shows("Log out")
         page.goto(f"https://{CONSOLE}/stack?name=docs")
         swarm.swarmctl("service", "scale", "docs_db=2")
-        shows("Changed since the last release: db. The next deployment from Git undoes that")
+        shows("Changed since the last release: db. The next deployment from Git restores the settings")
         step = 'RUN ["/bin/busybox", "sh", "-c", "echo \'<i>step\'-$((1+1)); /bin/busybox sleep 1d"]\n'
         commit = repository.push({"Dockerfile": DOCKERFILE + step}, "Add a <b>step</b>")
         shows("Add a <b>step</b>")
