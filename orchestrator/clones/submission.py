@@ -25,11 +25,11 @@ from orchestrator.queries.clones import stack_named
 from orchestrator.queries.team_rules import team_limits_for
 from orchestrator.releases import recipes
 from orchestrator.releases.contents import current_objects, services_of
-from orchestrator.releases.history import History
+from orchestrator.releases.history import History, stack_changes
 from orchestrator.releases.policy import rehearsal_spec, set_schedule
 from orchestrator.stacks.isolation import isolated, own_name, project_path
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds
+from orchestrator.store import Change, Snapshot, copy_of, kinds
 from orchestrator.store.states import is_serving
 from orchestrator.validation.rehearsals import ANYWHERE, check_backups, check_destinations, check_schedule, check_size
 
@@ -109,12 +109,7 @@ def lasting_settings(
         set_schedule(new, request.scheduled, wanted.team, now)
     elif request.HasField("scheduled"):
         new.ClearField("scheduled")
-    if new == stored:
-        return []
-    if stored.id:
-        return [Update(new)]
-    new.id, new.spec.name = ids(), name
-    return [Create(new)]
+    return stack_changes(snapshot, name, new, ids)
 
 
 def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> None:

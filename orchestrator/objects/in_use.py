@@ -13,7 +13,7 @@ from swarm.v1.stacks_pb2 import Release
 from orchestrator.services.failure_actions import rollback_target
 from orchestrator.services.revisions import replaces
 from orchestrator.services.verdicts import is_held_back
-from orchestrator.stacks.states import has_outcome, has_served
+from orchestrator.stacks.states import has_outcome, has_run
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_wanted
 
@@ -73,5 +73,5 @@ def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
 def _specs_of(snapshot: Snapshot, release: Release) -> Iterator[types.ServiceSpec]:
     """Its own, and those of the last release that served before it. They name objects, and may lack their ids."""
     earlier = [each for each in snapshot.releases.of_stack(release.stack) if each.number < release.number]
-    for each in (release, *list(filter(has_served, earlier))[-1:]):
+    for each in (release, *list(filter(has_run, earlier))[-1:]):
         yield from each.contents.services

@@ -15,6 +15,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, ReleaseFile
 from swarm.v1.types_pb2 import Service
 
+from orchestrator.queries.clones import stack_named
 from orchestrator.releases.contents import captured, differences, services_of, stack_of
 from orchestrator.releases.outcomes import serves
 from orchestrator.releases.scope import changed_by, keep_objects, named_by, taken_from
@@ -157,10 +158,9 @@ class History:
         """`writes` change the stack's objects, and stay together, as do the releases. Usually all is one transaction."""
         deployed = [each for each in self.releases if each.one_way or (has_served(each) and not each.restores)]
         kept = (*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:], *self.unfinished)
-        stored = self.snapshot.table(kinds.STACK).by_name(self.name)
-        stack = copy_of(stored) if stored else stacks.Stack(id=self.ids(), spec=stacks.StackSpec(name=self.name))
+        stack = copy_of(stack_named(self.snapshot, self.name))
         stack.last_release = self.last.number
-        records = saved(stored, stack)
+        records = stack_changes(self.snapshot, self.name, stack, self.ids)
         for release in self.releases:
             if any(release is each for each in kept):
                 records += saved(self.snapshot.releases.get(release.id), release)
@@ -217,6 +217,13 @@ def _vouched_by(release: Release) -> set[str]:
 
 def saved(stored: Any, obj: Any) -> list[Change]:
     return [Create(obj)] if stored is None else [] if obj is stored or obj == stored else [Update(obj)]
+
+
+def stack_changes(snapshot: Snapshot, name: str, stack: stacks.Stack, ids: IdSource) -> list[Change]:
+    """Stores an edited copy of `stack_named`. The stack is created when it first has something to store."""
+    if stack.ByteSize() and not stack.id:
+        stack.id, stack.spec.name = ids(), name
+    return saved(snapshot.get(kinds.STACK, stack.id), stack) if stack.id else []
 
 
 def preceded_by(changes: Sequence[Change], commits: Commits) -> Commits:

@@ -8,10 +8,10 @@ from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.queries.clones import stack_named
 from orchestrator.releases import submission
-from orchestrator.releases.history import preceded_by
+from orchestrator.releases.history import preceded_by, stack_changes
 from orchestrator.releases.submission import Submitted
 from orchestrator.stacks.model import Stack
-from orchestrator.store import Snapshot, Update, copy_of
+from orchestrator.store import Snapshot, copy_of
 
 
 def deploy_with_policy(
@@ -21,14 +21,14 @@ def deploy_with_policy(
     stored = stack_named(snapshot, stack.name)
     new, release = copy_of(stored), copy_of(wanted)
     release.ClearField("policy")
-    if stored.id and wanted.HasField("policy") and wanted.policy != stored.policy:
+    if wanted.HasField("policy") and wanted.policy != stored.policy:
         new.policy.CopyFrom(wanted.policy)
         if cron := new.policy.prove_backups:
             set_schedule(new, stacks.ScheduledRehearsal(cron=cron, spec=rehearsal_spec(new.policy)), wanted.team, now)
         elif stored.policy.prove_backups:
             new.ClearField("scheduled")
         release.steps.append(f"{'Setting' if new.policy.ByteSize() else 'Removing'} the release policy")
-    changes = [Update(new)] if new != stored else []
+    changes = stack_changes(snapshot, stack.name, new, ids)
     made = submission.deploy(snapshot.with_changes(changes), stack, release, now, ids=ids)
     return made._replace(commits=preceded_by(changes, made.commits))
 

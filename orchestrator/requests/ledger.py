@@ -14,7 +14,7 @@ from swarm.v1.stacks_pb2 import Author, Release, StackRequest
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.requests import keeps_requests, open_rehearsals
 from orchestrator.releases import candidates
-from orchestrator.releases.history import Commits, saved
+from orchestrator.releases.history import Commits, saved, stack_changes
 from orchestrator.requests import older_formats, pushes
 from orchestrator.requests.bases import rebase
 from orchestrator.requests.states import follow, is_unsubmitted, move
@@ -71,17 +71,13 @@ class Ledger:
         *earlier, last = decided or [[]]
         after = self.snapshot.with_changes(merge_changes([*chain(*earlier), *last, *self._ended]))
         self._settle(after)
-        stored = after.table(kinds.STACK).by_name(self.name)
         stack, source = copy_of(stack_named(after, self.name)), copy_of(self.source)
         del stack.requests[:]
         for each in self.requests:
             if each.stage in OPEN_STAGES or each is self.push or self.requests[-1].number - each.number < KEPT_REQUESTS:
                 stack.requests.append(each)
         older_formats.reduce(after, stack, source)
-        changes = [*last, *self._ended]
-        if stored or stack.requests:
-            stack.id, stack.spec.name = stack.id or ids(), self.name
-            changes += saved(stored, stack)
+        changes = [*last, *self._ended, *stack_changes(after, self.name, stack, ids)]
         if source.id:
             changes += saved(after.get(kinds.SOURCE, source.id), source)
         return list(filter(None, [*earlier, merge_changes(changes)]))

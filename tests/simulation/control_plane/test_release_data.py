@@ -19,6 +19,7 @@ from orchestrator.services.upgrades import with_data_settings
 from orchestrator.stacks.states import has_served, is_finished
 from orchestrator.store import Create, Update, copy_of
 from tests.simulation.control_plane.databases import DataWorld, forum, only, service
+from tests.simulation.control_plane.stacks import version_of
 
 
 @pytest.fixture
@@ -345,15 +346,17 @@ def test_a_failed_init_container_is_retried_in_one_slot(world: DataWorld, retrie
     assert has_served(world.snapshot.releases[submitted.id]) == retries
 
 
-def test_a_release_whose_tasks_keep_crashing_is_no_target_of_a_rollback(world: DataWorld) -> None:
+def test_a_release_whose_tasks_keep_crashing_is_no_target_of_a_requested_rollback(world: DataWorld) -> None:
     assert has_served(world.release_of(forum("B", db="db:2", worker="slow")))
     world.run(80)
     assert world.releases[1].is_crashing and "shop_worker keeps crashing" in world.releases[1].error
     (found,) = findings(world)
     assert (found.kind, found.name) == ("crashing", "shop_worker") and "release 2 does not count" in found.problem
     world.release_of(forum("C", db="db:2", worker="bad"))
-    assert world.releases[-1].restores == 1
-    assert (world.running("shop_worker"), world.running("shop_db")) == ([("good", "A")], [("db:2", "")])
+    assert world.releases[-1].restores == 2, "an automatic one goes no further than to what ran before"
+    assert (version_of(world.service("worker").spec), world.running("shop_db")) == ("B", [("db:2", "")])
+    with pytest.raises(FailedPrecondition, match="has not served"):
+        world.roll_back_stack(2)
 
 
 def test_the_advice_for_a_crashing_release_works(world: DataWorld) -> None:

@@ -70,8 +70,9 @@ def test_an_unchanged_database_gets_a_snapshot_before_the_migration(loses_leader
 def test_other_releases_and_rollbacks_take_none() -> None:
     world = SnapshotWorld(1)
     assert has_served(world.released(with_database("B"), one_way=False)) and not world.taken
-    world.released(with_database("C", web="bad"))
-    assert world.production() == {"B"} and len(world.taken) == 1
+    world.released(with_database("C"))
+    world.released(with_database("D", web="bad"), one_way=False)
+    assert world.production() == {"C"} and len(world.taken) == 1
 
 
 @pytest.mark.parametrize("fault", ["full", "silent", "down"])

@@ -121,7 +121,7 @@ def logs(context: typer.Context, name: Followed) -> None:
 def sync(context: typer.Context, name: Followed, detach: DetachFlag = False) -> None:
     """Deploy the newest commit, and poll the followed images now.
 
-    This undoes drift from the repository and repeats a failed build, but nothing that was rolled back.
+    This undoes manual changes of what the files state, and repeats a failed build, but nothing that was rolled back.
     """
 
     def again(spec: SourceSpec) -> None:
