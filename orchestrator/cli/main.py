@@ -15,6 +15,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from typing import Annotated, Any
 
 import typer
@@ -490,13 +491,19 @@ def _is_option(context: typer.Context, name: str) -> bool:
     return source is not None and source.name == "COMMANDLINE"
 
 
+@cache
+def root_command() -> Any:
+    """The tree of commands. Building it takes longer than most commands, so a process does that once."""
+    return typer.main.get_command(app)
+
+
 def run(arguments: Sequence[str], target: Target | None = None) -> int:
     """Runs one command line and returns its exit code. `target` replaces the global options."""
     try:
         if shells.COMPLETION_VARIABLE in os.environ:
             shells.prepare()
         words = shells.with_login_shell(arguments)
-        result = typer.main.get_command(app).main(words, prog_name=shells.PROGRAM, standalone_mode=False, obj=target)
+        result = root_command().main(words, prog_name=shells.PROGRAM, standalone_mode=False, obj=target)
         sys.stdout.flush()
         return result if isinstance(result, int) else 0
     except (KeyboardInterrupt, typer.Abort, BrokenPipeError, SystemExit) as end:

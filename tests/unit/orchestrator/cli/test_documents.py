@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import typer
 
-from orchestrator.cli.main import app
+from orchestrator.cli.main import root_command
 from tests import ROOT, command_reference
 
 DOCUMENTS = [
@@ -47,7 +47,7 @@ def commands_in(text: str) -> Iterator[str]:
 def parse(line: str) -> None:
     """Parses a command as the program does, but runs nothing. Raises the error that the program would print."""
     name, *rest = takewhile(lambda word: word[:1] not in list("|&;<>"), shlex.split(line))
-    command: Any = typer.main.get_command(app)
+    command: Any = root_command()
     context = None
     while True:
         with pytest.MonkeyPatch.context() as patch:  # other tests get the same commands
@@ -91,7 +91,7 @@ def test_a_wrong_command_is_noticed(block: str, error: str) -> None:
 @cache
 def command_at(*path: str) -> Any:
     if not path:
-        return typer.main.get_command(app)
+        return root_command()
     group = command_at(*path[:-1])
     return group.resolve_command(typer.Context(group), [path[-1]])[1]
 
@@ -147,6 +147,7 @@ def missing_pages(text: str) -> list[tuple[str, str]]:
     ]
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_the_code_names_pages_and_headings_that_exist() -> None:
     sources = {ROOT / "dev", ROOT / "pyproject.toml"} | {
