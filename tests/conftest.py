@@ -10,12 +10,8 @@ from collections import Counter
 import pytest
 from _pytest.terminal import TerminalReporter
 
-FEW_SEEDS = 2
-
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--essential", action="store_true", help="run only the selection of `./dev test`")
-    parser.addoption("--quick", action="store_true", help="like --essential, but leave out slow tests too")
     parser.addoption("--keep-lab", action="store_true", help="do not remove the lab after a failed cluster test")
 
 
@@ -26,32 +22,9 @@ def pytest_configure() -> None:
     os.environ["SWARM_IN_LAB"] = "1"  # nor a public ACME authority
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
-    """Both selections go by markers, and leave out the later cases of tests with a parameter `seed`."""
-    quick = config.getoption("--quick")
-    if not quick and not config.getoption("--essential"):
-        return
-    unwanted = {"exhaustive", "slow"} if quick else {"exhaustive"}
-    seeds: Counter[object] = Counter()
-    kept, left_out = [], []
-    for item in items:
-        markers = {marker.name for marker in item.iter_markers()}
-        wanted = "essential" in markers if "cluster" in markers else not markers & unwanted
-        seeds[item.function] += wanted and "seed" in item.fixturenames
-        (kept if wanted and seeds[item.function] <= FEW_SEEDS else left_out).append(item)
-    config.hook.pytest_deselected(items=left_out)
-    items[:] = kept
-
-
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if item.get_closest_marker("root") and os.geteuid() != 0:
         pytest.skip("needs root")
-
-
-@pytest.fixture
-def thorough(pytestconfig: pytest.Config) -> bool:
-    """Whether a long test runs all its steps. False if pytest runs with `--essential`, as in `./dev test`."""
-    return not pytestconfig.getoption("--essential")
 
 
 @pytest.fixture

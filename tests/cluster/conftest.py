@@ -1,9 +1,9 @@
 """Labs for the cluster tests. Most tests share one lab with 3 managers and 2 workers, which is built on first use.
 
-`./dev test` runs several pytest workers, and each has its own shared lab. So whatever a test creates on the machine needs a
+A shard runs several pytest workers, and each has its own shared lab. So whatever a test creates on the machine needs a
 name that is unique to its process. A test with the marker `exclusive` runs alone, and with the default heartbeat period.
 
-Any test fails if a daemon logs a traceback or an error of asyncio, unless the marker `logs_error` expects that.
+A test fails if a daemon of its labs logs a traceback or an error of asyncio, unless the marker `logs_error` expects that.
 """
 
 from __future__ import annotations
@@ -25,6 +25,14 @@ from tests.support.shared_lab import SharedLab
 
 LOG_LINES = 40  # for each daemon of each host
 FAILED = pytest.StashKey[bool]()
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """An essential test with the parameter `thorough` runs twice: in the gate without its long steps, and in its shard."""
+    if "thorough" in metafunc.fixturenames:
+        metafunc.parametrize(
+            "thorough", [False, True] if metafunc.definition.get_closest_marker("essential") else [True]
+        )
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` and xdist read the markers
@@ -63,12 +71,19 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef[object]) -> Generator[None, object, object]:
+    with daemon_logs.owned_by("" if fixturedef.scope == "function" else fixturedef.argname):
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Function) -> Generator[None, None, None]:
     try:
         yield
     finally:
         expected = [pattern for marker in item.iter_markers("logs_error") for pattern in marker.args]
-        errors = [error for error in daemon_logs.new_errors() if not any(re.search(one, error) for one in expected)]
+        logged = daemon_logs.new_errors(item.fixturenames)
+        errors = [error for error in logged if not any(re.search(one, error) for one in expected)]
         if errors:
             pytest.fail("daemons logged errors:\n" + "\n".join(errors), pytrace=False)
 
@@ -103,7 +118,9 @@ def shared_lab(provide_web_image: Callable[[TestLab], None]) -> Iterator[SharedL
 @pytest.fixture
 def lab(request: pytest.FixtureRequest, shared_lab: SharedLab) -> Iterator[TestLab]:
     """The shared lab. All hosts are ready before the test, and the lab is reset after it."""
-    yield _for_test(request.node, shared_lab.get())
+    with daemon_logs.owned_by("shared_lab"):
+        lab = shared_lab.get()
+    yield _for_test(request.node, lab)
     if FAILED in request.node.stash:
         shared_lab.discard()
     else:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 import subprocess
 
-import pytest
-
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
@@ -60,7 +58,6 @@ def test_a_standalone_container_joins_a_network_of_the_swarm(lab: TestLab) -> No
             docker(lab, host, "rm", "-f", "proxy", "client")
 
 
-@pytest.mark.essential
 def test_only_attachable_networks_take_containers(lab: TestLab) -> None:
     lab.swarmctl("network", "create", "closed")
     for network, words in (("closed", "not manually attachable"), ("nowhere", "network nowhere not found")):

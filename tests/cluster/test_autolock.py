@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import subprocess
 
-import pytest
-
 from orchestrator.lab import hosts
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
@@ -15,7 +13,6 @@ def unlock(lab: TestLab, name: str, key: str) -> subprocess.CompletedProcess[str
     return lab.run("swarm", "unlock", node=name, stdin=f"{key}\n")
 
 
-@pytest.mark.essential
 def test_a_locked_manager_waits_while_its_tasks_and_the_swarm_keep_running(own_lab: TestLab) -> None:
     lab = own_lab
 

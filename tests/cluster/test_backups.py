@@ -11,8 +11,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from tests.support import s3
 from tests.support.lab import TestLab
 from tests.support.programs import program
@@ -54,7 +52,6 @@ def inside(lab: TestLab, line: str) -> str:
     return lab.inside(task.id, "sh", "-c", line).strip()
 
 
-@pytest.mark.essential
 def test_a_volume_comes_back_from_s3_also_without_its_node(lab: TestLab, tmp_path: Path) -> None:
     with (
         s3.serving(tmp_path, lab.layout.registry_address, *beside_registry(lab)) as bucket_host,

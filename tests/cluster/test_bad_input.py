@@ -46,7 +46,6 @@ def test_refused_with_a_sentence(lab: TestLab, arguments: tuple[str, ...], code:
     assert not lab.services()
 
 
-@pytest.mark.essential
 def test_a_taken_name_and_a_taken_port_name_the_owner(lab: TestLab) -> None:
     lab.swarmctl("service", "create", "--detach", "--name", "first", "--publish", "8099:80", "web")
     code, said = lab.refused("service", "create", "--detach", "--name", "first", "web")
@@ -164,7 +163,6 @@ def test_tokens_that_are_malformed_foreign_or_rotated(lab: TestLab) -> None:
         lab.swarmctl("node", "rm", "--force", node_id)
 
 
-@pytest.mark.essential
 def test_a_viewer_looks_and_changes_nothing(lab: TestLab, tmp_path: Path) -> None:
     lab.swarmctl("cert", "issue", "--role", "viewer", "--output", str(tmp_path / "eve"), "eve")
     manager = ("--host", f"{lab.host('m2').address}:2378", "--tls", str(tmp_path / "eve"))

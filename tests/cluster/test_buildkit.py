@@ -107,7 +107,6 @@ def running(*command: str | Path, **options) -> Iterator[subprocess.Popen[bytes]
             process.kill()
 
 
-@pytest.mark.essential
 def test_a_rebuild_sees_changes_and_shows_cached_steps(docker: Client) -> None:
     write(
         Dockerfile=f"FROM web AS first\nCOPY link /one\nRUN echo {uuid.uuid4()}\nFROM first\nCOPY src/ /src/\n",

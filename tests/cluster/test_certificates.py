@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 
-import pytest
 from swarm.identity.peers import TlsFiles
 
 from tests.support.lab import TestLab
@@ -13,7 +12,6 @@ from tests.support.waiting import eventually
 PORT = 8098
 
 
-@pytest.mark.essential
 def test_the_ca_is_rotated_while_requests_are_answered_and_the_leader_stays(own_lab: TestLab) -> None:
     lab = own_lab
     lab.swarmctl("service", "create", "--name", "web", "--publish", f"{PORT}:80", "--replicas", "3", "web")

@@ -18,7 +18,6 @@ def login(lab: TestLab) -> Iterator[Login]:
         yield made
 
 
-@pytest.mark.essential
 def test_contexts_lead_through_ssh(lab: TestLab, login: Login) -> None:
     def run(command: Path | str, line: str, typed: str = "") -> str:
         done = subprocess.run(

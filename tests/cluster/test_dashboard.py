@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
 from tests.support.chromium import CHROMIUM
@@ -45,7 +44,6 @@ def opened(lab: TestLab) -> Iterator[Page]:
         process.wait(60)
 
 
-@pytest.mark.essential
 def test_a_service_grows_and_breaks_before_the_users_eyes(lab: TestLab) -> None:
     expect.set_options(timeout=TIMEOUT)
     lab.swarmctl("service", "create", "--name", "shop", "web")

@@ -66,7 +66,6 @@ def docker(lab: TestLab, tmp_path: Path) -> Iterator[Docker]:
             process.terminate()
 
 
-@pytest.mark.essential
 def test_docker_deploys_changes_and_removes_a_stack(lab: TestLab, docker: Docker, tmp_path: Path) -> None:
     (tmp_path / "stack.yaml").write_text(STACK)
     (tmp_path / "page").write_text("hello")

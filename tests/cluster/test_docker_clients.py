@@ -123,7 +123,6 @@ def test_compose_runs_a_project(run: Run, tmp_path: Path, version: str) -> None:
     assert compose("ps", "-aq") == ""
 
 
-@pytest.mark.essential
 def test_testcontainers_for_python(run: Run) -> None:
     variables = {"PYTHONPATH": str(directory("testcontainers")), "TESTCONTAINERS_RYUK_DISABLED": "true"}
     shown = run(sys.executable, "-c", TESTCONTAINERS, **variables)

@@ -104,7 +104,6 @@ def test_standard_input_of_a_container(client: Any) -> None:
     attached.close()
 
 
-@pytest.mark.essential
 def test_files_go_in_and_out_and_become_an_image(client: Any) -> None:
     container = client.containers.create(IMAGE, ["cat", "/srv/new"])
     container.put_archive("/", archive(**{"srv/new": b"content"}))

@@ -51,10 +51,7 @@ def docker() -> Iterator[DockerSwarm]:
         swarm.down()
 
 
-@pytest.mark.essential
-def test_the_stacks_of_a_docker_swarm_run_here(
-    lab: TestLab, docker: DockerSwarm, tmp_path: Path, thorough: bool
-) -> None:
+def test_the_stacks_of_a_docker_swarm_run_here(lab: TestLab, docker: DockerSwarm, tmp_path: Path) -> None:
     lab.swarmctl("image", "tag", "web", "web:1")
     lab.swarmctl("image", "push", "--quiet", "web:1")
     for name, content in (("compose.yaml", STACK), ("page", "hello"), ("key", "sesame")):
@@ -78,8 +75,7 @@ def test_the_stacks_of_a_docker_swarm_run_here(
         }
     finally:
         lab.swarmctl("stack", "rm", "shop", "shared")
-    if thorough:
-        move_there_and_back(lab, docker, tmp_path)
+    move_there_and_back(lab, docker, tmp_path)
 
 
 def move_there_and_back(lab: TestLab, docker: DockerSwarm, directory: Path) -> None:

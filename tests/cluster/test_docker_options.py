@@ -73,7 +73,6 @@ def test_containers_are_separated_and_their_ports_stay_on_loopback(docker: Docke
     assert not docker.pings("two", "172.28.1.2")
 
 
-@pytest.mark.essential
 def test_an_isolated_network_does_not_reach_its_host(docker: Docker) -> None:
     options = f"{BRIDGE}.gateway_mode_ipv4=isolated {BRIDGE}.gateway_mode_ipv6=isolated"
     docker(f"network create --internal --subnet 172.28.2.0/24 --ipv6 --subnet fd28:2::/64 {options} closed")

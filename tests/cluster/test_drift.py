@@ -21,7 +21,6 @@ async def healed(host: Host, command: str) -> str:
     return report
 
 
-@pytest.mark.essential
 async def test_the_networks_of_the_swarm_heal() -> None:
     async with laboratory(2) as lab:
         host, other = lab.hosts

@@ -7,14 +7,12 @@ import subprocess
 import time
 from pathlib import Path
 
-import pytest
 from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT, PROBE_INTERVAL
 
 from tests.support.lab import SWARMCTL, TestLab
 from tests.support.waiting import eventually
 
 
-@pytest.mark.essential
 def test_a_remote_administrator_is_inside_a_task_while_its_agent_restarts(lab: TestLab, tmp_path: Path) -> None:
     lab.swarmctl("service", "create", "--name", "web", "--constraint", "node.hostname==w1", "web")
     away = lab.outside(tmp_path / "ann", "m2")

@@ -95,7 +95,6 @@ def outcomes(lab: TestLab, stack: str) -> list[str]:
     return lab.swarmctl("stack", "history", "--format", "{{.Outcome}}", stack).splitlines()
 
 
-@pytest.mark.essential
 def test_pushes_are_released_and_a_bad_one_is_never_retried(swarm: TestLab, server: Gitea, thorough: bool) -> None:
     repository = application(server, "shop", "app")
     first = follow(swarm, repository, "--path=app", "--interval=5s")

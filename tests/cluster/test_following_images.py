@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.cluster import test_signed_images
 from tests.cluster.test_signed_images import APP, OFFLINE, Host
 from tests.support.waiting import eventually
@@ -24,7 +22,6 @@ secrets: {{key: {{content: sesame}}}}
 """
 
 
-@pytest.mark.essential
 def test_a_new_image_is_released_and_a_bad_one_is_never_retried(host: Host, thorough: bool) -> None:
     lab = host.lab
 

@@ -41,7 +41,6 @@ def namespaces_of_host(lab: TestLab, service: str) -> set[str]:
     return {kind for kind in ("pid", "ipc") if Path(f"/proc/{pid}/ns/{kind}").samefile(f"/proc/{monitor}/ns/{kind}")}
 
 
-@pytest.mark.essential
 def test_a_service_gets_its_host_and_gpus(lab: TestLab, gpus: Path, tmp_path: Path) -> None:
     mounts = "mkdir -p /m && mount -t tmpfs none /m && echo mounted || true"
     lab.swarmctl("service", "create", "-d", "--name", "host", "--privileged", "--pid", "host", "--ipc", "host", *SLEEP)

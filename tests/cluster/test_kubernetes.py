@@ -5,8 +5,6 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from tests.support.lab import TestLab
 from tests.support.programs import program
 from tests.support.waiting import eventually
@@ -80,7 +78,6 @@ def test_the_containers_of_a_pod_share_files_and_services_lead_to_them(lab: Test
     eventually(lambda: not list((lab.host("w1").state_directory / "volumes").glob("*.shared-*")))
 
 
-@pytest.mark.essential
 def test_a_chart_serves_updates_and_keeps_its_data(lab: TestLab, examples: Path, tmp_path: Path) -> None:
     def chart(*values: str) -> str:
         command = [program("helm", "helm"), "template", examples / "helm", f"--set={','.join(('replicas=1', *values))}"]

@@ -94,7 +94,6 @@ async def test_samples_carry_traffic_without_agents_and_connections_outlive_them
         assert "netdev" not in run("nft", "list", "tables", namespace=near.namespace)
 
 
-@pytest.mark.essential
 async def test_a_host_finds_out_what_its_containers_use() -> None:
     async with laboratory() as lab:
         client, *servers = await deploy(lab)

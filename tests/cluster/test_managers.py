@@ -144,8 +144,7 @@ def test_all_managers_killed_at_once_lose_nothing(lab: TestLab) -> None:
 # ----------------------------------------------------------------------------------------------------------- snapshots
 
 
-@pytest.mark.essential
-def test_a_snapshot_is_saved_inspected_and_restored(own_lab: TestLab, tmp_path: Path, thorough: bool) -> None:
+def test_a_snapshot_is_saved_inspected_and_restored(own_lab: TestLab, tmp_path: Path) -> None:
     lab, file = own_lab, tmp_path / "state"
     lab.swarmctl("service", "create", "--name", "web", "--replicas", "3", "web")
     lab.swarmctl("swarm", "snapshot", "save", str(file))
@@ -169,8 +168,6 @@ def test_a_snapshot_is_saved_inspected_and_restored(own_lab: TestLab, tmp_path: 
     eventually(lambda: lab.containers() == {task.id for task in lab.running("web")}, timeout=60)
     first_epoch = epoch(lab, tmp_path)
     assert first_epoch > held["epoch"]
-    if not thorough:
-        return
 
     # Restore the same snapshot again. The agents must follow, although they have seen newer assignments since.
     for number in range(10):
@@ -326,7 +323,6 @@ def test_managers_that_are_stopped_are_not_called_reachable(lab: TestLab) -> Non
         eventually(says_so, timeout=60)
 
 
-@pytest.mark.essential
 def test_a_leader_that_is_stopped_as_planned_hands_over_before(lab: TestLab) -> None:
     leader = lab.leader()
     others = [host for host in lab.layout.managers if host.name != leader]

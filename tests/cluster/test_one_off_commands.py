@@ -7,8 +7,6 @@ import pty
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from tests.support.lab import SWARMCTL, TestLab
 from tests.support.waiting import eventually
 
@@ -34,7 +32,6 @@ def sleeper(lab: TestLab, *flags: str) -> None:
     lab.swarmctl("service", "create", "--name", "app", "--stop-grace-period", "0s", *flags, "web", "sleep", "1000")
 
 
-@pytest.mark.essential
 def test_a_command_has_the_settings_and_data_of_a_stopped_service(lab: TestLab) -> None:
     sleeper(lab, "--env", "WHO={{.Service.Name}}", "--mount", "source=one-off,target=/data")
     lab.swarmctl("exec", "app", "sh", "-c", "echo kept > /data/file")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 
-import pytest
 from swarm.identity.peers import TlsFiles
 
 from tests.cluster.registry import put_index
@@ -12,7 +11,6 @@ from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
 
-@pytest.mark.essential
 def test_tasks_only_go_to_nodes_that_can_run_their_image(lab: TestLab) -> None:
     here = next(iter(lab.nodes().values()))["description"]["architecture"]
     tls = TlsFiles(lab.layout.hosts[0].state_directory / "certificates")

@@ -78,7 +78,6 @@ def fuse_mounts(lab: TestLab) -> list[str]:
     ]
 
 
-@pytest.mark.essential
 def test_the_example_waits_for_its_plugin_and_recovers_from_a_crash(
     small: TestLab, tmp_path: Path, monkeypatch
 ) -> None:

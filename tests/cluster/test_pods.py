@@ -84,7 +84,6 @@ def networks(lab: TestLab, service: str) -> dict[str, Path]:
     return {slot: Path(f"/proc/{pid}/ns/net").readlink() for slot, pid in tasks}
 
 
-@pytest.mark.essential
 @pytest.mark.usefixtures("kube")
 def test_a_pod_is_ready_with_its_sidecar_and_its_empty_dir_outlives_crashes(lab: TestLab) -> None:
     def ids() -> list[str]:

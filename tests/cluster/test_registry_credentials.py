@@ -54,7 +54,6 @@ def private(lab: TestLab, tmp_path: Path) -> Iterator[str]:
         process.wait(20)
 
 
-@pytest.mark.essential
 def test_nodes_use_the_swarms_login_and_say_if_they_need_one(lab: TestLab, private: str) -> None:
     registry, leader = private.partition("/")[0], lab.leader()
     create = ("service", "create", "--detach", "--name", "web", "--constraint", f"node.hostname=={leader}")

@@ -99,7 +99,6 @@ def test_containers_find_each_other_in_a_bridge_network(node: TestLab) -> None:
     run("network", "rm", "shop")
 
 
-@pytest.mark.essential
 def test_prune_removes_the_anonymous_volumes_of_removed_containers(node: TestLab) -> None:
     def volume_of(name: str) -> str:
         node.swarmctl("run", "--name", name, "--volume", "/data", "web", "true")

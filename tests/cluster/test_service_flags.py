@@ -16,7 +16,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-import pytest
 from swarm.specs.services import flags
 
 from orchestrator.lab import hosts
@@ -284,7 +283,6 @@ def restart_daemon(lab: TestLab, host: str, *options: str) -> None:
     asyncio.run(hosts.start_daemon(lab.host(host), *options))
 
 
-@pytest.mark.essential
 def test_flags_have_their_effect_inside_a_container(lab: TestLab, tmp_path: Path) -> None:
     (tmp_path / "env").write_text("FROM_FILE=1\n")
     created = [row._replace(words=str(tmp_path / "env")) if row.words == "ENV_FILE" else row for row in CREATED]
@@ -331,7 +329,6 @@ def collecting(address: str) -> Iterator[tuple[int, bytearray]]:
         server.shutdown()
 
 
-@pytest.mark.essential
 def test_output_goes_to_a_log_server_and_to_service_logs(lab: TestLab) -> None:
     say = ("web", "/bin/sh", "-c", "echo said; sleep 1000")
     with collecting(lab.layout.gateway) as (port, received):

@@ -163,7 +163,6 @@ def test_a_failing_command_shows_exit_code_and_last_output_and_backs_off(lab: Te
     assert len(lab.tasks("bad")) <= 6
 
 
-@pytest.mark.essential
 def test_drain_moves_the_tasks_and_active_takes_new_ones(lab: TestLab) -> None:
     create_web(lab, 5)
     lab.swarmctl("node", "update", "--availability", "drain", "w1")

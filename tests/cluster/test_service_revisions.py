@@ -3,13 +3,10 @@ back."""
 
 from __future__ import annotations
 
-import pytest
-
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
 
-@pytest.mark.essential
 def test_a_service_goes_back_stops_starts_and_spreads_again(lab: TestLab) -> None:
     hosts = len(lab.layout.hosts)
     lab.swarmctl("service", "create", "--name", "web", "--replicas", str(hosts), "--update-parallelism", "0", "web")

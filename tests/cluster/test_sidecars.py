@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
@@ -16,7 +14,6 @@ def networks(lab: TestLab, service: str) -> set[Path]:
     return {Path(f"/proc/{lab.task_pid(task.id)[1]}/ns/net").readlink() for task in lab.running(service)}
 
 
-@pytest.mark.essential
 def test_each_replica_has_a_sidecar_that_follows_it(lab: TestLab) -> None:
     lab.swarmctl(*CREATE, "--name", "web", "--replicas", "2", "web")
     anywhere = ("service", "create", "--restart-delay", "100ms")

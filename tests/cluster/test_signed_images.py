@@ -70,7 +70,6 @@ def host(tmp_path: Path) -> Iterator[Host]:
                 registry.kill()
 
 
-@pytest.mark.essential
 def test_the_example_runs_only_when_signed_and_the_audit_log_shows_it(host: Host) -> None:
     host.push("1")
     for line in (host.directory / "README.md").read_text().splitlines():

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.cluster.test_own_images import isolate
 from tests.cluster.test_teams import member_of
 from tests.support.gitea import PASSWORD, gitea
@@ -27,8 +25,7 @@ secrets: {key: {file: key.pem}}
 SHOW = ("exec", "shop_web", "/bin/busybox", "sh", "-c", 'echo "$A [$B] $(/bin/busybox cat /run/secrets/key)"')
 
 
-@pytest.mark.essential
-def test_encrypted_files_become_secrets(tmp_path: Path, thorough: bool) -> None:
+def test_encrypted_files_become_secrets(tmp_path: Path) -> None:
     def write(directory: Path, value: str, recipient: str) -> None:
         (directory / "compose.yaml").write_text(COMPOSE)
         encrypt(directory / "secrets.env", f'A={value}\nB=""\n', recipient)
@@ -42,24 +39,23 @@ def test_encrypted_files_become_secrets(tmp_path: Path, thorough: bool) -> None:
         write(tmp_path, "sesame1", key := ann.run("team key").strip())
         printed = ann.run(f"stack deploy -c {tmp_path}/compose.yaml shop")
         assert lab.swarmctl(*SHOW).strip() == "sesame1 [] sesame1"
-        if thorough:
-            lab.swarmctl("swarm", "snapshot", "save", str(tmp_path / "state"))
-            lab.swarmctl("swarm", "snapshot", "restore", "--force", str(tmp_path / "state"), node="m1")
-            lab.wait_ready()
-            assert lab.swarmctl("team", "key", "shop").strip() == key
-            with gitea(lab.layout.gateway) as server:
-                lab.swarmctl("team", "update", f"--allow-add=egress={server.address}:{server.port}", "shop")
-                repository = server.repository("shop")
-                write(repository.directory, "sesame2", key)
-                repository.push({})
-                arguments = ("stack", "follow", repository.https_url, *repository.https_flags)
-                done = lab.run(*arguments, stdin=PASSWORD, timeout=180)
-                assert done.returncode == 0, done
-                eventually(lambda: lab.swarmctl(*SHOW).strip() == "sesame2 [] sesame2")
-                write(repository.directory, "sesame3", lab.swarmctl("team", "key").strip())
-                repository.push({})
-                assert 'neither for team "shop"' in " ".join(lab.refused("source", "sync", "shop")[1].split())
-                printed += done.stdout + lab.swarmctl("source", "inspect", "shop")
+        lab.swarmctl("swarm", "snapshot", "save", str(tmp_path / "state"))
+        lab.swarmctl("swarm", "snapshot", "restore", "--force", str(tmp_path / "state"), node="m1")
+        lab.wait_ready()
+        assert lab.swarmctl("team", "key", "shop").strip() == key
+        with gitea(lab.layout.gateway) as server:
+            lab.swarmctl("team", "update", f"--allow-add=egress={server.address}:{server.port}", "shop")
+            repository = server.repository("shop")
+            write(repository.directory, "sesame2", key)
+            repository.push({})
+            arguments = ("stack", "follow", repository.https_url, *repository.https_flags)
+            done = lab.run(*arguments, stdin=PASSWORD, timeout=180)
+            assert done.returncode == 0, done
+            eventually(lambda: lab.swarmctl(*SHOW).strip() == "sesame2 [] sesame2")
+            write(repository.directory, "sesame3", lab.swarmctl("team", "key").strip())
+            repository.push({})
+            assert 'neither for team "shop"' in " ".join(lab.refused("source", "sync", "shop")[1].split())
+            printed += done.stdout + lab.swarmctl("source", "inspect", "shop")
         for line in ("service inspect shop_web", "stack history --format json shop", "team inspect shop", "audit"):
             printed += lab.swarmctl(*line.split())
         printed += "".join(lab.log_tails(10_000).values())

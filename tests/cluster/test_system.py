@@ -26,7 +26,6 @@ def no_earlier_logs(lab: TestLab) -> None:
     lab.swarmctl("system", "prune", "--force", "--filter", "node=w2")
 
 
-@pytest.mark.essential
 @pytest.mark.usefixtures("no_earlier_logs")
 def test_pruning_frees_the_space_of_ended_tasks_and_leaves_the_running_one(lab: TestLab) -> None:
     say = ("sh", "-c", "head -c 9000 /dev/zero | tr '\\0' x; echo; exec sleep 1000")
@@ -93,7 +92,6 @@ def network_problems(lab: TestLab, *options: str) -> str:
     return "\n".join(line for line in lines if line.startswith(("tunnels", "connections", "networks", "kernel")))
 
 
-@pytest.mark.essential
 def test_a_flushed_ruleset_heals_with_one_event_and_the_doctor_repairs_the_table_of_a_container(lab: TestLab) -> None:
     def repairs() -> list[str]:
         return lab.swarmctl("events", "--filter", "event=repair", "--filter", "node=w1").splitlines()
@@ -144,7 +142,6 @@ def test_doctor_and_status_name_closed_ports_but_no_service_that_does_not_listen
         eventually(lambda: "reach" not in status(), timeout=120)
 
 
-@pytest.mark.essential
 def test_a_report_has_every_node_and_no_secret_and_a_viewer_gets_no_logs(lab: TestLab, tmp_path: Path) -> None:
     settings = "--env", "KEY=planted-1", "--label", "key=planted-2", "--container-label", "key=planted-3"
     lab.swarmctl(

@@ -62,8 +62,7 @@ def reached(lab: TestLab, service: str, *places: str) -> list[str]:
     return lab.swarmctl("exec", service, "/bin/busybox", "sh", "-c", script).replace(f":{PORT}", "").split()
 
 
-@pytest.mark.essential
-def test_a_task_reaches_only_what_its_team_may(swarm: TestLab, tmp_path: Path, thorough: bool) -> None:
+def test_a_task_reaches_only_what_its_team_may(swarm: TestLab, tmp_path: Path) -> None:
     ann = limited_member(swarm, "shop", tmp_path, f"--deny-add {DENIED}/24 --port-add 8301")
     serve = "base /bin/busybox sh -c 'echo > /index.html; exec /bin/busybox httpd -f -p 80 -h /'"
     ann.run(f"service create {QUICK} --name shop-web --publish 8301:80 --replicas 2 {serve}")
@@ -79,8 +78,6 @@ def test_a_task_reaches_only_what_its_team_may(swarm: TestLab, tmp_path: Path, t
         "exec shop-web /bin/busybox sh -c '/bin/busybox cat /sys/fs/cgroup/pids.max /sys/fs/cgroup/pids/pids.max; true'"
     )
     assert "4096" in pids.split()
-    if not thorough:
-        return
 
     eventually(lambda: f"{PRIVATE}:{PORT}" in ann.run("status"))
     (note,) = (each for each in json.loads(ann.run("status --format json"))["findings"] if each["name"] == "shop-web")

@@ -69,7 +69,6 @@ def member_of(lab: TestLab, team: str, directory: Path) -> Member:
     return member
 
 
-@pytest.mark.essential
 def test_a_member_deploys_watches_and_rolls_back_a_stack(swarm: TestLab, tmp_path: Path) -> None:
     ann, bob = (member_of(swarm, team, tmp_path) for team in ("shop", "blog"))
     swarm.swarmctl("swarm", "update", "--proxy-access-log")

@@ -18,7 +18,6 @@ from tests.support.waiting import eventually
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.essential
 def test_a_login_survives_new_cas_and_ends_with_its_user(
     provide_web_image: Callable[[TestLab], None], tmp_path: Path
 ) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from swarm.clock import duration
 from swarm.packing import packed
 from swarm.rpc.channels import open_blocking_local
@@ -47,7 +46,6 @@ def moved(lab: TestLab, name: str, primary: str) -> str:
     return eventually(elsewhere, timeout=90)
 
 
-@pytest.mark.essential
 def test_a_drained_host_hands_on_its_volume_without_losing_a_write(lab: TestLab) -> None:
     primary = create(lab, "orders")
     lab.swarmctl("node", "update", "--availability", "drain", primary)

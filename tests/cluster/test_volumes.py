@@ -5,8 +5,6 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-import pytest
-
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
@@ -18,7 +16,6 @@ def create(lab: TestLab, name: str, *mounts: str, host: str = "w1") -> str:
     return lab.running(name)[0].id
 
 
-@pytest.mark.essential
 def test_a_volume_outlives_its_task_moves_to_another_host_and_goes_with_its_service(
     lab: TestLab, tmp_path: Path
 ) -> None:

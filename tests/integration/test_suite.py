@@ -1,26 +1,135 @@
-"""The runner behind `./dev test`, with a real pytest."""
+"""The runner behind `./dev test`: its shards, and whole runs in a small repository with a real pytest."""
 
-from tests.suite import stages, summary
+import fnmatch
+import os
+import re
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+
+from tests import ROOT
+from tests.suite import stages
+from tests.suite.plugin import GATE
+from tests.suite.shards import SHARDS, shard_of, touched_by
+
+TESTS = """
+import os, pytest
+
+def test_fast(): pass
+
+@pytest.mark.parametrize("seed", range(2))
+def test_seeded(seed): pass
+
+@pytest.mark.slow
+@pytest.mark.essential
+@pytest.mark.parametrize("case", "ab")
+def test_essential(case): pass
+
+@pytest.mark.slow
+def test_flaky(): assert "BREAK" not in os.environ
+"""
 
 
-def test_all_stages_run_despite_failures_and_the_summary_names_these(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
-    bodies = {"behind": "assert False", "crashes": "import os; os._exit(9)", "passes": "pass"}
-    for name, body in bodies.items():
-        (tmp_path / f"test_{name}.py").write_text(f"def test_it(): {body}")
-    chosen = [stages.Stage(name, [f"test_{name}.py"], background=name == "behind") for name in bodies]
-    monkeypatch.setattr(stages, "IDLY", ())  # other tests leave no CPU time over
-
-    codes = stages.run(chosen, [], tmp_path)
-
-    assert codes == {"behind": 1, "crashes": 9, "passes": 0}
-    *_, behind, crashes, passes, failed, verdict = summary.lines(codes, tmp_path, 90)
-    assert "1 failed" in behind and crashes.endswith("pytest exited with 9") and passes.endswith("1 passed")
-    assert failed == "FAILED test_behind.py::test_it"
-    assert verdict.startswith("Failed in 1.5 minutes")
+def test_every_test_file_has_a_shard_and_every_pattern_a_file():
+    tracked = subprocess.check_output(["git", "ls-files", "-co", "--exclude-standard"], cwd=ROOT, text=True).split("\n")
+    files = [path for path in tracked if re.fullmatch(r"tests/(?!machines/)(.*/)?test_\w+\.py", path)]
+    assert [path for path in files if not shard_of(path)] == []
+    assert {shard_of(path) for path in files} == set(SHARDS) and len({shard.name for shard in SHARDS}) == len(SHARDS)
+    for shard in SHARDS:
+        for pattern in (*(f"tests/{each}" for each in shard.tests.split()), *shard.sources.split()):
+            assert fnmatch.filter(tracked, pattern), f"{pattern} of the shard {shard.name} matches no file"
 
 
-def test_a_run_without_any_test_does_not_pass():
-    assert summary.passed({"fast": 0, "cluster": 5})
-    assert not summary.passed({"fast": 5, "cluster": 5})
+@pytest.mark.slow
+def test_every_test_is_in_the_gate_or_in_exactly_one_shard(monkeypatch):
+    def collected(*arguments):
+        command = [sys.executable, "-m", "pytest", "--collect-only", *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert done.returncode in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED), done.stdout
+        return Counter(line for line in done.stdout.splitlines() if line.startswith("tests/") and "::" in line)
+
+    monkeypatch.chdir(ROOT)
+    found = Counter()
+    for part in (GATE, *(shard.name for shard in SHARDS)):
+        for stage in stages.stages_of(part):
+            found += collected(*stage.options)
+    assert found == collected("--ignore=tests/machines") and set(found.values()) == {1}
+
+
+def test_a_change_touches_the_shards_that_name_its_files_or_else_all():
+    def names(*paths):
+        return {shard.name for shard in touched_by(paths)}
+
+    always = {"unit", "integration", "simulation"}
+    assert names() == set()
+    assert names("agent/proxy/sites.py", "tests/cluster/test_dns.py") == {*always, "https", "networks"}
+    assert names("tests/cluster/test_new.py") == {*always, "services"}
+    assert names("proto/swarm/errors.py") == names("tests/cluster/conftest.py") == {shard.name for shard in SHARDS}
+
+
+@pytest.fixture
+def dev_test(tmp_path):
+    """Runs the runner in a repository with one commit. Returns its exit code and its output."""
+    files = {
+        ".gitignore": "build\n.pytest_cache\n__pycache__",
+        "pytest.ini": "[pytest]\naddopts = -p xdist.plugin\nmarkers =\n slow\n essential",
+        "tests/unit/test_some.py": TESTS,
+        "tests/simulation/test_crash.py": "import os, pytest\n@pytest.mark.slow\ndef test_it(): os._exit(9)",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    script = "git init -qb main && git add . && git -c user.name=a -c user.email=a@example.com commit -qm first"
+    subprocess.run(script, shell=True, cwd=tmp_path, check=True)
+
+    def run(*arguments, **variables):
+        variables |= {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "SWARM_TEST_WORKERS": "0"}
+        command = [sys.executable, "-m", "tests.suite", *arguments]
+        done = subprocess.run(
+            command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True, check=False
+        )
+        return done.returncode, done.stdout + done.stderr
+
+    return run
+
+
+@pytest.mark.slow
+def test_a_run_resumes_on_the_same_files_and_lists_flaky_tests(dev_test, tmp_path):
+    code, said = dev_test("--shard=unit", BREAK="1")
+    assert code == 1 and "\nFAILED tests/unit/test_some.py::test_flaky\n" in said
+    assert re.search(r"\nunit +\d+\.\d +\d+\.\d  1 failed, 2 passed, pytest exited with 1\n", said)
+
+    code, said = dev_test("--shard=unit")
+    assert (
+        code == 0 and re.search(r"\nunit .*  1 passed\n", said) and "FLAKY tests/unit/test_some.py::test_flaky" in said
+    )
+    assert "Stage" not in dev_test("--shard=unit")[1]
+    assert re.search("unit +passed\nintegration +to run", dev_test("--list")[1])
+
+    (tmp_path / "new.py").touch()
+    said = dev_test("--changed", "--list")[1]
+    assert "passed" not in said and "FLAKY" not in said and "servers" in said
+
+
+@pytest.mark.slow
+def test_later_stages_run_after_a_crash(dev_test):
+    code, said = dev_test("--shard=simulation", "--shard=unit")
+    assert code == 1 and re.search(r"\nsimulation .* pytest exited with 9\nunit .*  3 passed\n", said)
+
+
+@pytest.mark.slow
+def test_a_selection_of_tests_does_not_count_for_the_whole_part(dev_test):
+    assert dev_test("--quick", "-k", "nothing")[0] == 1
+    assert dev_test("--shard=unit", "-k", "seeded")[0] == 0
+    assert re.search(r"\nunit .*  2 passed\n", dev_test("--shard=unit")[1])
+
+
+@pytest.mark.slow
+def test_the_gate_has_the_first_cases_and_quick_no_slow_test(dev_test):
+    def ran(*arguments):
+        return re.findall(r"test_some.py::test_(\S+) PASSED", dev_test(*arguments, "-v", "tests/unit")[1])
+
+    assert ran() == ["fast", "seeded[0]", "essential[a]"]
+    assert ran("--quick") == ["fast", "seeded[0]"]

@@ -168,6 +168,7 @@ def _ports_are_open(monkeypatch):
     monkeypatch.setattr(client, "Probe", OpenPort)
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.parametrize("heartbeat", [1, 3, 10, 30])
 @pytest.mark.parametrize(("is_own", "election"), [(True, 0), (True, 2), (True, 9), (False, 2), (False, 9)])

@@ -1,1 +1,6 @@
-"""`./dev test`: runs pytest in stages (`stages`), and sums up their results (`summary`)."""
+"""`./dev test`: runs the gate, its quick part, or shards.
+
+* `shards` names the shards, and `plugin` decides in pytest which part each test belongs to.
+* `stages` runs a part as one or more pytest processes.
+* `results` keeps what they found, by commit. `summary` prints it.
+"""

@@ -1,33 +1,77 @@
-"""`./dev test [--quick | --all] [ARGUMENT...]`. Each stage's pytest gets the arguments."""
+"""Runs the gate, or the parts of the tests that an option chooses. Other arguments go to pytest."""
 
+import argparse
 import asyncio
 import re
+import subprocess
 import sys
-import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from orchestrator.lab import lab
 from orchestrator.lab.layout import known_labs
 from tests.suite import stages, summary
+from tests.suite.plugin import GATE, QUICK
+from tests.suite.results import Results, changed_files
+from tests.suite.shards import SHARDS, touched_by
 
-RESULTS = Path("build/test-results")
+PARTS = [GATE, *(shard.name for shard in SHARDS)]
 
-match sys.argv[1:]:
-    case ["--quick", *arguments]:
-        chosen = stages.quick()
-    case ["--all", *arguments]:
-        chosen = stages.complete()
-    case arguments:
-        chosen, arguments = stages.complete(), ["--essential", *arguments]
 
-began, labs_before = time.monotonic(), set(known_labs())
+def main() -> int:
+    parser = argparse.ArgumentParser("./dev test", description=__doc__, allow_abbrev=False)
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--quick", action="store_true", help="the unit and integration tests that are not slow")
+    choice.add_argument("--shard", action="append", choices=PARTS, metavar="NAME", help="this shard; may be repeated")
+    choice.add_argument(
+        "--changed", nargs="?", const="main", metavar="BASE", help="the gate, and the shards that a change touches"
+    )
+    choice.add_argument("--all", action="store_true", help="the gate and all shards")
+    parser.add_argument("--again", action="store_true", help="also run the tests that have passed on this commit")
+    parser.add_argument("--list", action="store_true", help="run nothing, but show which parts have passed")
+    options, arguments = parser.parse_known_args()
+
+    parts = PARTS if options.all else options.shard
+    if options.changed:
+        try:
+            parts = [GATE, *(shard.name for shard in touched_by(changed_files(options.changed)))]
+        except subprocess.CalledProcessError as error:
+            parser.error(f"the changes since {options.changed} cannot be listed: {error.stderr.strip()}")
+    results = Results.of_checkout()
+    if options.list:
+        for part in parts or PARTS:
+            print(f"{part:18}{'passed' if results.has_passed(part) else 'to run'}")
+        print(*summary.flaky_lines(results), f"Results: {results.directory}", sep="\n")
+        return 0
+    resume = bool(parts) and not options.again
+    return run(parts or [QUICK if options.quick else GATE], arguments, results, resume=resume)
+
+
+def run(parts: Sequence[str], arguments: Sequence[str], results: Results, *, resume: bool) -> int:
+    """Runs every stage, also after a failure. Returns the exit code."""
+    runs: list[stages.Run] = []
+    options = ["--resume", *arguments] if resume else arguments
+    for part in parts:
+        if resume and results.has_passed(part):
+            print(f"{part} has passed on this commit; --again repeats it")
+            continue
+        own = [stages.run(stage, options, results) for stage in stages.stages_of(part)]
+        passed = all(each.passed for each in own)
+        if not passed or not arguments:  # arguments may leave tests out
+            results.set_passed(part, passed)
+        runs += own
+    passed = all(each.passed for each in runs) and (resume or any(each.results for each in runs))
+    print("", *summary.lines(runs, results), sep="\n")
+    print(f"{'Passed' if passed else 'Failed'}. Results and JUnit reports: {results.directory}")
+    return 0 if passed else 1
+
+
+labs_before = set(known_labs())
 try:
-    codes = stages.run(chosen, arguments, RESULTS)
+    sys.exit(main())
 except KeyboardInterrupt:
     # xdist kills workers that need more than ten seconds to stop. Their labs are named tPID-NUMBER.
     for name in set(known_labs()) - labs_before:
         if (worker := re.fullmatch(r"t(\d+)-\d+", name)) and not Path("/proc", worker[1]).exists():
             asyncio.run(lab.down(name, print))
     sys.exit(130)
-print("", *summary.lines(codes, RESULTS, time.monotonic() - began), sep="\n")
-sys.exit(0 if summary.passed(codes) else 1)

@@ -1,72 +1,98 @@
-"""Which tests run together, and in which order. Every stage runs, also after a failure."""
+"""Runs a part of the tests in stages. Each stage is one pytest process, and nothing runs beside it."""
 
 from __future__ import annotations
 
-import contextlib
+import ctypes
 import os
-import signal
+import resource
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-FAST = ("tests/integration", "tests/simulation", "tests/unit")
-# These never wait for a real clock, so they pass however little CPU time they get.
-PATIENT = tuple(f"tests/simulation/{name}" for name in ("control_plane", "images", "large", "raft", "volumes"))
-# Linux shares the CPU time among sessions first. So a background stage has its own, with the lowest priority.
-IDLY = ("setsid", "sh", "-c", '{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec nice -n 19 "$@"', "sh")
+from pytest import ExitCode
+
+from tests.suite.plugin import GATE, QUICK
+from tests.suite.results import Result, Results
+from tests.suite.shards import shard_of
+
+_PR_SET_CHILD_SUBREAPER = 36
 
 
 @dataclass(frozen=True)
 class Stage:
     name: str
+    part: str
+    paths: Sequence[str]
     arguments: Sequence[str]  # of pytest
-    background: bool = False  # it gets the CPU time that the later stages leave over
+
+    @property
+    def options(self) -> list[str]:
+        """All that pytest needs to select and run the stage's tests."""
+        paths = f"testpaths={' '.join(self.paths)}"
+        return ["-p", "tests.suite.plugin", f"--part={self.part}", "-o", paths, *self.arguments]
 
 
-def workers() -> list[str]:
-    """One more than CPUs, because tests often wait."""
-    return ["-n", os.environ.get("SWARM_TEST_WORKERS") or str(min(len(os.sched_getaffinity(0)) + 1, 6))]
+@dataclass(frozen=True)
+class Run:
+    """A stage that has ended."""
+
+    stage: Stage
+    code: int
+    seconds: float
+    cpu_seconds: float
+    results: Sequence[Result]
+
+    @property
+    def passed(self) -> bool:
+        return self.code in (ExitCode.OK, ExitCode.NO_TESTS_COLLECTED)
 
 
-def quick() -> list[Stage]:
-    return [Stage("fast", [*workers(), "--dist=worksteal", "--quick", "-o", f"testpaths={' '.join(FAST)}"])]
-
-
-def complete() -> list[Stage]:
-    ignored = [f"--ignore={path}" for path in PATIENT]
-    in_groups = ["--dist=loadgroup", "--no-loadscope-reorder"]  # see tests/cluster/conftest.py
+def stages_of(part: str) -> list[Stage]:
+    workers = f"-n{os.environ.get('SWARM_TEST_WORKERS') or min(len(os.sched_getaffinity(0)), 6)}"
+    fast = [workers, "--dist=worksteal", "-m", "not cluster"]
+    if part == QUICK:
+        return [Stage(QUICK, part, ["tests/integration", "tests/unit"], fast)]
+    if part == GATE:
+        return [
+            Stage("gate/fast", part, ["tests/simulation", "tests/integration", "tests/unit"], fast),
+            Stage("gate/cluster", part, ["tests/cluster"], ["-m", "cluster"]),  # one lab at a time
+        ]
+    found = {str(path): shard_of(str(path)) for path in sorted(Path("tests").rglob("test_*.py"))}
+    files = [path for path, shard in found.items() if shard and shard.name == part]
+    if not any(path.startswith("tests/cluster/") for path in files):
+        return [Stage(part, part, files, fast)] if files else []
+    in_groups = [workers, "--dist=loadgroup", "--no-loadscope-reorder"]  # see tests/cluster/conftest.py
     return [
-        Stage("simulations", ["-n2", "--dist=worksteal", "-o", "faulthandler_timeout=3600", *PATIENT], background=True),
-        Stage("exclusive", ["-m", "exclusive", "tests/cluster"]),  # it leaves the simulations the most CPU time
-        Stage("fast", [*workers(), "--dist=worksteal", *ignored, *FAST]),
-        Stage("cluster", [*workers(), *in_groups, "-m", "not exclusive", "tests/cluster"]),
+        Stage(part, part, files, [*in_groups, "-m", "cluster and not exclusive"]),
+        Stage(f"{part}/exclusive", part, files, ["-m", "exclusive"]),
     ]
 
 
-def run(stages: Sequence[Stage], arguments: Sequence[str], results: Path) -> dict[str, int]:
-    """Returns pytest's exit code for each stage, and leaves its JUnit report in `results` as NAME.xml."""
-    results.mkdir(parents=True, exist_ok=True)
-    processes = {}
-    with contextlib.ExitStack() as running:
-        for stage in stages:
-            report = results / f"{stage.name}.xml"
-            report.unlink(missing_ok=True)
-            command = [sys.executable, "-m", "pytest", f"--junitxml={report}", *stage.arguments, *arguments]
-            if stage.background:
-                with report.with_suffix(".log").open("w") as log:
-                    process = running.enter_context(subprocess.Popen([*IDLY, *command], stdout=log, stderr=log))
-                running.callback(process.send_signal, signal.SIGINT)  # Ctrl-C does not reach its session
-            else:
-                print(f"\nStage: {stage.name}", flush=True)
-                process = subprocess.Popen(command)
-                running.callback(process.wait)  # after Ctrl-C, it removes its labs
-                process.wait()
-            processes[stage.name] = process
-        for stage in stages:
-            if stage.background:
-                print(f"\nStage: {stage.name}", flush=True)
-                processes[stage.name].wait()
-                print((results / f"{stage.name}.log").read_text(), end="")
-    return {name: process.returncode for name, process in processes.items()}
+def run(stage: Stage, arguments: Sequence[str], results: Results) -> Run:
+    """Also leaves a JUnit report among the results. Paths in `arguments` replace those of the stage."""
+    print(f"\nStage: {stage.name}", flush=True)
+    report = results.directory / f"{stage.name.replace('/', '-')}.xml"
+    command = [sys.executable, "-m", "pytest", f"--results={results.directory}", f"--junitxml={report}"]
+    known, began, used = len(results.read()), time.monotonic(), _cpu_seconds()
+    code = _run_with_orphans([*command, *stage.options, *arguments])
+    return Run(stage, code, time.monotonic() - began, _cpu_seconds() - used, results.read()[known:])
+
+
+def _run_with_orphans(command: Sequence[str]) -> int:
+    """Adopts and reaps the daemons that the command's tests start, so their CPU time counts as that of our children."""
+    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    process = subprocess.Popen(command)
+    try:
+        while (pid := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT).si_pid) != process.pid:
+            os.waitpid(pid, 0)
+    finally:
+        process.wait()  # after Ctrl-C, it removes its labs
+    return process.returncode
+
+
+def _cpu_seconds() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime

@@ -1,13 +1,14 @@
 """Finds tracebacks and errors of asyncio in the logs of daemons. tests/cluster/conftest.py fails a test that caused one.
 
-Whatever starts daemons uses `watching` for as long as their logs exist.
+Whatever starts daemons uses `watching` for as long as their logs exist. Daemons that outlive a test belong to a fixture
+(`owned_by`), and only the tests that use this fixture answer for them.
 """
 
 from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -20,6 +21,7 @@ _ERROR = re.compile(
 @dataclass(eq=False)
 class _Watch:
     read: Callable[[], Mapping[str, str]]
+    owner: str
     seen: set[str] = field(default_factory=set)
 
     def new_errors(self) -> list[str]:
@@ -31,6 +33,7 @@ class _Watch:
 
 _watches: list[_Watch] = []
 _of_ended_watches: list[str] = []
+_owners = [""]
 
 
 def errors_in(log: str) -> list[str]:
@@ -47,17 +50,29 @@ def files(directory: Path, *patterns: str) -> dict[str, str]:
 @contextlib.contextmanager
 def watching(read: Callable[[], Mapping[str, str]]) -> Iterator[None]:
     """`read` returns the text of each log, by a name. It is called a last time when the block ends."""
-    watch = _Watch(read)
+    watch = _Watch(read, _owners[-1])
     _watches.append(watch)
     try:
         yield
     finally:
         _watches.remove(watch)
-        _of_ended_watches.extend(watch.new_errors())
+        where = f"(of the fixture {watch.owner}, at its end) " if watch.owner else ""
+        _of_ended_watches.extend(where + error for error in watch.new_errors())
 
 
-def new_errors() -> list[str]:
-    """What all watched daemons have logged since the last call."""
-    found = [*_of_ended_watches, *(error for watch in _watches for error in watch.new_errors())]
+@contextlib.contextmanager
+def owned_by(fixture: str) -> Iterator[None]:
+    """The watches that begin in the block belong to this fixture."""
+    _owners.append(fixture)
+    try:
+        yield
+    finally:
+        _owners.pop()
+
+
+def new_errors(fixtures: Collection[str] = ()) -> list[str]:
+    """What the watched daemons have logged since the last call. Leaves out the running ones of other fixtures."""
+    ours = [watch for watch in _watches if not watch.owner or watch.owner in fixtures]
+    found = [*_of_ended_watches, *(error for watch in ours for error in watch.new_errors())]
     _of_ended_watches.clear()
     return found

@@ -1,7 +1,7 @@
 """The programs that tests need in other versions than the system has, with their pinned versions.
 
-`python -m tests.support.programs` fetches them into the user's cache directory, and `./dev test` runs that first. Tests only
-look them up there, never in PATH. To update a program, change its version in `PINNED`.
+The first test that needs a group fetches it into the user's cache directory. Tests look programs up there, never in PATH.
+To update a program, change its version in `PINNED`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -57,14 +56,18 @@ PINNED = {
     "mysql84": ("conda-forge", "mysql-server==8.4.2"),
     "nomad": ("conda-forge", "nomad==1.11.3"),
 }
-ON_DEMAND = ("mysql80", "mysql84", "nomad")  # large, so the one test or benchmark that needs them fetches them
 
 
 def directory(group: str) -> Path:
-    """The directory with the packages of a group of `PINNED`."""
-    if group in ON_DEMAND:
-        fetch([group])
-    assert _is_fetched(group), f'the programs "{group}" are missing; run: {sys.executable} -m tests.support.programs'
+    """The directory with the packages of a group of `PINNED`. Fetches them if they are missing."""
+    if not _is_fetched(group):
+        CACHE.mkdir(parents=True, exist_ok=True)
+        # In a thread, because the caller may run an event loop.
+        with (CACHE / f"{group}.lock").open("w") as lock, ThreadPoolExecutor(1) as thread:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not _is_fetched(group):
+                print(f'Fetching the programs "{group}" into {CACHE}', file=sys.stderr)
+                thread.submit(_fetch, group).result()
     return _place(group)
 
 
@@ -149,22 +152,3 @@ def _run(*command: str | Path, cwd: Path | None = None) -> None:
     done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=TIMEOUT, check=False)
     if done.returncode != 0:
         raise RuntimeError(done.stderr.strip())
-
-
-def fetch(groups: Iterable[str]) -> int:
-    """Fetches the missing groups, all at once. Returns the exit code."""
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with (CACHE / "lock").open("w") as lock, ThreadPoolExecutor(len(PINNED)) as threads:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        fetches = {group: threads.submit(_fetch, group) for group in groups if not _is_fetched(group)}
-        if fetches:
-            print(f"Fetching programs for the tests into {CACHE}: {', '.join(fetches)}", file=sys.stderr)
-    errors = {group: error for group, fetch in fetches.items() if (error := fetch.exception())}
-    for group, error in errors.items():
-        reason = str(error) or type(error).__name__
-        print(f'Error: the programs "{group}" of {__file__} cannot be fetched: {reason}', file=sys.stderr)
-    return 1 if errors else 0
-
-
-if __name__ == "__main__":
-    sys.exit(fetch(group for group in PINNED if group not in ON_DEMAND))

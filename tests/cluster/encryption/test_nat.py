@@ -116,7 +116,6 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestLab]:
         yield lab
 
 
-@pytest.mark.essential
 def test_a_stack_serves_https_from_behind_nat_without_plain_text(shop: TestLab) -> None:
     authority = eventually(lambda: shop.swarmctl("route", "ca"))
     site = Site("shop.localhost", shop.host("m1").address, authority)
@@ -150,7 +149,6 @@ def test_volumes_are_copied_out_of_nat_and_into_it(shop: TestLab) -> None:
     write_and_wait_for_copies("w1")
 
 
-@pytest.mark.essential
 def test_an_image_of_a_node_behind_nat_reaches_the_others(shop: TestLab, tmp_path: Path) -> None:
     shop.swarmctl("image", "build", "-t", "home", project(tmp_path, b"home"), node="w3")
     shop.swarmctl("image", "push", "--node", "w3", "home")

@@ -44,7 +44,6 @@ def pebble(lab: TestLab, tmp_path: Path) -> Iterator[Pebble]:
             lab.swarmctl("swarm", "update", "--acme-directory=", "--acme-ca=", "--acme-resolver=")
 
 
-@pytest.mark.essential
 def test_order_across_leaders_and_renewal_under_load(https: HttpsLab, pebble: Pebble) -> None:
     lab = https.lab
     addresses = [host.address for host in lab.layout.managers]

@@ -42,7 +42,6 @@ def shop(provide_web_image: Callable[[TestLab], None]) -> Iterator[TestLab]:
         yield lab
 
 
-@pytest.mark.essential
 def test_members_see_their_own_things_until_their_session_ends(shop: TestLab) -> None:
     ann, bob, stranger = (Visitor(shop.host("m1").address) for _ in range(3))
     shop.swarmctl("team", "create", "blog")

@@ -79,7 +79,6 @@ def swarm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swarm]:
         yield Swarm(lab, address)
 
 
-@pytest.mark.essential
 def test_one_node_serves_both_addresses_also_to_the_tasks_of_teams(swarm: Swarm) -> None:
     lab, holder = swarm.lab, swarm.holder()
     task = next(task for task in lab.running("shop-web") if task.node != holder)

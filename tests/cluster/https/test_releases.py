@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 
-import pytest
-
 from tests.support.https.lab import HttpsLab
 from tests.support.https.load import keep_alive, load
 from tests.support.waiting import eventually
@@ -14,7 +12,6 @@ from tests.support.waiting import eventually
 ONLY_CANARY = {"Swarm-Canary": "always"}
 
 
-@pytest.mark.essential
 def test_a_bad_release_rolls_back_and_canaries_get_their_share(https: HttpsLab) -> None:
     lab = https.lab
     settings = ("--update-failure-action=rollback", "--update-monitor=0s", "--rollback-monitor=0s", "--no-route-check")

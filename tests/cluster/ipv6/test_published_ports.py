@@ -6,8 +6,6 @@ import os
 import signal
 import socket
 
-import pytest
-
 from tests.cluster.ipv6.support import ECHO, TCP, UDP, answers, connect, echoed, on, relays, socket_on
 from tests.support.lab import temporary_lab
 from tests.support.waiting import eventually
@@ -15,7 +13,6 @@ from tests.support.waiting import eventually
 FIRST, SECOND, CLIENT = "fd00:6::1", "fd00:6::11", "fd00:6::2"
 
 
-@pytest.mark.essential
 def test_ports_answer_on_ipv6_through_a_relay_that_outlives_swarmd() -> None:
     with temporary_lab(1, 1) as lab:
         host, other = lab.host("m1"), lab.host("w1")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.support.openssh import LOG_OUT
 from tests.support.servers import Host, Site, images, load, servers
 from tests.support.waiting import eventually
@@ -49,10 +47,8 @@ def wait_served(site: Site) -> None:
     eventually(served, timeout=300, period=0.5)
 
 
-@pytest.mark.essential
-def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clean(thorough: bool) -> None:
-    count = 3 if thorough else 2  # three managers, or a manager and a worker
-    with servers(["bookworm", "trixie", "bookworm"][:count], bare=True) as site:
+def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clean() -> None:
+    with servers(["bookworm", "trixie", "bookworm"], bare=True) as site:
         laptop = site.laptop
         before = site.each(inventory)
         example = images.PROJECT / "compose-examples/first-site"
@@ -60,7 +56,7 @@ def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clea
         laptop.put("site/Dockerfile", (example / "Dockerfile").read_text().replace("FROM busybox\n", DOCKERFILE))
         laptop.run("cp /bin/busybox site")
 
-        destinations = ["--ssh root@server1", "--ssh ann@server2", "--ssh root@server3"][:count]
+        destinations = ["--ssh root@server1", "--ssh ann@server2", "--ssh root@server3"]
         laptop.run(f"swarmctl swarm init {' '.join(destinations)}", timeout=540)
         laptop.run("swarmctl stack deploy -c site/compose.yaml site", timeout=540)
         wait_served(site)
@@ -68,7 +64,7 @@ def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clea
             state = host.run("systemctl is-enabled haproxy || :; systemctl is-active haproxy", check=False)
             assert state.stdout.split() == ["disabled", "inactive"]
 
-        for host in site.hosts if thorough else site.hosts[1:]:
+        for host in site.hosts:
             with load(site, [f"http://{other.address}/" for other in site.hosts if other is not host]) as requests:
                 host.reboot()
                 wait_served(site)
@@ -77,9 +73,8 @@ def test_bare_servers_serve_after_two_commands_survive_reboots_and_are_left_clea
         laptop.run(LOG_OUT)
         kinds = {line.partition(":")[0] for line in inventory(site.hosts[0]) - before[0]}
         assert kinds >= {"process", "mount", "interface", "port", "rule", "file"}, "the inventory misses a running node"
-        if thorough:
-            site.hosts[0].run("apt-get purge --yes swarmctl", timeout=540)
-        second, last = site.hosts[1], site.hosts[2 if thorough else 0]
+        site.hosts[0].run("apt-get purge --yes swarmctl", timeout=540)
+        second, last = site.hosts[1], site.hosts[2]
         assert "add --yes" in second.swarmctl("system", "uninstall", check=False).stderr
         second.swarmctl("system", "uninstall", "--force", timeout=540)
         assert "--force" in last.swarmctl("system", "uninstall", "--yes", check=False, timeout=540).stderr

@@ -193,8 +193,7 @@ def test_the_package_of_the_last_release_is_upgraded_and_taken_back(tmp_path: Pa
         assert containers(site) == started
 
 
-@pytest.mark.essential
-def test_a_change_of_the_lock_alone_is_rolled_out_and_taken_back(tmp_path: Path, thorough: bool) -> None:
+def test_a_change_of_the_lock_alone_is_rolled_out_and_taken_back(tmp_path: Path) -> None:
     with servers(["bookworm"], installed=True) as site:
         host, laptop = site.hosts[0], site.laptop
         site.form_swarm()
@@ -202,25 +201,22 @@ def test_a_change_of_the_lock_alone_is_rolled_out_and_taken_back(tmp_path: Path,
         laptop.swarmctl("context", "create", "shop", "--host", f"ssh://root@{host.name}")
         laptop.swarmctl("context", "use", "shop")
         before, started = host.run("readlink /usr/lib/swarmctl/current").stdout.strip(), containers(site)
-        if thorough:
-            assert "No host needs a change" in upgrade(site, "--dry-run"), "two clients of one commit differ"
+        assert "No host needs a change" in upgrade(site, "--dry-run"), "two clients of one commit differ"
 
         wheel, line = write_wheel(tmp_path, "added", "1.0", {"added.py": ""})
         laptop.run(
             "tee -a /opt/client/lib/*/site-packages/orchestrator/servers/package/runtime.lock", stdin=line, user="root"
         )
-        if thorough:
-            assert "no wheel of added==1.0" in upgrade(site, "--dry-run", code=10)
+        assert "no wheel of added==1.0" in upgrade(site, "--dry-run", code=10)
         laptop.put(f"/srv/wheels/{wheel.name}", wheel, user="root")
         assert f"{own_build()} → {VERSION}+" in upgrade(site)
         after = host.run("readlink /usr/lib/swarmctl/current").stdout.strip()
         assert after != before
         check_code(host, after)
-        if thorough:
-            assert "No host needs a change" in upgrade(site, "--dry-run")
-            # The server can pass the library on, although its own index lacks it.
-            host.run(f"{after}/bin/python -m orchestrator.servers.package --debian 12", timeout=TIMEOUT)
-            assert "/added.py" in host.run(f"dpkg-deb --contents dist/swarmctl_{Path(after).name}_*.deb").stdout
+        assert "No host needs a change" in upgrade(site, "--dry-run")
+        # The server can pass the library on, although its own index lacks it.
+        host.run(f"{after}/bin/python -m orchestrator.servers.package --debian 12", timeout=TIMEOUT)
+        assert "/added.py" in host.run(f"dpkg-deb --contents dist/swarmctl_{Path(after).name}_*.deb").stdout
 
         upgrade(site, "--rollback")
         check_code(host, before)

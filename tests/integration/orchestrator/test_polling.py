@@ -22,7 +22,7 @@ from orchestrator.sources.repository import Polled, poll
 from orchestrator.store import Create, Store
 from tests.support.gitea import PASSWORD, USER, Gitea, Repository, gitea
 
-pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.exhaustive]
+pytestmark = [pytest.mark.root, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

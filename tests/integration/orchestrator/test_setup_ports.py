@@ -81,7 +81,6 @@ def test_the_hosts_own_firewalls_are_no_obstacle(address: str, capsys: pytest.Ca
     assert max(map(len, said.splitlines())) <= 80
 
 
-@pytest.mark.exhaustive
 def test_hosts_whose_programs_start_slowly_are_no_obstacle(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     for program in ("bash", "perl"):
         (tmp_path / program).write_text(f'#!/bin/sh\nsleep 2\nexec /usr/bin/{program} "$@"\n')
@@ -90,7 +89,6 @@ def test_hosts_whose_programs_start_slowly_are_no_obstacle(tmp_path, monkeypatch
     assert decide("a", "b")
 
 
-@pytest.mark.exhaustive
 def test_a_provider_that_admits_only_ssh_is_found() -> None:
     run("switch", "nft", ONLY_SSH)
     with pytest.raises(FailedPrecondition, match="no host was changed") as refusal:
@@ -101,7 +99,6 @@ def test_a_provider_that_admits_only_ssh_is_found() -> None:
     assert decide("a", "b,behind-nat=true", encrypted=True)
 
 
-@pytest.mark.exhaustive
 def test_a_closed_port_that_no_join_needs_gets_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
     run("switch", "nft", ONLY_SSH.replace("drop", "oifname to-b th dport 5000 drop"))
     assert decide("a", "b", data_path_port=5000)

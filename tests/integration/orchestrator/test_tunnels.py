@@ -70,7 +70,6 @@ def test_commands_share_a_login_until_the_settings_change(login: Login) -> None:
 
 
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["reboot", "sleep"])
-@pytest.mark.exhaustive
 def test_a_dead_connection_is_replaced(login: Login, fault: int) -> None:
     login.configure(f"ProxyCommand sh -c 'tee {login.directory}/sent | unshare --mount {login.directory}/server'\n")
     assert reached(login, "a") == "a"
@@ -102,7 +101,6 @@ def test_the_last_working_manager_comes_first(login: Login) -> None:
         login.log_out()
 
 
-@pytest.mark.exhaustive
 def test_a_connection_closes_only_after_its_last_command(login: Login) -> None:
     assert "write a number of seconds" in reached(login, "a", SWARM_SSH_PERSIST="soon")
     assert (reached(login, "a", SWARM_SSH_PERSIST="3", DURATION="5"), login.count) == ("a", 1)

@@ -101,6 +101,7 @@ def test_the_webhook_hears_of_a_crash_loop_within_two_minutes_of_its_first_crash
     assert not untold
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("seed", SEEDS[:10])
 def test_all_views_agree_after_any_fault(seed: int) -> None:
     site, receiver = Site(seed), Receiver()

@@ -371,7 +371,7 @@ def test_a_leader_that_does_not_store_what_it_decided_is_found(monkeypatch: pyte
         ("max_concurrent", lambda self, service: 100),
     ],
 )
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_a_job_that_miscounts_is_found(monkeypatch: pytest.MonkeyPatch, name: str, wrong: Callable[..., Any]) -> None:
     monkeypatch.setattr(jobs.ReplicatedJob, name, wrong)
     with pytest.raises(AssertionError):

@@ -173,19 +173,18 @@ class Judge:
         assert self._within(900, condition), f"stuck: {self.world.git.newest} {self.world.problems()}"
 
 
-@pytest.mark.exhaustive
 def test_each_action_keeps_the_promises_without_faults() -> None:
     judge = Judge(1)
     judge.play(islice(plan.rounds(1, ACTIONS, [Kind.NONE]), len(ACTIONS)))
     assert {each.promise.rule for each in judge.report.trials} == {1, 2, 3, 4, 5, 6}
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("seed", range(12))
 def test_the_promises_hold_together_under_faults(seed: int) -> None:
     Judge(seed).play(islice(plan.rounds(seed, ACTIONS, KINDS), 4))
 
 
-@pytest.mark.exhaustive
 def test_the_judge_fails_a_swarm_that_lets_a_database_leave_its_data(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("clones.rehearsals", "requests.submission"):
         monkeypatch.setattr(f"orchestrator.{module}.left_data", lambda *_, **__: [])

@@ -21,7 +21,7 @@ from tests.simulation.control_plane.stacks import version_of
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 from tests.simulation.control_plane.world import Agent
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 PROOF = RehearsalSpec(only=True, from_backups=True)
 
@@ -121,7 +121,6 @@ def test_a_rehearsal_says_what_it_waits_for(world: World) -> None:
     assert said.startswith("Updating the clone") and "shop.test/ does not answer" in said
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_updated", [False, True])
 def test_a_long_migration_that_makes_the_old_worker_crash_fails(world: World, is_updated: bool) -> None:
     world.job_seconds, stack = (90, 90), with_database("A")

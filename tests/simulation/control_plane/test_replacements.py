@@ -58,7 +58,7 @@ def fewest(world: World, service_id: str, seconds: float) -> int:
         (FAILURE_ACTION_CONTINUE, UPDATE_STATE_COMPLETED),
     ],
 )
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_a_new_version_that_crashes_after_a_moment_costs_no_old_task(action: FailureAction.ValueType, end: int) -> None:
     """A user's healthy task was stopped for a version that crashed after a second, although the update was start-first."""
     world = World(40)

@@ -27,7 +27,7 @@ from tests.simulation.control_plane.repository import Repository
 from tests.simulation.control_plane.stacks import version_of
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 POLICY = ReleasePolicy(rehearse=True, checks=[ReleaseCheck(service="web", command=["check"])])
 
 

@@ -446,7 +446,6 @@ def test_a_lost_hosts_tasks_run_elsewhere_and_the_old_ones_stop_when_it_returns(
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_replacements_are_paced_after_a_mass_loss() -> None:
     world = World(17, nodes=6)
     web = world.create_service("web", service_spec(120))

@@ -33,7 +33,7 @@ def rotate() -> World:
     return world
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_old_content_goes_with_the_last_revision_that_names_it() -> None:
     world = rotate()
     assert [secret.number for secret in world.snapshot.table(kinds.SECRET)] == [KEPT_REVISIONS + 4]

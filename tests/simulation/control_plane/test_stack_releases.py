@@ -185,7 +185,7 @@ def test_services_exchange_ports_on_a_renamed_network_and_back() -> None:
     assert world.versions() == {"A"} and world.service("web").published_ports[0].published_port == 81
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_failures_do_not_push_out_the_releases_that_served(world: StackWorld) -> None:
     world.release("B")
     for number in range(12):
@@ -197,6 +197,7 @@ def test_failures_do_not_push_out_the_releases_that_served(world: StackWorld) ->
     assert world.versions() == {"A"}
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_lost_leaders_and_nodes_and_concurrent_releases(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

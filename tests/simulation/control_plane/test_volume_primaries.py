@@ -161,7 +161,6 @@ def test_two_nodes_never_use_a_volume_at_once(seed: int) -> None:
 
 @pytest.mark.parametrize("defect", ["counts_from_answer", "clock_sleeps"])
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_a_lease_that_is_counted_wrongly_is_noticed(defect: str) -> None:
     with pytest.raises(AssertionError, match="use the volume at once"):
         for seed in range(60):

@@ -14,6 +14,7 @@ from tests.simulation.images.swarm import DIGEST, PULL, TRANSFER, Swarm
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("seed", range(2))
 def test_a_few_hosts_download_and_the_holders_multiply(seed):
     swarm = Swarm(200, seed)
@@ -24,7 +25,6 @@ def test_a_few_hosts_download_and_the_holders_multiply(seed):
     assert max(swarm.took.values()) < PULL + 6 * TRANSFER
 
 
-@pytest.mark.exhaustive
 def test_each_platform_has_its_own_downloads():
     swarm = Swarm(200, architectures=("amd64", "arm64"))
     swarm.run(swarm.names)
@@ -32,7 +32,6 @@ def test_each_platform_has_its_own_downloads():
 
 
 @pytest.mark.parametrize("seed", range(5))
-@pytest.mark.exhaustive
 def test_failing_downloaders_are_replaced_while_the_leader_changes(seed):
     swarm = Swarm(200, seed)
     swarm.faults = [swarm.random.choice(["fails", "hangs", "dies"]) for _ in range(4)]
@@ -44,7 +43,6 @@ def test_failing_downloaders_are_replaced_while_the_leader_changes(seed):
 
 
 @pytest.mark.parametrize("at", [3, 15, 24, 30])
-@pytest.mark.exhaustive
 def test_a_new_leader_learns_the_downloads_and_holders(at):
     swarm = Swarm(200)
     swarm.run(swarm.names, swarm.change_leader(at))
@@ -52,7 +50,6 @@ def test_a_new_leader_learns_the_downloads_and_holders(at):
 
 
 @pytest.mark.parametrize("registry", ["down", "silent"])
-@pytest.mark.exhaustive
 def test_an_outage_stops_no_task_if_any_host_has_the_image(registry):
     swarm = Swarm(200)
     swarm.registry, swarm.stored = registry, {"n199"}
@@ -83,7 +80,6 @@ def test_hosts_that_run_the_service_send_its_image():
     assert swarm.stored == set(swarm.names) and swarm.downloads == 0
 
 
-@pytest.mark.exhaustive
 def test_holders_that_have_lost_the_image_cause_no_rush_to_the_registry():
     swarm = Swarm(200)
     for name in swarm.names[150:]:

@@ -33,7 +33,6 @@ def simulate(monkeypatch):
         yield lambda story, hosts=HOSTS: runner.run(run(story, hosts))
 
 
-@pytest.mark.exhaustive
 def test_one_host_is_lost_then_half_of_them_and_all_return(simulate):
     async def story(swarm):
         await swarm.until(swarm.all_run)
@@ -51,7 +50,6 @@ def test_one_host_is_lost_then_half_of_them_and_all_return(simulate):
     simulate(story)
 
 
-@pytest.mark.exhaustive
 def test_a_short_loss_of_half_the_hosts_moves_no_task(simulate):
     async def story(swarm):
         await swarm.until(swarm.all_run)
@@ -67,7 +65,6 @@ def test_a_short_loss_of_half_the_hosts_moves_no_task(simulate):
     simulate(story)
 
 
-@pytest.mark.exhaustive
 def test_all_managers_restart_one_after_the_other_during_a_deployment(simulate):
     async def story(swarm):
         for name in ("m1", "m2", "m3"):
@@ -107,12 +104,10 @@ def stalling(manager, seconds):
 
 
 @pytest.mark.parametrize(("manager", "seconds"), [("m1", 5), ("m1", 100), ("m2", 100)])
-@pytest.mark.exhaustive
 def test_a_manager_without_cpu_time_blames_no_node(simulate, manager, seconds):
     assert simulate(stalling(manager, seconds)) == (set(), TASKS)
 
 
-@pytest.mark.exhaustive
 def test_the_simulation_finds_a_leader_that_declares_many_silent_nodes_down(simulate, monkeypatch):
     monkeypatch.setattr(liveness, "MASS_SILENCE_FACTOR", liveness.SLOW_FACTOR)
     down, tasks = simulate(stalling("m2", 100))

@@ -16,7 +16,6 @@ HINTS = {"C": 61, "D": 4, "F": 10, "G": 25, "K": 11, "L": 3, "O, install": 10}
 
 @pytest.mark.slow
 @pytest.mark.parametrize("letter", sorted(DEFECTS))
-@pytest.mark.exhaustive
 def test_a_defect_that_is_put_back_is_found(letter: str) -> None:
     hint = HINTS.get(letter, 0)
     for offset in range(SEEDS):

@@ -41,6 +41,7 @@ def run_kind(seed: int, steps: int = STEPS) -> Counter[str]:
     return world.run(seed, members=5 if kind == 1 else 3, steps=steps, change_members=kind == 2).counts
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_every_promise_holds_under_faults(seed: int, record_property: Callable[[str, object], None]) -> None:
     met = run_kind(seed)
@@ -49,14 +50,12 @@ def test_every_promise_holds_under_faults(seed: int, record_property: Callable[[
 
 
 @pytest.mark.parametrize("seed", [6071, 11569])
-@pytest.mark.exhaustive
 def test_seeds_that_failed_in_the_soak(seed: int) -> None:
     """6071: the entry that removed the last other voter was committed before it was synced, sent to a learner, and lost.
     11569: the log was shortened again and again while a member installed a snapshot, which then needed the next one."""
     run_kind(seed)
 
 
-@pytest.mark.exhaustive
 def test_the_faults_happen() -> None:
     met: Counter[str] = Counter()
     for seed in range(1000, 1040):
@@ -66,6 +65,7 @@ def test_the_faults_happen() -> None:
     assert KINDS - set(met) == set()
 
 
+@pytest.mark.essential
 def test_a_seed_replays() -> None:
     first, again = (world.run(7, steps=600) for _ in range(2))
     assert first.history == again.history

@@ -71,7 +71,6 @@ def slow_world(who: str) -> tuple[world.World, Host]:
 
 
 @pytest.mark.parametrize("who", ["a follower", "all followers", "all", "all disks"])
-@pytest.mark.exhaustive
 def test_slow_members_keep_their_leader(who: str) -> None:
     with world.small_scale():
         made, _ = slow_world(who)
@@ -80,7 +79,6 @@ def test_slow_members_keep_their_leader(who: str) -> None:
 
 
 @pytest.mark.parametrize("who", ["leader", "all"])
-@pytest.mark.exhaustive
 def test_a_leader_stays_if_members_are_starved_of_cpu_now_and_then(who: str) -> None:
     made, leader, *_ = settled()
     for host in [leader] if who == "leader" else made.hosts.values():
@@ -89,7 +87,6 @@ def test_a_leader_stays_if_members_are_starved_of_cpu_now_and_then(who: str) -> 
 
 
 @pytest.mark.parametrize("who", ["all followers", "all"])
-@pytest.mark.exhaustive
 def test_with_fixed_timeouts_slow_members_lose_one_leader_after_the_other(
     who: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -109,7 +106,6 @@ def test_a_leader_that_stands_still_is_replaced_although_its_kernel_accepts_conn
         assert made.now - began < LONGEST_ELECTION
 
 
-@pytest.mark.exhaustive
 def test_members_that_recovered_replace_a_dead_leader_as_soon_as_ever() -> None:
     with world.small_scale():
         made, _ = slow_world("all")

@@ -17,7 +17,7 @@ from tests.simulation.raft import world
 from tests.simulation.raft.stock_host import Registers, StockHost
 from tests.support.linearizability import violations
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = pytest.mark.slow
 
 SEEDS = 30
 STEPS = 1500

@@ -17,6 +17,7 @@ from tests.simulation.volumes.histories import Operator, live
 from tests.simulation.volumes.world import VolumeWorld
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(32), 80, 406])
 def test_no_history_loses_a_write_silently(seed: int) -> None:

@@ -1,7 +1,7 @@
 """The root filesystems of test servers, built once from Debian's packages and kept in the user's cache directory.
 
 An image is a list of overlay layers, the topmost first. A layer's name holds a hash of its recipe, so checkouts with
-different recipes share the cache safely. `python -m tests.support.servers` builds all layers ahead of the tests.
+different recipes share the cache safely.
 """
 
 from __future__ import annotations

@@ -118,6 +118,7 @@ async def first_answer(channel: grpc.aio.Channel, method: str, request: bytes) -
     return grpc.StatusCode.OK, b""
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.parametrize("role", CERTIFIED)
 async def test_grpc(world: World, role: Role) -> None:
@@ -172,7 +173,6 @@ async def docker_requests(world: World) -> list[tuple[str, str, str]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", CERTIFIED)
-@pytest.mark.exhaustive
 async def test_dockers_port(world: World, role: Role) -> None:
     client, marked = world.certificate(role), set()
     for method, route, request in await docker_requests(world):

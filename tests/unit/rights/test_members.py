@@ -142,6 +142,7 @@ def test_every_method_was_considered() -> None:
     assert {method for method in METHODS if allowed(with_rights(Peer("bob", Role.USER, "c")), method)} == open_
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 async def test_a_member_neither_sees_nor_changes_the_things_of_another_team(world: World) -> None:
     before = world.api.snapshot

@@ -68,6 +68,7 @@ def test_it_listens_on_ipv6_where_the_host_has_it(node: Node, one: int) -> None:
         assert replace(node.site("shop.test"), address=address).request().json()["headers"]["x-real-ip"] == address
 
 
+@pytest.mark.slow
 def test_tasks_and_certificates_change_without_a_reload(node: Node, one: int, two: int) -> None:
     services = [service("a", "shop.test", "*.app.test")]
     node.apply(snapshot(services, certificates=[]))
@@ -92,6 +93,7 @@ def test_tasks_and_certificates_change_without_a_reload(node: Node, one: int, tw
     eventually(lambda: " t1 " not in node.call(node.proxy.ask("show servers state")))
 
 
+@pytest.mark.slow
 def test_a_reload_loses_nothing(node: Node, one: int, two: int) -> None:
     node.apply(shop(one))
     pids = {node.proxy.pid}

@@ -254,6 +254,7 @@ def test_streams_and_grpc(node: Node) -> None:
             assert (list(call), call.code()) == ([], grpc.StatusCode.OK)
 
 
+@pytest.mark.slow
 def test_sticky_clients_and_the_canary(node: Node, one: int, two: int) -> None:
     def release(percent: int | None, *, serving: tuple[bool, bool] = (True, True)) -> None:
         canary = None if percent is None else CanaryTraffic(revision_id=str(two), percent=percent)
@@ -282,6 +283,7 @@ def test_sticky_clients_and_the_canary(node: Node, one: int, two: int) -> None:
     assert node.proxy.pid == pid
 
 
+@pytest.mark.slow
 def test_a_dead_task_costs_only_the_requests_that_it_has(node: Node, one: int) -> None:
     """A server whose queue of connections is full is as silent as a dead node."""
     services, shop = [service("a", "shop.test")], node.site("shop.test")

@@ -94,7 +94,7 @@ def test_responses_are_counted_by_route_task_and_revision(node: Node, one: int, 
     assert not metered.of("shop", seconds=9999).routes
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_requests_that_wait_in_vain_count_for_no_task_and_become_a_finding(node: Node) -> None:
     metered = Metered(node)
     metered.clock.advance(3600)

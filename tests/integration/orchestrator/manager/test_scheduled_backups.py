@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
+import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.manager.scheduled_backups import ScheduledBackups
@@ -26,6 +27,7 @@ async def served(world: World, requested: int) -> types.Cluster:
     return cluster
 
 
+@pytest.mark.slow
 async def test_a_repository_that_vanished_is_not_created_again(tmp_path: Path) -> None:
     """Its disk may only be unmounted. A new, empty repository would hide that all earlier backups are missing."""
     world, target, snapshot = World(), tmp_path / "backups", tmp_path / "snapshot"
@@ -60,6 +62,7 @@ async def test_a_repository_that_vanished_is_not_created_again(tmp_path: Path) -
     )
 
 
+@pytest.mark.slow
 async def test_older_backups_stay_while_an_image_is_missing(tmp_path: Path) -> None:
     """One of them may have the only copy of the image."""
     world, target, snapshot = World(), tmp_path / "backups", tmp_path / "snapshot"

@@ -91,7 +91,6 @@ def swarm_and_receiver(pages: list[bytes], alerts: dict[str, list[Any]]) -> Iter
             server.shutdown()
 
 
-@pytest.mark.exhaustive
 def test_an_alertmanager_delivers_each_crash_loop_once_and_resolves_it_once(tmp_path: Path) -> None:
     """A second here stands for one interval of the history."""
     pages, alerts = scrapes(3), defaultdict[str, list[Any]](list)

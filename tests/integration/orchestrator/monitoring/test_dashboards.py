@@ -265,6 +265,7 @@ def test_any_name_matches_only_itself(server: Server, name: str) -> None:
     assert matches(name) and not matches(f"{name}b") and not matches("b" * len(name))
 
 
+@pytest.mark.essential
 def test_each_query_of_grafana_has_a_result(server: Server) -> None:
     prometheus = Prometheus(lambda target: server.get(target if "ALERTS" in target else f"{target}&time={server.now}"))
     assert not [query for query in grafana_queries("shop_web", "m1", step=300) if not prometheus.ask(query)]

@@ -86,7 +86,6 @@ def test_only_the_current_token_opens_the_port(swarm: Swarm, port: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("form", ["printed", "files"])
 def test_an_outside_prometheus_reads_the_nodes(swarm: Swarm, port: int, tmp_path: Path, form: str) -> None:
     command = f"monitoring scrape-config --address 127.0.0.1:{port}"

@@ -31,6 +31,7 @@ def promtool(*words: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_the_alerts_fire_and_clear() -> None:
     promtool("test", "rules", "rules_test.yaml")

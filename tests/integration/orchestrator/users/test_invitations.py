@@ -28,7 +28,7 @@ from tests.integration.orchestrator.users.conftest import Swarm
 from tests.support.laptop import TIMEOUT, Laptop
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.exhaustive]
+pytestmark = pytest.mark.slow
 CSR = new_key_and_request("").csr_pem
 
 

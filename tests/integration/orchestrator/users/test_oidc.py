@@ -22,7 +22,7 @@ from tests.support.laptop import TIMEOUT, Laptop
 from tests.support.oidc import CLIENT_SECRET, OidcProvider, oidc_provider, sign_in
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.exhaustive]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

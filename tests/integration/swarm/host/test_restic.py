@@ -77,7 +77,7 @@ def faulty() -> Iterator[FaultyS3]:
         server.shutdown()
 
 
-@pytest.fixture(autouse=True, params=["debian12", pytest.param("debian13", marks=pytest.mark.exhaustive)])
+@pytest.fixture(autouse=True, params=["debian12", pytest.param("debian13", marks=pytest.mark.slow)])
 def version(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(program("restic", request.param).parent), prepend=":")
 
@@ -124,7 +124,6 @@ async def test_a_fault_of_s3_never_creates_a_repository(faulty: FaultyS3, status
 
 
 @pytest.mark.root
-@pytest.mark.exhaustive
 async def test_a_backup_goes_to_a_new_bucket_and_comes_back(bucket: str, content: Path, tmp_path: Path) -> None:
     with pytest.raises(FailedPrecondition, match="earlier backups is missing"):
         await restic(bucket, has_backups=True).prepare()
@@ -140,7 +139,6 @@ async def test_a_backup_goes_to_a_new_bucket_and_comes_back(bucket: str, content
 
 
 @pytest.mark.root
-@pytest.mark.exhaustive
 async def test_the_retention_spares_the_backups_of_another_swarm(bucket: str, tmp_path: Path) -> None:
     await restic(bucket).prepare()
     for day, cluster_id in enumerate(("theirs", "ours", "ours"), start=1):
@@ -153,7 +151,6 @@ async def test_the_retention_spares_the_backups_of_another_swarm(bucket: str, tm
 
 
 @pytest.mark.root
-@pytest.mark.exhaustive
 async def test_a_server_that_is_down_is_named_as_the_reason(offline: None) -> None:
     with pytest.raises(FailedPrecondition, match="connection refused"):
         await restic(f"s3:http://127.0.0.1:{s3.PORT}/vault").backups()
@@ -186,7 +183,6 @@ async def test_no_backup_goes_to_a_bare_mount_point(
     assert [path.name for path in target.rglob("*")] == ["below"]
 
 
-@pytest.mark.exhaustive
 async def test_a_restore_keeps_holes_link_targets_and_times(target: Path, content: Path, tmp_path: Path) -> None:
     with (content / "image").open("wb") as image:
         image.seek(20_000_000)
@@ -207,7 +203,6 @@ async def test_a_restore_keeps_holes_link_targets_and_times(target: Path, conten
 
 
 @pytest.mark.root
-@pytest.mark.exhaustive
 async def test_a_restore_that_does_not_fit_fails(target: Path, content: Path, tmp_path: Path) -> None:
     (content / "table").write_bytes(os.urandom(2_000_000))
     await restic(target).prepare()
@@ -221,7 +216,6 @@ async def test_a_restore_that_does_not_fit_fails(target: Path, content: Path, tm
 
 
 @pytest.mark.root
-@pytest.mark.exhaustive
 async def test_the_lock_of_a_lost_host_fails_no_backup(target: Path, content: Path) -> None:
     await restic(target).prepare()
     line = 'echo other > /proc/sys/kernel/hostname && exec restic --quiet --no-cache -r "$0" backup --stdin'

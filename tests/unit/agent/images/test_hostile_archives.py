@@ -52,7 +52,6 @@ def deep() -> bytes:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("made", "read"), [(long_name, "context"), (long_name, "images"), (long_name, "root")])
-@pytest.mark.exhaustive
 async def test_an_archive_that_stalls_its_reader_is_given_up(
     made: Callable[[], bytes], read: str, tmp_path: Path
 ) -> None:

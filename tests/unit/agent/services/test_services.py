@@ -216,7 +216,7 @@ async def test_an_upload_onto_a_full_disk_says_so(
             pass
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 async def test_an_upload_of_directories_however_deep_is_removed(tmp_path: Path) -> None:
     """A build context that nested a thousand directories stayed on the disk, and the build ended with "failed unexpectedly"."""
     async with scratch(tmp_path) as directory:

@@ -27,6 +27,7 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_every_module_of_the_client_loads() -> None:
     done = run("-c", LOAD_EVERYTHING)

@@ -63,6 +63,7 @@ def test_a_login_leads_back_to_the_same_site(text: str) -> None:
     assert urlsplit(urljoin(OWN, local_path(text).replace("\\", "/"))).netloc == "console.test"
 
 
+@pytest.mark.slow
 @given(st.text(max_size=12))
 def test_other_cookies_do_not_hide_ours(other: str) -> None:
     headers = Pairs({"cookie": f"\xa0{SESSION_COOKIE}=theirs; {other}; {SESSION_COOKIE}=ours"})

@@ -70,7 +70,7 @@ def loads(leader):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("hosts", "replicas"), [(2, 20), (3, 31), (10, 95), pytest.param(50, 500, marks=pytest.mark.exhaustive)]
+    ("hosts", "replicas"), [(2, 20), (3, 31), (10, 95), pytest.param(50, 500, marks=pytest.mark.slow)]
 )
 @pytest.mark.parametrize("crashes", [1, 2, 4, 6])
 def test_a_service_that_failed_everywhere_is_spread_as_before(hosts, replicas, crashes):
@@ -142,7 +142,6 @@ def costs(hosts):
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_a_change_costs_as_much_with_200_hosts_as_with_20():
     small, large = costs(20), costs(200)
     assert min(small.values()) > 100

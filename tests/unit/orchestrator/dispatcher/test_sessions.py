@@ -459,6 +459,7 @@ async def test_a_node_that_leaves_is_down_at_once_although_its_session_continues
             assert swarm.store.snapshot().nodes["n1"].status.message == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("manager", ["m1", "m2"])
 async def test_a_shutdown_is_confirmed_and_lasts_until_the_next_session(manager: str) -> None:
     world = await initialized()
@@ -581,6 +582,7 @@ async def test_a_session_that_has_ended_needs_no_garbage_collection() -> None:
         assert alive() is None
 
 
+@pytest.mark.slow
 async def test_an_idle_session_gets_the_keepalives_that_its_settings_announce() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:

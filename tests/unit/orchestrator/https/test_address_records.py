@@ -89,6 +89,7 @@ def zone(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Zone:
     return made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("provider", "name", "attributes"),
     [

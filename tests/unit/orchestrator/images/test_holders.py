@@ -166,7 +166,6 @@ def test_an_image_without_holders_is_reported_and_a_manager_that_gets_it_keeps_i
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_a_thousand_deployments_leave_only_the_images_of_kept_revisions() -> None:
     swarm = Swarm("a", "b", "c")
     for number in range(1000):

@@ -147,7 +147,6 @@ async def test_a_copied_disk_gives_neither_the_log_nor_a_managers_rights(
         await renew_at(host.address, agent, keys.csr_pem, for_agent=True)
 
 
-@pytest.mark.exhaustive
 async def test_a_locked_manager_is_recovered_with_its_unlock_key(hosts: Callable[[str], Host]) -> None:
     host = hosts("h1")
     made = host.init()
@@ -166,7 +165,6 @@ async def test_a_locked_manager_is_recovered_with_its_unlock_key(hosts: Callable
     assert (await serves(host)).cluster_id == made["cluster_id"]
 
 
-@pytest.mark.exhaustive
 async def test_a_manager_that_was_down_during_a_rotation_takes_the_new_key_once_unlocked(
     hosts: Callable[[str], Host],
 ) -> None:
@@ -191,7 +189,6 @@ async def test_a_manager_that_was_down_during_a_rotation_takes_the_new_key_once_
     await until(lambda: opens(third, new))
 
 
-@pytest.mark.exhaustive
 async def test_after_a_restore_the_keys_are_locked_with_the_unlock_key_of_the_snapshot(
     hosts: Callable[[str], Host], tmp_path: Path
 ) -> None:

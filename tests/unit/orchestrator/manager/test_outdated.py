@@ -35,7 +35,6 @@ def manager_of(authority: RootAuthority, node_id: str, age: float) -> TlsMateria
     return TlsMaterial(keys.key_pem, chain, authority.certificate_pem)
 
 
-@pytest.mark.exhaustive
 async def test_a_manager_that_was_away_listens_to_managers_that_it_does_not_know(hosts: Callable[[str], Host]) -> None:
     """It refused them as strangers. If one of them led, it never heard what had happened, and its agents heard that they
     had been removed."""

@@ -33,6 +33,7 @@ async def test_a_manager_serves_although_its_agent_was_killed_while_it_started(t
         assert await host.stop() == 0
 
 
+@pytest.mark.essential
 async def test_a_first_manager_serves_and_keeps_its_state(hosts: Callable[[str], Host]) -> None:
     host = hosts("h1")
     made = host.init()
@@ -61,7 +62,6 @@ async def create_network(host: Host, name: str) -> None:
         await stub.CreateNetwork(control_pb2.CreateNetworkRequest(spec=spec, request_id=name), timeout=DEADLINE)
 
 
-@pytest.mark.exhaustive
 async def test_three_managers_outlive_their_leader_and_let_one_go(hosts: Callable[[str], Host]) -> None:
     first, second, third = hosts("h1"), hosts("h2"), hosts("h3")
     made = first.init()
@@ -99,7 +99,6 @@ async def test_three_managers_outlive_their_leader_and_let_one_go(hosts: Callabl
         assert {m.node_id for m in (await second.info()).raft.members} == {second_id, third_id}
 
 
-@pytest.mark.exhaustive
 async def test_a_second_manager_on_a_host_is_refused(hosts: Callable[[str], Host]) -> None:
     host = hosts("h1")
     host.init()
@@ -120,7 +119,6 @@ async def test_a_manager_without_a_beginning_says_so(hosts: Callable[[str], Host
     assert "certificate" in last
 
 
-@pytest.mark.exhaustive
 async def test_a_taken_port_is_named(hosts: Callable[[str], Host]) -> None:
     host = hosts("h1")
     host.init()
@@ -132,7 +130,6 @@ async def test_a_taken_port_is_named(hosts: Callable[[str], Host]) -> None:
     assert f"127.0.0.1:{host.cluster}" in host.stderr.read_text().splitlines()[-1]
 
 
-@pytest.mark.exhaustive
 async def test_a_manager_that_history_went_on_without_does_not_start_again(hosts: Callable[[str], Host]) -> None:
     host = hosts("h1")
     host.init()
@@ -142,7 +139,6 @@ async def test_a_manager_that_history_went_on_without_does_not_start_again(hosts
     assert host.stderr.read_text().splitlines()[-1] == "error: the swarm was recovered without this manager"
 
 
-@pytest.mark.exhaustive
 async def test_a_damaged_journal_is_one_sentence_and_its_own_exit_code(hosts: Callable[[str], Host]) -> None:
     host = hosts("h1")
     host.init()

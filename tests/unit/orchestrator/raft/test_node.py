@@ -143,7 +143,6 @@ async def test_a_leader_that_is_removed_hands_over_first(lab: Lab) -> None:
     await write(leader, b"goes on")
 
 
-@pytest.mark.exhaustive
 async def test_a_member_that_left_and_keeps_running_deposes_no_leader(lab: Lab) -> None:
     """The others accept its links, because their own list of members may be the outdated one."""
     first, second, third = await lab.grow(3)

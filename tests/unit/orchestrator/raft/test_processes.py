@@ -95,7 +95,6 @@ class Clients:
         return False
 
 
-@pytest.mark.exhaustive
 async def test_clients_see_one_register_through_kills_and_pauses(processes: list[Process]) -> None:
     rng = random.Random(5)
     clients = Clients(processes, rng)
@@ -121,7 +120,6 @@ async def test_clients_see_one_register_through_kills_and_pauses(processes: list
     assert violations(clients.history) == []
 
 
-@pytest.mark.exhaustive
 async def test_everything_acknowledged_survives_all_members_killed_at_once(processes: list[Process]) -> None:
     clients = Clients(processes, random.Random(6))
     async with asyncio.TaskGroup() as group:

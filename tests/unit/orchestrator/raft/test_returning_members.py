@@ -43,7 +43,6 @@ def voters(manager: Manager) -> set[str]:
     return {member.node_id for member in manager.node.members() if manager.node.is_voter(member.node_id)}
 
 
-@pytest.mark.exhaustive
 async def test_a_manager_that_has_not_joined_again_does_not_help_an_outdated_member_to_lead(lab: Lab) -> None:
     """Three of four managers are members when the first and the fourth fail. Of these three, one is left."""
     first, second, away = await lab.grow(3)

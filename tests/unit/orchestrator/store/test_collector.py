@@ -38,6 +38,7 @@ def test_the_work_of_the_collector_does_not_grow_with_the_store() -> None:
     assert len(gc.get_objects()) < len(snapshot.tasks) / 10
 
 
+@pytest.mark.slow
 def test_a_cycle_that_lived_through_many_writes_is_freed_with_its_snapshot() -> None:
     class Call:
         pass

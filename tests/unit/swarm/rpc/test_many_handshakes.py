@@ -48,7 +48,6 @@ def serve(certificates: list[TlsMaterial], channel: multiprocessing.connection.C
     asyncio.run(run())
 
 
-@pytest.mark.exhaustive
 def test_a_server_outlives_many_handshakes_at_once_and_shows_renewed_certificates(tmp_path: Path) -> None:
     authority = TestAuthority()
     certificates = [authority.node("m1"), authority.node("m1")]

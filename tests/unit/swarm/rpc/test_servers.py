@@ -132,7 +132,6 @@ def authority() -> TestAuthority:
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 async def test_messages_of_every_size_arrive(authority: TestAuthority) -> None:
     """With a smaller TLS frame, gRPC corrupted the responses that just filled one."""
     tls = authority.node("m1")

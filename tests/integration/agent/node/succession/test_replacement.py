@@ -123,7 +123,6 @@ async def test_no_query_is_refused_while_the_resolver_is_upgraded_and_taken_back
 
 
 @pytest.mark.root
-@pytest.mark.exhaustive
 async def test_a_resolver_that_dies_during_the_handover_gets_a_successor(
     run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

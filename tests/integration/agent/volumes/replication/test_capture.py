@@ -137,7 +137,6 @@ def large(disk: Path, copying: Copying) -> int:
 
 
 @pytest.mark.parametrize("seed", [3, 4, 5])
-@pytest.mark.exhaustive
 async def test_busy_files_that_are_sent_after_the_thaw_show_the_same_moment(
     copying: Copying, large: int, seed: int
 ) -> None:

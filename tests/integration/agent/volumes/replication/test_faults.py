@@ -70,7 +70,6 @@ async def test_a_file_that_cannot_be_read_fails_the_round(
 
 
 @pytest.mark.parametrize("cause", ["small files", "one file", "inodes", "a changed file"])
-@pytest.mark.exhaustive
 async def test_a_copy_that_does_not_fit_fails_and_frees_its_room(copying: Copying, disk: Path, cause: str) -> None:
     table = copying.write("table", os.urandom(40 * MB))
     await copying.send()
@@ -105,7 +104,6 @@ async def test_a_copy_leaves_the_reserve_of_the_disk(copying: Copying, disk: Pat
     assert not copying.copies.held()
 
 
-@pytest.mark.exhaustive
 async def test_earlier_copies_make_room_for_the_next_one(copying: Copying, disk: Path) -> None:
     for number in range(3):
         content = copying.write("table", b"%d" % number * 25 * MB, at=LONG_AGO + number).read_bytes()
@@ -115,7 +113,6 @@ async def test_earlier_copies_make_room_for_the_next_one(copying: Copying, disk:
 
 
 @pytest.mark.parametrize(("word", "index"), [("--server", 0), ("--server", -1), ("--blocking-io", 0)])
-@pytest.mark.exhaustive
 async def test_a_round_ends_if_an_rsync_is_killed(copying: Copying, word: str, index: int) -> None:
     copying.write("table", os.urandom(30 * MB))
     sent, killed = 0, []
@@ -133,7 +130,6 @@ async def test_a_round_ends_if_an_rsync_is_killed(copying: Copying, word: str, i
     assert not (await one_round(copying)).problems
 
 
-@pytest.mark.exhaustive
 async def test_holes_are_not_sent(copying: Copying) -> None:
     with copying.write("image", "begin").open("r+b") as image:
         image.seek(100 * MB)

@@ -19,7 +19,7 @@ from tests.support.nesting import nest
 RECORD = Record("ab" * 32, "", frozenset(), ("r/web:1",), "", 0.0)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 async def test_directories_however_deep_go_with_their_container(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

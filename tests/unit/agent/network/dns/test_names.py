@@ -183,7 +183,6 @@ def test_a_query_stuffed_with_records_is_not_even_read() -> None:
 @pytest.mark.slow
 @settings(max_examples=1000)
 @given(data=st.data())
-@pytest.mark.exhaustive
 def test_a_damaged_query_breaks_nothing(data: st.DataObject) -> None:
     query = bytearray(DNSRecord.question(data.draw(st.sampled_from(["web", "5.16.0.10.in-addr.arpa"]))).pack())
     for _ in range(data.draw(st.integers(1, 5))):

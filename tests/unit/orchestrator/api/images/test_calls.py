@@ -405,6 +405,7 @@ def test_a_deployment_gets_its_own_build_and_its_release_keeps_that(
     assert catalog.is_used(pruned, catalog.by_digest(pruned, ONE)) == (level == features.RELEASES)
 
 
+@pytest.mark.slow
 def test_a_builder_that_does_not_answer_is_a_reason_to_try_again(swarm: Swarm) -> None:
     builder = copy_of(next(each for each in swarm.api.snapshot.nodes if each.description.hostname == "w1"))
     builder.status.state = types.NODE_STATE_DOWN

@@ -365,7 +365,6 @@ async def test_a_connection_that_we_replace_is_taken_up_where_it_was(tmp_path: P
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 async def test_a_log_that_exceeds_all_buffers_arrives_completely(tmp_path: Path) -> None:
     async with hosts(tmp_path, "w1") as made:
         made.agents["w1"].lines = {"a": [b"x" * 1000] * 5000}

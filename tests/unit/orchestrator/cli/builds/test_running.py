@@ -257,6 +257,7 @@ def check_out(project: Path, name: str) -> Path:
     return Path(shutil.copytree(project, project.with_name(name), copy_function=shutil.copy))
 
 
+@pytest.mark.slow
 def test_a_fresh_checkout_on_another_host_sends_and_writes_only_what_differs(
     build: Run, builder: Builder, project: Path, script: Script, cluster: Cluster, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:

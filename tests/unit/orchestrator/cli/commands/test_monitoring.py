@@ -20,6 +20,7 @@ def swarm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Swarm]
         yield Swarm(served, tmp_path, capsys)
 
 
+@pytest.mark.slow
 def test_the_printed_stack_is_the_deployed_one_and_shows_no_token(swarm: Swarm) -> None:
     swarm.run("monitoring enable --detach --grafana")
     first = swarm.api.snapshot

@@ -96,7 +96,6 @@ async def test_the_table_follows_the_swarm_and_leads_to_tasks_and_back(managers:
         await screen.sees(lambda: "check that swarmd runs there" in str(detail.render()))
 
 
-@pytest.mark.exhaustive
 async def test_lines_are_sorted_and_filtered(managers: ServedApi) -> None:
     async with watching(managers) as screen:
         await screen.pilot.press("o")

@@ -54,7 +54,7 @@ def test_a_host_without_a_package_is_refused(python: str, architecture: str) -> 
         PackageTarget(python, architecture)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_a_package_has_its_manual_and_is_built_again_only_after_a_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -66,7 +66,7 @@ WORDS = [
 
 
 @pytest.mark.parametrize("name", PAST_A_LIMIT)
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_a_limit_is_named_and_reached_with_little_memory(name: str) -> None:
     text, message = PAST_A_LIMIT[name]
     tracemalloc.start()

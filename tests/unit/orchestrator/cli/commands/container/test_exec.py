@@ -147,7 +147,6 @@ def test_what_is_not_there_has_the_exit_code_of_shells(cluster: Cluster) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_much_goes_through_both_ways_at_once(cluster: Cluster) -> None:
     data = os.urandom(1 << 20) * 20
     done = cluster.run("exec", "-i", "web", "cat", stdin=data)
