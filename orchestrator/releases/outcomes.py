@@ -11,7 +11,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED, OUTCOME_ROLLED_BACK, OUTCOME_UNSPECIFIED
 
-from orchestrator.controllers.progress import RolloutProgress, closed_port, measure
+from orchestrator.controllers.progress import RolloutProgress, closed_port, measure, vacancy
 from orchestrator.queries.update_status import is_automatic_rollback, is_paused, reason_of
 from orchestrator.releases.data import fallback_of
 from orchestrator.releases.scope import taken_from
@@ -52,7 +52,8 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Outco
     if name := next((entry.name for entry in deciding if entry.name in taken), ""):
         return Outcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"release {taken[name]} replaced service {name}"))
     is_partial = any(is_held_back(snapshot, each.service) for each in measured)
-    warnings = list(filter(None, (closed_port(each.progress.arrived) for each in measured)))
+    notes = (note for each in measured for note in (closed_port(each.progress.arrived), vacancy(each.progress.vacant)))
+    warnings = list(filter(None, notes))
     return Outcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED, warnings=warnings)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.errors import InternalError, SwarmError
 from swarm.ids import IdSource
@@ -70,7 +71,7 @@ def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, 
     if not is_finished(release):
         kind = type(error) if isinstance(error, SwarmError) else InternalError
         state = release.state if has_outcome(release) else stacks.RELEASE_STATE_FAILED
-        advice = f"look at `swarmctl stack ps {release.stack}`, and deploy again"
+        advice = f"look at `{swarmctl('stack ps {}', release.stack)}`, and deploy again"
         end(history.edit(release), state, kind(f"the managers cannot continue the release: {error}; {advice}"))
     return Advance(history.commits())
 
@@ -177,7 +178,7 @@ def _note_jobs(release: Release, jobs: Iterable[str]) -> None:
         release.awaited.append(name)
         release.warnings.append(
             f"release {release.number} waits until the job {name} has finished;\n"
-            f"  to interrupt it: swarmctl service stop {name}"
+            f"  to interrupt it: {swarmctl('service stop {}', name)}"
         )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarm.advice import swarmctl
 from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition
 from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
 from swarm.ids import IdSource
@@ -48,7 +49,7 @@ def approve(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSo
     if request.stage != StackRequest.STAGE_WAITING:
         raise FailedPrecondition(
             f'request {number} of stack "{name}" does not wait for approval; '
-            f"see `swarmctl stack history --requests {name}`"
+            f"see `{swarmctl('stack history --requests {}', name)}`"
         )
     held = copy_of(snapshot.releases[request.rehearsal_id])
     line, held.team = f"{wanted.actor.user or 'A user'} has approved request {number}", wanted.team or held.team

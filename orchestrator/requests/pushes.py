@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from copy import deepcopy
 
+from swarm.advice import swarmctl
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
@@ -79,7 +80,7 @@ def _report(rehearsal: stacks.Release, log: str) -> str:
     """The log has the warnings from the rehearsal's start already."""
     lines = [*rehearsal.steps, *(f"Warning: {each}" for each in rehearsal.warnings if each not in log)]
     if task_id := rehearsal.rehearsal.failed_task_id:
-        lines.append(f"Log of the failed task: swarmctl service logs --all {task_id}")
+        lines.append("Log of the failed task: " + swarmctl("service logs --all {}", task_id))
     return "".join(f"{line}\n" for line in lines)
 
 

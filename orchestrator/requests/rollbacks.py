@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from copy import deepcopy
 
+from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, NotFound
 from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
@@ -70,7 +71,7 @@ def roll_back(
         made = submission.roll_back(history, target, wanted, now, dry_run=dry_run)
     if ledger.source.id and (target or (has_work and not has_rules)):
         note_rollback(ledger.source, (target or history.last).number)
-        made.release.warnings.append(f"a rollback pauses following; to continue: swarmctl source resume {name}")
+        made.release.warnings.append("a rollback pauses following; to continue: " + swarmctl("source resume {}", name))
     return made if dry_run else submitted(ledger, request, made, ids)
 
 
@@ -102,7 +103,7 @@ def _follows_any_failure(ledger: Ledger, history: History, user: str) -> bool:
 
 
 def _numbered(history: History, number: int) -> Release:
-    name, advice = history.name, f"`swarmctl stack history {history.name}` lists the releases"
+    name, advice = history.name, f"`{swarmctl('stack history {}', history.name)}` lists the releases"
     release = next((each for each in history.releases if each.number == number), None)
     if release is None:
         lacks = "no longer keeps" if number < history.last.number else "has no"

@@ -19,6 +19,7 @@ A rollback is a release too. If it breaks a service that worked, it is ROLLED_BA
 
 from __future__ import annotations
 
+from swarm.advice import swarmctl
 from swarm.v1.stacks_pb2 import (
     RELEASE_STATE_PENDING,
     RELEASE_STATE_SERVED,
@@ -65,7 +66,7 @@ def is_waiting(rehearsal: Release) -> bool:
 
 
 def approval_advice(stack: str, request: int) -> str:
-    return f"correct the change; or, to accept that: swarmctl stack approve {stack} {request}"
+    return "correct the change; or, to accept that: " + swarmctl("stack approve {} {}", stack, request)
 
 
 def shrink(rehearsal: Release) -> None:

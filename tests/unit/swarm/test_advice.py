@@ -17,7 +17,7 @@ from orchestrator.wording.words import wrapped
 from tests import ROOT
 from tests.unit.orchestrator.cli.test_documents import parse
 
-ADVISING = ("findings", "controllers", "scheduler", "forecast")
+ADVISING = ("findings", "controllers", "scheduler", "forecast", "requests", "releases", "sources")
 WORDS = st.text("a1 ;'\"`$&|{}*\\\n", max_size=8)
 SAMPLES = {"--role {}": "--role admin", "[OPTIONS] ": "", "{}": "1", "?": ""}
 

@@ -221,3 +221,35 @@ def test_the_flag_of_a_source_rehearses_images_only_with_the_new_defaults(swarm:
     swarm.served.commit([Update(source)])
     eventually(lambda: len(swarm.api.snapshot.releases) > 1)
     assert bool(swarm.api.snapshot.releases.rehearsals_of("s")) == (defaults == 8)
+
+
+def test_a_request_that_waits_for_approval_stops_no_poll_and_status_names_the_image(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE.replace("app:1", "app:2"), "--rehearse --detach")
+    (rehearsal,) = map(copy_of, swarm.api.snapshot.releases.running_rehearsals())
+    rehearsal.state, rehearsal.error = RELEASE_STATE_WAITING, "there is no way back"
+    swarm.served.commit([Update(rehearsal)])
+    swarm.api.images["web:1"] = NEW
+    assert "1111111 is available" in swarm.run("stack follow-images --release s")
+    waiting, image = source_findings(swarm.api.snapshot)
+    assert image.problem == "can update web:1, but request 2 comes first" and image.advice == waiting.advice
+    swarm.run("stack approve -q s 2")
+    eventually(lambda: digests(swarm) == [NEW, DIGEST] and not findings(swarm))
+
+
+def test_an_image_whose_rehearsals_have_no_verdict_gets_three(swarm: Swarm) -> None:
+    swarm.deploy(COMPOSE + "x-release: {rehearse: true}")
+    swarm.api.images["web:1"] = NEW
+    swarm.run("stack follow-images --release s")
+    for number in range(5):
+        for rehearsal in map(copy_of, swarm.api.snapshot.releases.running_rehearsals()):
+            candidates.fail(rehearsal, Unavailable("a task fits no node"))
+            swarm.served.commit([Update(rehearsal)])
+        swarm.served.run(an_hour_passes(swarm))
+        asked = len(swarm.api.asked)
+        swarm.run(f"stack follow-images --release --interval {number + 2}h s")  # it polls, but is no sync
+        assert len(swarm.api.asked) > asked
+    assert [each.request for each in swarm.api.snapshot.releases.rehearsals_of("s")] == [3] * 3
+
+
+async def an_hour_passes(swarm: Swarm) -> None:
+    swarm.api.clock.advance(3600)

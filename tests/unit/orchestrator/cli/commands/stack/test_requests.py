@@ -10,6 +10,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.cli.commands.stack import images
 from orchestrator.queries.clones import stack_named
+from orchestrator.store import Update, copy_of
 from orchestrator.wording.spec_diff import HIDDEN, difference_lines, differences
 from tests.unit.orchestrator.cli.commands.stack import test_releases
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm
@@ -137,3 +138,32 @@ def test_before_level_8_the_advice_for_left_data_works(swarm: Swarm) -> None:
 def test_a_diff_hides_the_values_of_variables_for_clones() -> None:
     new = ServiceSpec(clone={"env": ["DB=hunter22"]}, task={"container": {"args": ["-phunter22"]}})
     assert list(difference_lines(differences(ServiceSpec(), new, {}))) == [f"Args changes: {HIDDEN}"]
+
+
+def test_a_deployment_that_stops_waiting_for_its_rehearsal_counts_as_failed(swarm: Swarm) -> None:
+    """No keeper of clones runs here, so no rehearsal ends."""
+    swarm.run("swarm update --defaults-level 9")
+    for text in (COMPOSE, SECOND):
+        swarm.deploy(text)
+    swarm.deploy(COMPOSE, "--rehearse --wait-timeout 1s", 7)
+    assert "stays on release 2" in swarm.run("stack rollback s")
+    swarm.deploy(COMPOSE, "--rehearse --detach")
+    assert "to release 1" in swarm.run("stack rollback -q s")
+    assert requests(swarm)[2:-1] == [
+        "deploy|superseded|",
+        "deploy|failed|",
+        "rollback|unchanged|2",
+        "deploy|rehearsing|",
+    ]
+
+
+def test_the_history_names_a_one_way_release_and_a_rollback_needs_consent(swarm: Swarm) -> None:
+    for text in (COMPOSE, SECOND):
+        swarm.deploy(text)
+    release = copy_of(swarm.api.snapshot.releases.of_stack("s")[-1])
+    release.one_way = True
+    swarm.served.commit([Update(release)])
+    assert swarm.history()[0] == "2|current|one-way: worker, config site"
+    assert "--yes" in swarm.run("stack rollback s", 10) and "--to 1" in swarm.run("service rollback s_worker", 10)
+    assert "Warning: release 2 was approved as one-way" in swarm.run("stack rollback --dry-run s")
+    assert "to release 1" in swarm.run("stack rollback -q --yes s")
