@@ -61,8 +61,10 @@ def _began_later(history: History, release: stacks.Release, service: Service) ->
 
 
 def _running(snapshot: Snapshot, release: stacks.Release) -> Iterator[tuple[stacks.ReleasedService, Service]]:
-    """The services that still have the release's revisions."""
+    """The services that have had the release's revisions ever since. A rollback to them answers for them itself."""
+    later = (each for each in snapshot.releases.named(release.stack) if each.number > release.number)
+    replaced = {entry.name for each in later for entry in each.services if entry.decides}
     for entry in release.services:
         service = snapshot.services.get(entry.id)
-        if service is not None and not service.removing and service.revision_id == entry.revision_id:
+        if service and not service.removing and service.revision_id == entry.revision_id and entry.name not in replaced:
             yield entry, service

@@ -16,6 +16,7 @@ from orchestrator.cli.commands.source import managing
 from orchestrator.console.pages.source import source_parts
 from orchestrator.findings.sources import source_findings
 from orchestrator.releases import candidates
+from orchestrator.requests.ledger import Ledger
 from orchestrator.stacks.states import is_finished
 from orchestrator.store import SetTaskStatus, Update, copy_of, kinds
 from tests.support.supervision import StrictSupervisor
@@ -233,23 +234,27 @@ def test_a_request_that_waits_for_approval_stops_no_poll_and_status_names_the_im
     waiting, image = source_findings(swarm.api.snapshot)
     assert image.problem == "can update web:1, but request 2 comes first" and image.advice == waiting.advice
     swarm.run("stack approve -q s 2")
-    eventually(lambda: digests(swarm) == [NEW, DIGEST] and not findings(swarm))
+    eventually(lambda: digests(swarm)[-2:] == [NEW, DIGEST] and not findings(swarm))  # the others are of the clone
 
 
 def test_an_image_whose_rehearsals_have_no_verdict_gets_three(swarm: Swarm) -> None:
     swarm.deploy(COMPOSE + "x-release: {rehearse: true}")
     swarm.api.images["web:1"] = NEW
     swarm.run("stack follow-images --release s")
-    for number in range(5):
-        for rehearsal in map(copy_of, swarm.api.snapshot.releases.running_rehearsals()):
-            candidates.fail(rehearsal, Unavailable("a task fits no node"))
-            swarm.served.commit([Update(rehearsal)])
-        swarm.served.run(an_hour_passes(swarm))
-        asked = len(swarm.api.asked)
-        swarm.run(f"stack follow-images --release --interval {number + 2}h s")  # it polls, but is no sync
-        assert len(swarm.api.asked) > asked
-    assert [each.request for each in swarm.api.snapshot.releases.rehearsals_of("s")] == [3] * 3
+    for attempt in range(1, 4):
+        (rehearsal,) = map(copy_of, eventually(lambda: list(swarm.api.snapshot.releases.running_rehearsals())))
+        candidates.fail(rehearsal, Unavailable("a task fits no node"))
+        swarm.served.commit([Update(rehearsal)])
+        eventually(lambda: findings(swarm) == ["image-refused"])
+        request = Ledger(swarm.api.snapshot, "s").get(rehearsal.request)
+        assert (request.number, request.attempts, request.HasField("retry_at")) == (3, attempt, attempt < 3)
+        swarm.served.run(next_poll(swarm))
+    assert len(swarm.api.snapshot.releases.rehearsals_of("s")) == 3
 
 
-async def an_hour_passes(swarm: Swarm) -> None:
+async def next_poll(swarm: Swarm) -> None:
+    """An hour later. A change of the source makes the leader poll, and is no sync."""
     swarm.api.clock.advance(3600)
+    (source,) = map(copy_of, swarm.api.snapshot.table(kinds.SOURCE))
+    source.spec.images.interval.seconds += 3600
+    await swarm.api.transactions.commit([Update(source)])
