@@ -24,11 +24,12 @@ from orchestrator.queries.lookup import name_of_task
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, may_conflict, on_node, rivals
 from orchestrator.scheduler.volumes.placement import users_of
 from orchestrator.scheduler.volumes.primaries import local_volumes, primaries_of, primary_of
-from orchestrator.scheduler.volumes.remedies import CHOOSE, remedy_commands, volume_named
+from orchestrator.scheduler.volumes.remedies import remedy_commands, volume_named
+from orchestrator.scheduler.volumes.waits import Way
 from orchestrator.scheduler.volumes.writers import volume_names
 from orchestrator.services.references import check_driver
 from orchestrator.services.single_writers import check_declaration
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import is_ended, is_wanted
 from orchestrator.store.tables import node_name
 
@@ -130,6 +131,19 @@ def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
     return found
 
 
+def holders_of(snapshot: Snapshot, volume: str) -> list[types.Node]:
+    """The nodes whose contents count: the primary node, those with tasks, or else the one that used it last."""
+    declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
+    if primary := snapshot.nodes.get(declared.home.node_id):
+        return [primary]
+    holders, using = snapshot.nodes.with_volume(volume), tasks_using(snapshot)
+
+    def used_at(node: types.Node) -> int:
+        return max((each.used_at.seconds for each in node.description.used_volumes if each.name == volume), default=0)
+
+    return [node for node in holders if (node.id, volume) in using] or sorted(holders, key=used_at)[-1:]
+
+
 def check_idle(snapshot: Snapshot, node: types.Node, name: str, other_way: str = "") -> None:
     """Raises InUse if a task on the node uses the volume. Ignores stopping tasks, because the agent waits for them.
 
@@ -158,7 +172,7 @@ def check_dispensable(snapshot: Snapshot, node: types.Node, name: str) -> None:
         for primary in filter(None, map(snapshot.nodes.get, sorted(primaries_of(snapshot, service, name)))):
             conflict = conflict_on(snapshot, name, primary)
             if conflict is not None and own in conflict.rivals:
-                raise InUse(f'volume "{name}" {conflict}{CHOOSE}{remedy_commands(snapshot, volume)}')
+                raise InUse(f'volume "{name}" {conflict}{Way.CHOOSE}{remedy_commands(snapshot, volume)}')
             if conflict is None and primary.id == node.id and _keeps_slot(snapshot, service, volume, node):
                 raise InUse(
                     f'volume "{name}" on node "{node_name(node)}" has the data of service "{service.spec.name}"; remove '

@@ -12,6 +12,7 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
+from orchestrator.objects.snapshots import ask_for_snapshots
 from orchestrator.queries.clones import is_filled, stack_named
 from orchestrator.releases.contents import by_name, captured, current_objects
 from orchestrator.releases.crashes import is_watched, reassess
@@ -83,10 +84,8 @@ def _conclude(history: History, release: Release, outcome: Outcome) -> None:
         end(release, outcome.state, outcome.error)
     elif release.restores:
         recover(history, release, outcome.error, outcome.failed)
-    elif history.served_stack().services:
-        undo(history, release, outcome.error)
     else:
-        end(release, stacks.RELEASE_STATE_FAILED, outcome.error)
+        undo(history, release, outcome.error)
 
 
 def _write(history: History, release: Release, now: float) -> list[Change]:
@@ -114,6 +113,8 @@ def _write(history: History, release: Release, now: float) -> list[Change]:
             _conclude(history, release, Outcome(state, error))
             return []
     if _waits_for_jobs(release, draft, [step.stored.spec.name for step in planned.pruned if step.kind == "service"]):
+        return []
+    if ask_for_snapshots(release, now):
         return []
     release.CopyFrom(draft.release)
     if is_whole:
@@ -155,7 +156,7 @@ def _has_settled_databases(history: History, release: Release, stack: Stack, *, 
     if is_opening_data(history.snapshot, stack, is_late=is_late):
         return False
     if warnings := keep_databases(history.snapshot, stack):
-        release.kept.extend(warnings)
+        release.kept[:] = sorted({*release.kept, *warnings})
         release.warnings.extend(warnings.values())
         history.set_contents(release, stack)
     return True

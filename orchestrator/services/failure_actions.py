@@ -19,7 +19,7 @@ def after_failure(
     """The changed service. `has_old_spec`: the tasks from before the update had another spec, and not only other ports."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         return paused(snapshot, service, reason, now)
-    previous = _target(snapshot, service)
+    previous = rollback_target(snapshot, service)
     if failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK:
         try:
             if not has_old_spec:  # the previous revision belongs to an earlier update
@@ -43,7 +43,7 @@ def paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) 
     return changed
 
 
-def _target(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
+def rollback_target(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
     """The previous revision, unless a later version of a database opened its data just as this update replaced it."""
     previous = snapshot.revisions.get(service.previous_revision_id)
     opened = opened_revision(snapshot, service) if is_database(snapshot, service) else None
@@ -63,6 +63,8 @@ def _rolled_back(
         raise FailedPrecondition(f"{gone} of the previous version was removed")
     if endangers_data(snapshot, service, previous.spec):
         raise FailedPrecondition("the new version may have converted its data")
+    if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
+        raise FailedPrecondition(f"release {one_way.number} is one-way")
     back = copy_of(service)
     restored, problem = restored_spec(snapshot, service, previous)
     back.spec.CopyFrom(restored)

@@ -50,7 +50,7 @@ class CloneWorld(PodWorld):
 
     def __init__(self, seed: int, **images: str) -> None:
         super().__init__(seed)
-        self.team = ""  # of the user who deploys
+        self.user = self.team = ""  # who deploys
         self.broken: set[str] = set()
         self.clone_error: SwarmError | None = None
         self.leader.nodes = self
@@ -67,9 +67,8 @@ class CloneWorld(PodWorld):
         for spec in stack.services:
             if stored := service_named(self.snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))  # as the API does
-        made = requests.deploy(
-            self.snapshot, stack, stacks.Release(team=self.team), self.now, request=request, ids=self.new_id
-        )
+        wanted = stacks.Release(team=self.team, actor={"user": self.user})
+        made = requests.deploy(self.snapshot, stack, wanted, self.now, request=request, ids=self.new_id)
         for changes in made.commits:
             self._api(changes)
             self.deliver()
@@ -102,7 +101,8 @@ class CloneWorld(PodWorld):
         await on_progress(CloneVolumesResponse(copied_bytes=120 << 20, size_bytes=1 << 30))
         if self.clone_error:
             raise self.clone_error
-        assert not any(each.spec.name.startswith(f"{request.stack}_") for each in self.snapshot.services)
+        is_running = any(each.spec.name.startswith(f"{request.stack}_") for each in self.snapshot.services)
+        assert request.are_snapshots or not is_running
         self._report(node.id, self._volumes(node.id) | {each.name for each in request.volumes})
         await self._reach(node)
         return CloneVolumesResponse()

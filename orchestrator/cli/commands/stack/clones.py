@@ -3,29 +3,31 @@
 from __future__ import annotations
 
 import re
-import shlex
 import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument, NotFound, Unavailable, kind_named
+from swarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument, NotFound, SwarmError, Unavailable, kind_named
 from swarm.names import CLONE_LABEL
 from swarm.specs.containers.task_parts import image_users
 from swarm.specs.images.references import parse_image_reference
 from swarm.specs.scheduling.schedules import next_firing
 from swarm.specs.syntax import quantities
+from swarm.specs.syntax.checks import in_field
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.cli.commands.stack.following import Deadline
+from orchestrator.cli.commands.stack.submitting import record_failure
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress import last_lines
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings
 from orchestrator.client.failover import Outage
+from orchestrator.stacks.compose.shapes import ExactCommand
 from orchestrator.stacks.isolation import isolated
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.states import approval_advice, has_outcome, has_served, is_waiting
@@ -81,8 +83,8 @@ def clone_request(flags: CloneFlags, policy: stacks.ReleasePolicy | None) -> con
     )
     if flags.rehearse_check is not None:
         spec.check_service, _, command = flags.rehearse_check.partition("=")
-        with suppress(ValueError):
-            spec.check_command.extend(shlex.split(command))
+        with in_field("--rehearse-check"):
+            spec.check_command.extend(ExactCommand().split(command))
         if not (spec.check_service and spec.check_command):
             raise InvalidArgument("--rehearse-check needs a service and a command, as in 'web=./manage.py check'")
     if flags.data_from is not None:
@@ -177,8 +179,10 @@ def follow_rehearsal(
         return None
     try:
         rehearsal = _watch(managers, begun, Deadline(flags))
-    except (KeyboardInterrupt, DeadlineExceeded, Unavailable):
+    except (KeyboardInterrupt, DeadlineExceeded, Unavailable) as end:
         output.note(background)
+        if isinstance(end, SwarmError) and begun.request:  # so `deploy || stack rollback` keeps the good release
+            record_failure(managers, name, f"it stopped waiting for request {begun.request}")
         raise
     if rehearsal.rehearsal.failed_task_id and not flags.quiet:
         last_lines.of_task(managers, rehearsal.rehearsal.failed_task_id)
