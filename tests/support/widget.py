@@ -128,10 +128,12 @@ def declared() -> Iterator[None]:
     authorization.ALLOWED_KINDS.update(ROWS)
     PLAIN[WIDGET] = CHECKS
     main.GROUPS["widget"] = GROUP
+    main.root_command.cache_clear()
     try:
         yield
     finally:
         kinds.forget(WIDGET)
         del PLAIN[WIDGET], main.GROUPS["widget"]
+        main.root_command.cache_clear()
         for row in ROWS:
             del authorization.ALLOWED_KINDS[row]

@@ -256,7 +256,7 @@ def test_the_retry_of_a_push_does_not_undo_a_repair(world) -> None:
 # ------------------------------------------------------------------------------------ 5: every retry has a budget
 
 
-@pytest.mark.parametrize("level", [9, pytest.param(8, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("level", [9, pytest.param(8, marks=pytest.mark.slow)])
 def test_a_mistyped_constraint_clones_production_three_times(level: int) -> None:
     world = RequestWorld(1)
     world.set_level(level, defaults=level)
