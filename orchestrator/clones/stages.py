@@ -22,7 +22,7 @@ from swarm.feature_levels import REQUESTS
 from swarm.ids import IdSource
 from swarm.names import HOOK_LABEL, STACK_LABEL
 from swarm.specs.commands import arguments_for, command_job
-from swarm.specs.scheduling.modes import is_job
+from swarm.specs.scheduling.modes import is_job, replicas_of
 from swarm.specs.storage.writers import written_data
 from swarm.specs.syntax.checks import MAX_NAME
 from swarm.v1 import stacks_pb2 as stacks
@@ -38,6 +38,7 @@ from orchestrator.stacks.isolation import isolated, own_name
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_run, has_served
 from orchestrator.store import Snapshot, Update, copy_of, features, kinds
+from orchestrator.store.states import is_unplaceable, is_wanted
 from orchestrator.teams.authors import check_author
 
 Stage: TypeAlias = Rehearsal.Stage.ValueType
@@ -150,8 +151,12 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
 
 def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCopy) -> tuple[Stack, list[str]]:
     """A failed update stays as it is. No visitor reaches a rehearsal, so only a cluster's members take turns in one."""
-    stack = deepcopy(stack)
+    stack, notes = deepcopy(stack), []
     for spec in stack.services:
+        wanted = spec.clone.replicas if spec.clone.HasField("replicas") else replicas_of(spec) or 0
+        if 0 < (room := _room_for(snapshot, spec)) < wanted:
+            spec.clone.replicas = room
+            notes.append(f"the clone has only {room} replicas of {spec.name}, because no more fit a node in production")
         if not is_job(spec):
             spec.update.failure_action = types.FAILURE_ACTION_PAUSE
             if not spec.ordered and (spec.routes or not written_data(spec)):
@@ -163,7 +168,14 @@ def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCo
     for spec in made.services:
         if len(spec.name) > MAX_NAME:
             raise FailedPrecondition(f'the clone\'s name "{spec.name}" is too long; shorten the stack or the service')
-    return made, warnings
+    return made, [*notes, *warnings]
+
+
+def _room_for(snapshot: Snapshot, spec: types.ServiceSpec) -> int:
+    """If some replicas fit no node in production: how many run. Otherwise 0. A dead host must not fail each rehearsal."""
+    service = service_named(snapshot, spec.name) or types.Service()
+    is_short = any(map(is_unplaceable, filter(is_wanted, snapshot.tasks.of_service(service.id))))
+    return snapshot.tasks.running(service.id)[0] if is_short else 0
 
 
 def _jobs(

@@ -48,11 +48,12 @@ def undo(history: History, failed: Release, error: SwarmError) -> None:
     stack, earlier = history.ever_served_stack(), [each for each in history.releases if each.number < failed.number]
     before = next((each for each in reversed(earlier) if each.state in _SETTLED), Release())
     since = next(each for each in history.releases if each.number > before.number).meta.created_index
-    if not (stack.services and _has_written(history.snapshot, failed, before, since)):
-        return end(failed, stacks.RELEASE_STATE_FAILED, error)
-    if one_way := history.one_way_since(history.ran[-1]):
-        final = type(error)(f"{error}; the stack stays as it is, because release {one_way.number} is one-way")
-        return end(failed, stacks.RELEASE_STATE_FAILED, final)
+    one_way = history.one_way_since(history.ran[-1]) if stack.services else None
+    if one_way:
+        error = type(error)(f"{error}; the stack stays as it is, because release {one_way.number} is one-way")
+    if one_way or not (stack.services and _has_written(history.snapshot, failed, before, since)):
+        end(failed, stacks.RELEASE_STATE_FAILED, error)
+        return
     release = _going_back(history.ran[-1], _asked_by(failed), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
     spared = _untouched(history, failed, named_by(failed))
     current = {service.spec.name for service in services_of(history.snapshot, history.name)}
@@ -61,7 +62,6 @@ def undo(history: History, failed: Release, error: SwarmError) -> None:
     _keep_objects_of_others(history, failed, stack)
     end(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
     failed.undone_by = _add(history, release, stack, spared).number
-    return None
 
 
 def _has_written(snapshot: Snapshot, failed: Release, before: Release, since: int) -> bool:

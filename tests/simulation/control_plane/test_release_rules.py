@@ -123,6 +123,21 @@ def test_a_rollback_goes_out_beside_the_rehearsal_of_a_fix_which_then_waits(worl
     assert world.production() == {"C"} and git.newest.state == SourceDeployment.SERVED
 
 
+def test_a_fix_is_rehearsed_although_a_replica_of_production_fits_no_node(world) -> None:
+    def one_on_each_node(version: str) -> Stack:
+        stack = files(version)
+        stack.services[1].mode.replicated.replicas = len(world.agents)
+        stack.services[1].task.placement.max_replicas_per_node = 1
+        return stack
+
+    world.submit(one_on_each_node("B"))
+    world.finish()
+    world.crash(max(set(world.agents) - {world.home}))
+    world.run(30)
+    report = world.rehearse(one_on_each_node("C"), RehearsalSpec(only=True))
+    assert has_served(report) and f"only {len(world.agents) - 1} replicas of shop_web" in report.warnings[0]
+
+
 # --------------------------------------------------------------------- 2: an automatic rollback undoes one release
 
 
