@@ -59,7 +59,8 @@ def _request_of(requests: list[Request], source: Source, deployment: Deployment)
 
 def _take_over(snapshot: Snapshot, source: Source, index: int, request: Request, records: list[Release]) -> None:
     deployment, *earlier = source.status.deployments[index:]
-    interrupted = takewhile(lambda each: (each.state, each.inputs) == (each.INTERRUPTED, deployment.inputs), earlier)
+    same = Deployment.INTERRUPTED, deployment.inputs, deployment.generation
+    interrupted = takewhile(lambda each: (each.state, each.inputs, each.generation) == same, earlier)
     request.attempts = 1 + max(deployment.retries, len(list(interrupted)))
     if request.stage == Request.STAGE_UNCHANGED:
         return
