@@ -1,7 +1,7 @@
 """The runner's plugin for pytest. It selects the tests of one part, and records their results.
 
-The gate has the tests that are neither slow nor cluster tests, and those marked `essential`. Of a slow test, or one with
-a parameter `seed` or `thorough`, it has only the first case. Every other test belongs to the shard of its file.
+The gate has the tests that are neither slow nor cluster tests, and those marked `essential`. Of a simulation, a slow test,
+or one with a parameter `seed` or `thorough`, it has only the first case. Every other test belongs to the shard of its file.
 """
 
 from __future__ import annotations
@@ -47,14 +47,17 @@ def parts_of(items: Iterable[pytest.Function]) -> Iterator[str]:
     begun = set()
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
-        function = item.path, item.originalname
+        path = item.nodeid.partition("::")[0]
+        function = path, item.originalname
         is_candidate = "essential" in markers or not markers & {"slow", "cluster"}
-        is_later = function in begun and ("slow" in markers or {"seed", "thorough"} & set(item.fixturenames))
-        if is_candidate and not is_later:
+        is_costly = (
+            "slow" in markers or path.startswith("tests/simulation/") or {"seed", "thorough"} & {*item.fixturenames}
+        )
+        if is_candidate and not (is_costly and function in begun):
             begun.add(function)
             yield GATE
         else:
-            yield shard_of(item.nodeid.partition("::")[0]).name
+            yield shard_of(path).name
 
 
 class Recorder:

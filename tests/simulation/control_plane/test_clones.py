@@ -180,6 +180,7 @@ def test_production_stays_as_it_is(
     assert (world.production(), world.task_ids("web"), len(world.releases)) == ({"A"}, tasks, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [50, 7])
 def test_a_rehearsal_has_the_rights_and_the_quota_of_its_team(world: CloneWorld, replicas: int) -> None:
     world._api(
@@ -194,6 +195,7 @@ def test_a_rehearsal_has_the_rights_and_the_quota_of_its_team(world: CloneWorld,
         assert world.releases[-1].team == "shop" and world.production() == {"B"}
 
 
+@pytest.mark.slow
 def test_pods_and_hooks_are_rehearsed_as_they_would_be_released(world: CloneWorld) -> None:
     def with_pod(version: str, hook: str = "good") -> Stack:
         stack = with_database(version)
@@ -213,6 +215,7 @@ def test_pods_and_hooks_are_rehearsed_as_they_would_be_released(world: CloneWorl
     assert "hook" in world.rehearse(with_pod("D", "bad")).error and world.production() == {"C"}
 
 
+@pytest.mark.slow
 def test_one_way_releases_without_a_way_back(world: CloneWorld) -> None:
     world.broken = {"A"}
     report = world.rehearse(with_database("B"), stacks.RehearsalSpec(one_way=True))
@@ -232,6 +235,7 @@ def test_a_stack_whose_first_release_failed_is_still_new_unless_clients_reach_it
         assert has_served(world.releases[-1]) and world.production() == {"B"}
 
 
+@pytest.mark.slow
 def test_a_later_deployment_wins(world: CloneWorld) -> None:
     first = world.submit(with_database("B"), rehearse=REHEARSE)
     world.run(3)
@@ -284,6 +288,7 @@ def test_production_cannot_become_a_preview(world: CloneWorld, options: dict[str
         world.submit(with_database("B"), **options)
 
 
+@pytest.mark.slow
 def test_a_scheduled_rehearsal_reports_backups_that_do_not_restore(world: CloneWorld) -> None:
     world._api(
         [Create(types.Secret(id="restic", number=1, spec=types.FileSpec(name="restic", data=b"RESTIC_PASSWORD=x")))]
@@ -303,6 +308,7 @@ def test_a_scheduled_rehearsal_reports_backups_that_do_not_restore(world: CloneW
         assert ["a pack is missing" in each for each in problems] == [True] * bool(error), problems
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_nothing_is_left_whatever_dies(seed: int) -> None:
     world = CloneWorld(seed)

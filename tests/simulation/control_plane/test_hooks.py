@@ -64,6 +64,7 @@ class HookWorld(DataWorld):
         super()._advance(agent, task, following)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_hooks_run_in_their_phases_and_by_their_weights(seed: int) -> None:
     world = HookWorld(seed)

@@ -175,6 +175,7 @@ def test_sidecars_come_and_go_without_a_restart() -> None:
     assert [len(pods) for pods in seen[: len(seen) // 2]] == [3] * (len(seen) // 2)
 
 
+@pytest.mark.slow
 def test_a_sidecar_may_wait_for_a_service_that_waits_for_the_pod() -> None:
     def stack(version: str) -> Stack:
         made = pod(version, version, version)

@@ -21,7 +21,7 @@ from tests.simulation.control_plane.stacks import version_of
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 from tests.simulation.control_plane.world import Agent
 
-pytestmark = [pytest.mark.slow, pytest.mark.essential]
+pytestmark = pytest.mark.slow
 
 PROOF = RehearsalSpec(only=True, from_backups=True)
 

@@ -365,6 +365,7 @@ def test_the_advice_for_a_crashing_release_works(world: DataWorld) -> None:
     assert follow_advice(world, "crashing") == ["service rollback shop_worker"] and not findings(world)
 
 
+@pytest.mark.slow
 def test_a_release_serves_again_if_its_tasks_recover_and_late_crashes_do_not_count(world: DataWorld) -> None:
     world.requests = 0
     world.release_of(forum("B", worker="slow"))

@@ -23,7 +23,7 @@ from tests.simulation.control_plane.repository import Repository
 from tests.simulation.control_plane.stacks import StackWorld, shop, version_of
 from tests.simulation.control_plane.test_requests import POLICY, RequestWorld, files
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 
 @pytest.fixture
@@ -271,7 +271,7 @@ def test_the_retry_of_a_push_does_not_undo_a_repair(world) -> None:
 # ------------------------------------------------------------------------------------ 5: every retry has a budget
 
 
-@pytest.mark.parametrize("level", [9, pytest.param(8, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("level", [9, 8])
 def test_a_mistyped_constraint_clones_production_three_times(level: int) -> None:
     world = RequestWorld(1)
     world.set_level(level, defaults=level)

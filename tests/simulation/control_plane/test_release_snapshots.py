@@ -118,6 +118,7 @@ def test_each_written_volume_gets_one_and_other_data_a_warning() -> None:
     assert "there is no snapshot of /srv/uploads; only local volumes get one" in release.warnings
 
 
+@pytest.mark.slow
 def test_the_snapshot_waits_for_a_running_migration() -> None:
     world = SnapshotWorld(1)
     world.job_seconds = (60.0, 60.0)

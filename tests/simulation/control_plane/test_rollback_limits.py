@@ -79,6 +79,7 @@ def test_a_requested_downgrade_across_a_rename_is_taken_back(world) -> None:
     assert [*world.running("shop_db"), *world.running("shop_postgres")] == [("db:2", "")]
 
 
+@pytest.mark.slow
 def test_a_recovery_downgrades_no_database(world) -> None:
     world.release_of(forum("B", db="db:2"))
     world.formats["shop_data"] = 1  # restored from a backup
@@ -162,6 +163,7 @@ def test_a_database_is_still_known_after_a_crash_loop(world) -> None:
     assert world.service("db").spec.task.container.image == "db:2-reached"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["cron", "worker"])
 def test_a_release_behind_one_that_waits_serves_or_says_why_not(world, key) -> None:
     world.job_seconds = (500, 500)

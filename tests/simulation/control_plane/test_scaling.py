@@ -108,6 +108,7 @@ def test_a_new_leader_waits_before_it_shrinks() -> None:
     assert scaled.run(30, lambda: 0)[-1] == 2
 
 
+@pytest.mark.slow
 def test_deployments_and_rollbacks_keep_the_count() -> None:
     scaled = Scaled(shop())
     world = scaled.world
