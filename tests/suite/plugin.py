@@ -27,7 +27,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     if (directory := config.getoption("--results")) and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(Recorder(Results(directory)))
+        config.pluginmanager.register(Recorder(Results(directory), config.getoption("--part")))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
@@ -63,8 +63,8 @@ def parts_of(items: Iterable[pytest.Function]) -> Iterator[str]:
 class Recorder:
     """Writes each result at once, so an interrupted run loses none."""
 
-    def __init__(self, results: Results) -> None:
-        self._results = results
+    def __init__(self, results: Results, part: str) -> None:
+        self._results, self._part = results, part
         self._reports: dict[str, list[pytest.TestReport]] = defaultdict(list)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
@@ -72,7 +72,8 @@ class Recorder:
         if report.when not in ("setup", "call"):  # its teardown, or the crash of its worker
             reports = self._reports.pop(report.nodeid)
             outcome = min((each.outcome for each in reports), key=[FAILED, "skipped", "passed"].index)
-            self._results.add(Result(_test_id(report.nodeid), outcome, sum(each.duration for each in reports)))
+            seconds = sum(each.duration for each in reports)
+            self._results.add(Result(_test_id(report.nodeid), outcome, seconds, self._part))
 
 
 def _test_id(nodeid: str) -> str:

@@ -21,6 +21,7 @@ class Result:
     test: str  # its id, as pytest takes it
     outcome: str  # passed, skipped or failed
     seconds: float  # with its fixtures
+    part: str  # other parts may run at the same time
 
 
 @dataclass(frozen=True)

@@ -78,7 +78,8 @@ def run(stage: Stage, arguments: Sequence[str], results: Results) -> Run:
     command = [sys.executable, "-m", "pytest", f"--results={results.directory}", f"--junitxml={report}"]
     known, began, used = len(results.read()), time.monotonic(), _cpu_seconds()
     code = _run_with_orphans([*command, *stage.options, *arguments])
-    return Run(stage, code, time.monotonic() - began, _cpu_seconds() - used, results.read()[known:])
+    own = [result for result in results.read()[known:] if result.part == stage.part]
+    return Run(stage, code, time.monotonic() - began, _cpu_seconds() - used, own)
 
 
 def _run_with_orphans(command: Sequence[str]) -> int:
