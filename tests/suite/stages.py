@@ -51,8 +51,8 @@ class Run:
 
 
 def stages_of(part: str) -> list[Stage]:
-    workers = f"-n{os.environ.get('SWARM_TEST_WORKERS') or min(len(os.sched_getaffinity(0)), 6)}"
-    fast = [workers, "--dist=worksteal", "-m", "not cluster"]
+    cpus = len(os.sched_getaffinity(0))
+    fast = [_workers(cpus + 1), "--dist=worksteal", "-m", "not cluster"]  # one more, because tests often wait
     if part == QUICK:
         return [Stage(QUICK, part, ["tests/integration", "tests/unit"], fast)]
     if part == GATE:
@@ -64,7 +64,7 @@ def stages_of(part: str) -> list[Stage]:
     files = [path for path, shard in found.items() if shard and shard.name == part]
     if not any(path.startswith("tests/cluster/") for path in files):
         return [Stage(part, part, files, fast)] if files else []
-    in_groups = [workers, "--dist=loadgroup", "--no-loadscope-reorder"]  # see tests/cluster/conftest.py
+    in_groups = [_workers(cpus), "--dist=loadgroup", "--no-loadscope-reorder"]  # see tests/cluster/conftest.py
     return [
         Stage(part, part, files, [*in_groups, "-m", "cluster and not exclusive"]),
         Stage(f"{part}/exclusive", part, files, ["-m", "exclusive"]),
@@ -80,6 +80,10 @@ def run(stage: Stage, arguments: Sequence[str], results: Results) -> Run:
     code = _run_with_orphans([*command, *stage.options, *arguments])
     own = [result for result in results.read()[known:] if result.part == stage.part]
     return Run(stage, code, time.monotonic() - began, _cpu_seconds() - used, own)
+
+
+def _workers(count: int) -> str:
+    return f"-n{os.environ.get('SWARM_TEST_WORKERS') or min(count, 6)}"
 
 
 def _run_with_orphans(command: Sequence[str]) -> int:
