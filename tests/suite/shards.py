@@ -115,6 +115,11 @@ SHARDS = (
         "orchestrator/monitoring/* orchestrator/web/* orchestrator/findings/* orchestrator/notifications/* "
         "agent/logs/* docs/* *.md",
     ),
+    Shard(
+        "pods",
+        "cluster/test_pod* cluster/test_sidecars.py cluster/test_readiness.py",
+        f"{_CORE} agent/tasks/* orchestrator/stacks/compose/*",
+    ),
     Shard("services", "cluster/*test_*", f"{_CORE} agent/tasks/* agent/containers/* agent/exec/* agent/logs/*"),
 )
 
