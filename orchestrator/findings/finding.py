@@ -20,7 +20,7 @@ WARNING = "warning"
 NOTE = "note"
 SEVERITIES = (CRITICAL, WARNING, NOTE)
 
-# `tests/simulation/control_plane/test_advice.py` says for each kind how its advice is tried.
+# `tests/simulation/advice/test_kinds.py` says for each kind how its advice is tried.
 Kind = Literal[
     "address-doubled", "address-excluded", "address-unheld", "anonymous-data", "backup-failed", "backup-missing",
     "backups-elsewhere", "ca-expiring", "ca-rotation", "canary", "canary-failed", "cannot-encrypt", "certificate-expired",

@@ -1,0 +1,71 @@
+"""The advice about nodes and managers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from swarm.v1 import types_pb2 as types
+
+from tests.simulation.advice.cases import (
+    HOSTILE,
+    Case,
+    case,
+    cases_of,
+    change,
+    check,
+    lose,
+    swarm,
+)
+from tests.simulation.control_plane.world import World
+
+
+def with_hostile_name(name: str = HOSTILE, **fields: Any) -> World:
+    world = swarm()
+    change(world, world.snapshot.nodes["n2"], description={"hostname": name}, **fields)
+    return world
+
+
+@case("node:down", "node rm")
+def a_node_is_down() -> World:
+    return lose(with_hostile_name(), "n2")
+
+
+@case("node:down", "node rm")
+def a_node_with_the_name_of_a_flag_is_down() -> World:
+    return lose(with_hostile_name("--help"), "n2")
+
+
+@case("node:left", "node rm")
+def a_node_has_left() -> World:
+    return with_hostile_name(status={"state": types.NODE_STATE_DOWN, "cause": types.NODE_CAUSE_LEFT})
+
+
+@case("node:drained", "--availability active")
+def a_node_is_drained() -> World:
+    return with_hostile_name(spec={"availability": types.AVAILABILITY_DRAIN})
+
+
+@case("node:paused", "--availability active")
+def a_node_is_paused() -> World:
+    return with_hostile_name(spec={"availability": types.AVAILABILITY_PAUSE})
+
+
+@case("node:unstable", "--availability drain")
+def a_node_flaps() -> World:
+    world = with_hostile_name()
+    for _ in range(3):
+        lose(world, "n2").heal("n2")
+    return world
+
+
+@case("manager:without-vote", "node demote")
+def a_new_manager_does_not_join() -> World:
+    world = with_hostile_name(spec={"desired_role": types.NODE_ROLE_MANAGER})
+    change(world, world.snapshot.nodes["n1"], role=types.NODE_ROLE_MANAGER)
+    return world
+
+
+@pytest.mark.parametrize("tried", cases_of(__name__))
+def test_the_advice_ends_the_finding(tried: Case) -> None:
+    check(tried)

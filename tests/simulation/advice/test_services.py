@@ -1,0 +1,269 @@
+"""The advice about services and their updates."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.names import STACK_LABEL
+from swarm.v1 import types_pb2 as types
+from swarm.v1.sources_pb2 import Source
+from swarm.v1.teams_pb2 import Team
+
+from orchestrator.services.update_defaults import effective_update
+from orchestrator.store import Create
+from tests.simulation.advice.cases import (
+    HOSTILE,
+    Case,
+    case,
+    cases_of,
+    change,
+    check,
+    follow,
+    lose,
+    opened,
+    start,
+    swarm,
+    with_volume,
+)
+from tests.simulation.control_plane.databases import DataWorld, forum
+from tests.simulation.control_plane.health import findings_of
+from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
+from tests.simulation.control_plane.stacks import StackWorld
+from tests.simulation.control_plane.test_scenarios import image
+from tests.simulation.control_plane.world import World, service_spec
+
+
+def one_on_each_node(world: World, replicas: int = 3) -> str:
+    spec = routed_spec(replicas)
+    spec.task.placement.max_replicas_per_node = 1
+    return start(world, spec)
+
+
+@case("service:held", "--update-parallelism")
+def an_update_waits(defaults: int = 9) -> World:
+    world = swarm(defaults_level=defaults)
+    web = one_on_each_node(world)
+    lose(world, "n3").update_service(web, image("better"))
+    return world
+
+
+@case("service:held", "--update-parallelism")
+def an_update_waits_in_an_upgraded_swarm() -> World:
+    return an_update_waits(defaults=8)
+
+
+@case("service:held", "--update-parallelism")
+def a_drain_waits() -> World:
+    world = swarm()
+    one_on_each_node(world)
+    lose(world, "n3").set_availability("n2", types.AVAILABILITY_DRAIN)
+    return world
+
+
+@case("service:held", "--rollback-parallelism")
+def a_rollback_waits() -> World:
+    world = swarm()
+    web = one_on_each_node(world)
+    world.update_service(web, image("better"))
+    world.run(30)
+    lose(lose(world, "n2"), "n3").roll_back(web)
+    return world
+
+
+@case("service:stopped", "service start")
+def a_service_is_stopped() -> World:
+    world = swarm()
+    world.set_stopped(start(world, service_spec(1)), True)
+    return world
+
+
+@case("service:restore-unfinished", "service start")
+def a_restore_was_interrupted() -> World:
+    world = swarm()
+    web = start(world, service_spec(1))
+    change(world, world.snapshot.services[web], stopped=True, restore_stop={"volume": "data"})
+    return world
+
+
+@case("service:maintenance", "--no-maintenance")
+def a_site_is_in_maintenance() -> World:
+    world, spec = swarm(), routed_spec(1)
+    spec.maintenance = True
+    start(world, spec)
+    return world
+
+
+@case("service:no-console", "console enable", NAME="console.test")
+def a_route_needs_the_console() -> World:
+    world, spec = swarm(), routed_spec(1)
+    spec.routes[0].login = "@admins"
+    start(world, spec)
+    return world
+
+
+@case("service:canary", "service promote")
+@case("service:canary", "service rollback")
+def a_canary_runs(name: str = "better") -> World:
+    world = ReleaseWorld(1)
+    world.request(start(world, service_spec(2)), image(name), canary_tasks=1)
+    return world
+
+
+@case("service:canary-failed", "service rollback")
+def a_canary_fails() -> World:
+    return a_canary_runs("crashing")
+
+
+@case("service:update-paused", "service rollback")
+@case("service:update-paused", "service update", OPTIONS="--image better")
+def an_update_is_paused() -> World:
+    world = swarm()
+    world.update_service(start(world, service_spec(2)), image("crashing"))
+    return world
+
+
+@case("service:update-paused", "stack deploy")
+def the_update_of_a_stack_is_paused() -> World:
+    world, spec = StackWorld(1, safe_updates=False), service_spec(2)
+    spec.labels[STACK_LABEL] = "shop"
+    world.update_service(start(world, spec, "shop_web"), image("crashing"))
+    Path("compose.yaml").write_text("services: {web: {image: better, deploy: {update_config: {monitor: 1s}}}}")
+    return world
+
+
+@case("service:rolled-back", "service update")
+def an_update_was_rolled_back() -> World:
+    world = swarm()
+    world.update_service(start(world, routed_spec(2)), image("crashing"))
+    return world
+
+
+class Registry(World):
+    """It lacks the image `bad`."""
+
+    def report(self, agent, task_id: str, status: types.TaskStatus) -> None:
+        if status.state == types.TASK_STATE_REJECTED:
+            status.cause = types.TASK_CAUSE_IMAGE_NOT_FOUND
+        super().report(agent, task_id, status)
+
+
+@case("service:crashing", "--image", IMAGE="good")
+def an_image_is_misspelled() -> World:
+    world = Registry(1)
+    start(world, service_spec(1, "bad"))
+    return world
+
+
+@case("service:lacks-tasks", "--image", IMAGE="good")
+def an_image_is_misspelled_and_not_retried() -> World:
+    world, spec = Registry(1), service_spec(1, "bad")
+    spec.task.restart.condition = types.RESTART_CONDITION_NONE
+    start(world, spec)
+    return world
+
+
+@case("service:crashing", "service rollback")
+def a_release_keeps_crashing() -> World:
+    world = DataWorld(1)
+    world.release_of(forum("A"))
+    world.release_of(forum("B", worker="slow"))
+    world.run(40)
+    return world
+
+
+@case("service:holds-release", "service stop")
+def a_job_holds_a_release() -> World:
+    world = DataWorld(1)
+    world.may_interrupt = True
+    world.release_of(forum("A"))
+    world.job_seconds = (5000, 5000)
+    world.deploy(forum("B"))
+    world.run(10)
+    world.job_seconds = (1, 1)
+    world.deploy(forum("C"))
+    return world
+
+
+@case("service:team-constraint", "--force")
+def a_team_gets_a_constraint() -> World:
+    world = swarm()
+    (task,) = world.serving(start(world, service_spec(1), "shop_web"))
+    world._api([Create(Team(id="t", spec={"name": "shop", "constraints": [f"node.id!={task.node_id}"]}))])
+    return world
+
+
+@case("service:waits-for-data", "--constraint-add", NODE="n3")
+def the_node_of_a_volume_is_lost() -> World:
+    world, spec = swarm(), with_volume(service_spec(1), "data")
+    spec.task.placement.constraints.append("node.hostname == n2")
+    start(world, spec)
+    return lose(world, "n2")
+
+
+@case("service:waits-for-data", "--constraint-add")
+def the_node_of_one_member_is_lost() -> World:
+    world = swarm()
+    change(world, world.snapshot.nodes["n2"], description={"hostname": HOSTILE})
+    start(world, with_volume(service_spec(3), "data-{{.Task.Slot}}"))
+    return lose(world, "n2")
+
+
+@pytest.mark.parametrize("tried", cases_of(__name__))
+def test_the_advice_ends_the_finding(tried: Case) -> None:
+    check(tried)
+
+
+@pytest.mark.parametrize("defaults", [8, 9])
+def test_more_parallelism_keeps_safe_updates(defaults: int) -> None:
+    world = an_update_waits(defaults)
+    with opened(world) as terminal:
+        before = world.snapshot.services.by_name("web")
+        expected = effective_update(world.snapshot, before)
+        assert (expected.order, expected.failure_action) == (
+            types.UPDATE_ORDER_START_FIRST,
+            types.FAILURE_ACTION_ROLLBACK,
+        )
+        follow(terminal, Case("service:held", World, "--update-parallelism", {}))
+    after, expected.parallelism = world.snapshot.services.by_name("web"), 2
+    assert effective_update(world.snapshot, after) == expected and after.spec.task == before.spec.task
+    assert (after.spec.rollback.order or effective_update(world.snapshot, after).order) == expected.order
+
+
+@pytest.mark.parametrize(
+    ("source", "to_correct", "to_keep"),
+    [
+        ({}, "run `swarmctl stack deploy shop`", "make the same change in the stack's files"),
+        ({"images": {}}, "run `swarmctl stack deploy shop`", "make the same change in the stack's files"),
+        ({"url": "https://git.test/shop"}, "push,", "push the same change"),
+        ({"url": "https://git.test/shop", "paused": True}, "push after `swarmctl source resume shop`", "push the same"),
+    ],
+)
+def test_the_advice_fits_the_stack(source: dict[str, Any], to_correct: str, to_keep: str) -> None:
+    world = swarm(safe_updates=False)
+    if source:
+        world._api([Create(Source(id="s", spec={"name": "shop"} | source))])
+    web, db = service_spec(1), with_volume(service_spec(1), "data")
+    web.labels[STACK_LABEL] = db.labels[STACK_LABEL] = "shop"
+    world.update_service(start(world, web, "shop_web"), image("crashing"))
+    lose(world, world.serving(start(world, db, "shop_db"))[0].node_id)
+    advice = {each.kind: each.advice for each in findings_of(world)}
+    assert f"in the stack's files, and {to_correct}" in advice["update-paused"]
+    assert f"shop_db ({to_keep}" in advice["waits-for-data"]
+
+
+def test_a_task_that_waits_for_its_data_has_the_same_finding_before_level_9() -> None:
+    shown = []
+    for level in (8, 9):
+        world = swarm()
+        change(world, world.snapshot.cluster, feature_level=level)
+        db = start(world, with_volume(service_spec(1), "data"))
+        lost = world.serving(db)[0].node_id
+        lose(world, lost)
+        assert world.tasks(db)[-1].status.HasField("remedy") == (level == 9)
+        shown += [(each.problem, each.advice) for each in findings_of(world) if each.kind == "waits-for-data"]
+        world.heal(lost)
+        world.run(10)
+        assert not any(task.status.HasField("remedy") for task in world.serving(db))
+    assert len(shown) == 2 and shown[0] == shown[1]
