@@ -26,10 +26,10 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     for subject in subjects(snapshot):
         if not isinstance(subject, Volume):
             type_, name, what = "swarm", "", "The swarm's state was"
-            command = swarmctl("swarm update --backup-to TARGET")
+            other_way = "choose another target: " + swarmctl("swarm update --backup-to TARGET")
         elif subject.home.node_id and not subject.home.conflict:
             type_, name, what = "volume", subject.spec.name, "was"
-            command = swarmctl("volume backups --now {}", name)
+            other_way = "try now: " + swarmctl("volume backups --now {}", name)
         else:
             continue  # it has no data yet, or a finding of its own
         due = due_at(snapshot, subject) or seconds_of(subject.meta.updated_at)
@@ -46,7 +46,7 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             continue
         last = seconds_of(subject.backup.contents_at)
         when = f"last backed up at {show_time(last, '')}" if last else "never backed up"
-        advice = f"remove the cause; then wait for the next attempt, or: {command}"
+        advice = f"remove the cause; then wait for the next attempt, or {other_way}"
         if left:
             why, advice = f"{why}; {left.problem}", left.advice
         yield finding(type_, name, kind, f"{what} {when}: {why}", advice)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator
 
 from swarm.advice import swarmctl
@@ -32,12 +33,24 @@ def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             if each.rehearsal.is_scheduled or not has_failed(each)  # new files may fail for reasons of their own
         ]
         if stack.scheduled.cron and tried and has_failed(last := tried[-1]):
-            advice = "correct it, and try again: " + swarmctl("stack deploy --rehearse-only --from-backups {}", name)
+            advice = f"correct it, and try again: {_to_repeat(stack)}"
             if last.rehearsal.failed_task_id:
                 logs = swarmctl("service logs --all {}", last.rehearsal.failed_task_id[:12])
                 advice = f"read `{logs}`, {advice}"
             problem = f"failed its rehearsal from the newest backups: {last.error}"
             yield finding("stack", name, "rehearsal", problem, advice, since=seconds_of(last.meta.updated_at))
+
+
+def _to_repeat(stack: Stack) -> str:
+    """Without the schedule's egress a restore could fail, and without its check a broken backup could pass."""
+    spec = stack.scheduled.spec
+    check = f"{spec.check_service}={shlex.join(spec.check_command)}" if spec.check_service else None
+    return swarmctl(
+        "stack deploy --rehearse-only --from-backups --rehearse-check {} --allow-egress {} {}",
+        check,
+        spec.egress,
+        stack.spec.name,
+    )
 
 
 def without_alerts_of_clones(snapshot: Snapshot, findings: Iterable[Finding]) -> Iterator[Finding]:

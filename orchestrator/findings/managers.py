@@ -128,12 +128,7 @@ def _without_vote(snapshot: Snapshot, consensus: ConsensusStatus, now: float) ->
 def _too_few(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
     count, cluster = len(voters(consensus)), snapshot.cluster
     left_behind = [] if cluster is None else [each for each in cluster.revoked_nodes if each.epoch == cluster.epoch]
-    can_promote = any(map(_can_be_promoted, snapshot.nodes))
-    advice = (
-        swarmctl("node promote NODE")
-        if can_promote
-        else "add a host as a manager: " + swarmctl("swarm join-token manager")
-    )
+    advice = _to_add_managers(2 if count == 1 else 1, workers=sum(map(_can_be_promoted, snapshot.nodes)))
     severity, since = NOTE, 0.0
     if count == 1 and len(left_behind) > 1:
         problem = "has had a single manager since it was recovered: if that host is lost, so is the swarm"
@@ -150,6 +145,15 @@ def _too_few(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding
     else:
         return
     yield finding("manager", "", "few-managers", f"The swarm {problem}", advice, severity=severity, since=since)
+
+
+def _to_add_managers(missing: int, *, workers: int) -> str:
+    """A single manager needs two more. With only one more, the failure of either would stop the swarm."""
+    if workers >= missing:
+        return swarmctl("node promote NODE") if missing == 1 else swarmctl("node promote NODE1 NODE2")
+    hosts = "a host as a manager" if missing - workers == 1 else "two hosts as managers"
+    add = f"add {hosts}: {swarmctl('swarm join-token manager')}"
+    return f"{add}; then: {swarmctl('node promote NODE')}" if workers else add
 
 
 def _can_be_promoted(node: types.Node) -> bool:

@@ -242,7 +242,7 @@ def _left_data(
             f"to continue with those older contents (the current ones become {volume}.before-TIME): "
             f"{swarmctl('volume backup --node {} {}', old, volume)} | "
             f"{swarmctl('volume restore --restart --node {} {}', new, volume)}. "
-            f"To discard them: {swarmctl('volume rm --node {} {}', old, volume)}, "
+            f"Afterwards, or to discard them: {swarmctl('volume rm --node {} {}', old, volume)}, "
             f"or if {there} is gone: {swarmctl('node rm {}', old)}",
             since=since,
         )

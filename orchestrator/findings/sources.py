@@ -11,12 +11,13 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.sources_pb2 import FollowedImage, Source, SourceDeployment
 
 from orchestrator.findings.finding import NOTE, Kind, finding
+from orchestrator.images.tags import followed
 from orchestrator.stacks.states import approval_advice, is_waiting
 from orchestrator.store import Snapshot, kinds
 
-# The kind, the problem and the advice, by the state of an image. Without advice, a retry may help.
+# The kind, the problem and the advice, by the state of an image. Without advice, a command follows.
 _OF_IMAGES: dict[FollowedImage.State.ValueType, tuple[Kind, str, str]] = {
-    FollowedImage.AVAILABLE: ("new-image", "can update {images}", "deploy its files again"),
+    FollowedImage.AVAILABLE: ("new-image", "can update {images}", ""),
     FollowedImage.FAILED: (
         "image-failed",
         "does not retry {images}, which failed or was rolled back",
@@ -71,12 +72,28 @@ def _image_findings(snapshot: Snapshot, source: Source) -> Iterator[Finding]:
     held = next(filter(is_waiting, snapshot.releases.rehearsals_of(name)), None)
     for state, (kind, problem, usual) in _OF_IMAGES.items():
         images = [each for each in source.status.images if each.state == state]
+        if state == FollowedImage.AVAILABLE:  # a user may have updated the services since the last poll
+            images = [each for each in images if _behind(snapshot, source, each)]
         text, advice = problem.format(images=some_of([each.name for each in images])), usual
         if not images or (state == FollowedImage.AVAILABLE and source.spec.images.release and held is None):
             continue
         if state == FollowedImage.AVAILABLE and source.spec.images.release and held is not None:
             text, advice = f"{text}, but request {held.request} comes first", approval_advice(name, held.request)
-        elif state == FollowedImage.AVAILABLE and source.spec.url:
-            advice = f"push, to {advice}"
+        elif state == FollowedImage.AVAILABLE:
+            advice = _to_update(snapshot, source, images)
         reason = " ".join(images[0].error.split())
         yield finding("source", name, kind, f"{text}: {reason}" if reason else text, advice or _to_retry(name))
+
+
+def _behind(snapshot: Snapshot, source: Source, image: FollowedImage) -> list[str]:
+    """The names of the services that follow the image and lack its newest digest."""
+    specs = (each.spec for each in followed(snapshot, source.spec).get(image.name, ()))
+    return sorted(spec.name for spec in specs if spec.task.container.image_digest != image.digest)
+
+
+def _to_update(snapshot: Snapshot, source: Source, images: list[FollowedImage]) -> str:
+    """A deployment from a repository keeps the digests of followed images. So neither a push nor a sync would help."""
+    if not source.spec.url:
+        return "deploy its files again: " + swarmctl("stack deploy {}", source.spec.name)
+    updates = ((image.name, service) for image in images for service in _behind(snapshot, source, image))
+    return " && ".join(swarmctl("service update --image {} {}", image, service) for image, service in updates)

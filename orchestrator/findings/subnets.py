@@ -1,4 +1,4 @@
-"""Overlay networks that hide a network of a host, because the host or its route came later."""
+"""Overlay networks that hide a network of a host, because the host or its route came later, and how to replace a network."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.allocator.hosts import networks_of
 from orchestrator.findings.finding import NOTE, WARNING, finding
+from orchestrator.queries.advice import origin_of
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
@@ -31,18 +32,38 @@ def _overlap(snapshot: Snapshot, network: types.Network, hidden: Mapping[IPv4Net
     names = {node.id: node_name(node) for nodes in hidden.values() for node in nodes}
     is_chosen = bool(network.spec.subnet or (snapshot.cluster and snapshot.cluster.spec.address_pools))
     is_harmless = is_chosen and all(map(is_summary, hidden))
-    if network.spec.ingress:
-        remove = shlex.join(["docker", "network", "rm", network.spec.name])
-        create = swarmctl("network create --driver overlay --ingress {}", network.spec.name)
-        advice = f"remove all routes and published ports, run `{remove}`, and then: {create}"
-    elif network.spec.name == DEFAULT_NETWORK:  # it cannot be removed, but a host sets it up only for its tasks
-        advice = "give the services that run there a network of their own, with --network"
+    if network.spec.name == DEFAULT_NETWORK:  # it cannot be removed, but a host sets it up only for its tasks
         is_harmless |= not any(task.node_id in names for task in snapshot.tasks.on_network(network.id))
-    else:
-        advice = "remove the network and create it again; it then gets a free subnet"
     problem = (
         f"has the subnet {network.subnet}, which hides addresses of {some_of(list(map(str, sorted(hidden))))} "
         f"from {some_of(sorted(names.values()))}"
     )
     severity = NOTE if is_harmless else WARNING
+    advice = to_replace(snapshot, network, larger=False)
     return finding("network", network.spec.name, "hides-host-network", problem, advice, severity=severity)
+
+
+def to_replace(snapshot: Snapshot, network: types.Network, *, larger: bool) -> str:
+    """The advice for a network that needs a larger subnet, or else any free one. Networks cannot change."""
+    spec, origin = network.spec, origin_of(snapshot, network.spec.labels)
+    name, new, wanted = spec.name, spec.name if spec.ingress else f"{spec.name}-2", "larger" if larger else "free"
+    if origin.stack:
+        change = f"give it another name and a {wanted} subnet in the stack's files"
+        return f"{change}, and {origin.deploy()}; then: {swarmctl('network rm {}', name)}"
+    create = swarmctl(
+        "network create --ingress? --internal? --attachable? --opt {} --opt mtu={} --subnet {} {}",
+        spec.ingress,
+        spec.internal,
+        spec.attachable,
+        [f"{key}={value}" if value else key for key, value in sorted(spec.options.items())],
+        spec.mtu or None,
+        "CIDR" if larger else None,
+        new,
+    )
+    if spec.ingress:
+        remove = shlex.join(["docker", "network", "rm", name])
+        return f"remove all routes and published ports, run `{remove}`, and then: {create}"
+    is_default = name == DEFAULT_NETWORK  # a service leaves it when it gets another one
+    move = swarmctl("service update --network-add {} --network-rm {} SERVICE", new, None if is_default else name)
+    advice = f"create a network with a {wanted} subnet: {create}; move each service there: {move}"
+    return advice if is_default else f"{advice}; then: {swarmctl('network rm {}', name)}"

@@ -15,6 +15,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.allocator.networks import DEFAULT_POOLS, DEFAULT_PREFIX_LENGTH
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Observed, OpenKind, finding
+from orchestrator.findings.subnets import to_replace
 from orchestrator.identity import rotation
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
@@ -122,13 +123,12 @@ def _networks(snapshot: Snapshot) -> Iterator[Finding]:
         room = max(1, size - 3)  # without the network, broadcast and gateway addresses
         used = len(snapshot.tasks.addresses(network.id))
         if used >= room * CROWDED:
-            name = network.spec.name
             yield finding(
                 "network",
-                name,
+                network.spec.name,
                 "crowded",
                 f"has few free addresses: {used} of {room} in {network.subnet} are in use",
-                "attach services to a larger network: " + swarmctl("network create --subnet CIDR {}-2", name),
+                to_replace(snapshot, network, larger=True),
             )
 
 

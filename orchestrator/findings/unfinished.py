@@ -9,6 +9,7 @@ from swarm.names import UNFINISHED_DEPLOY
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.finding import CRITICAL, finding
+from orchestrator.queries.advice import origin_of
 from orchestrator.queries.standby import RESUME, is_on_standby
 from orchestrator.store import Snapshot
 
@@ -30,5 +31,5 @@ def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield finding("service", name, "restore-unfinished", problem, advice, severity=CRITICAL)
         elif UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
             problem = "has no tasks until a deploy has replaced its network or handed over its volume"
-            advice = f"if `{swarmctl('stack deploy')}` was interrupted, repeat it"
+            advice = f"if it was interrupted, repeat it: {origin_of(snapshot, service.spec.labels).redeploy()}"
             yield finding("service", name, "deploy-unfinished", problem, advice, severity=CRITICAL)

@@ -115,12 +115,14 @@ def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
     source, target = map(snapshot.nodes.name_of, (volume.home.node_id, volume.home.next_node_id))
     problem, node = _problem(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
     back = swarmctl("service move SERVICE {}", reference(snapshot, node) if node else source)
+    if node is not None and node.spec.availability == types.AVAILABILITY_DRAIN:
+        back = swarmctl("node update --availability active {}", reference(snapshot, node))
     return finding(
         "volume",
         volume.spec.name,
         "moving",
         f"cannot move from {source} to {target}: {problem}" if problem else f"moves from {source} to {target}",
-        f"to keep it on {source}: end the drain, or: {back}" if problem else "",
+        f"to keep it on {source}: {back}" if problem else "",
         severity=WARNING if problem else NOTE,
     )
 

@@ -55,6 +55,13 @@ class Origin(NamedTuple):
             return f"run `{swarmctl('stack deploy {}', self.stack)}`"
         return f"push after `{swarmctl('source resume {}', self.stack)}`" if self.is_paused else "push"
 
+    def redeploy(self) -> str:
+        """The command that deploys unchanged files again. A push would deploy nothing."""
+        if not self.is_followed:
+            return swarmctl("stack deploy {}", self.stack)
+        sync = swarmctl("source sync {}", self.stack)
+        return f"{swarmctl('source resume {}', self.stack)} && {sync}" if self.is_paused else sync
+
     def lasting(self, command: str) -> str:
         """For a command that changes a setting now. In a stack, it adds how to keep the change."""
         if not self.stack or not command:

@@ -350,7 +350,8 @@ def test_promotion_is_advised_only_if_a_worker_can_be_promoted(count: int) -> No
 
     assert "promote" not in advice()
     assert "join-token manager" in advice(down, hidden)
-    assert advice(node("w1")) == "swarmctl node promote NODE"
+    assert advice(node("w1")).endswith("swarmctl node promote NODE")
+    assert ("join-token manager" in advice(node("w1"))) == (count == 1)
 
 
 def test_a_new_service_cannot_wait_for_another_one_forever() -> None:
