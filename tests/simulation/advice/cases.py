@@ -1,4 +1,8 @@
-"""A case arranges a situation, follows the advice that `status` prints there, and requires that the finding ends."""
+"""A case arranges a situation, follows the advice that `status` prints there, and requires that the finding ends.
+
+If one command is all that it takes, `case` registers the situation. Otherwise a test has the decorator `follows`, and takes
+its steps inside `advised`. Stand-ins play hosts and the outside world, but only the advice may end the finding.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +16,13 @@ import pytest
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.findings.sites import site_findings
 from orchestrator.store import Update, copy_of
 from tests.simulation.advice.command_line import CommandLine
 from tests.simulation.control_plane.world import World
 
 HOSTILE = "w1; echo x"
-COMMANDS = re.compile(r"swarmctl (?>'[^']*'|.)*?(?=[,;.] |`| \(| frees | uses |$)")
+COMMANDS = re.compile(r"swarmctl (?>'[^']*'|.)*?(?=[,;.] |`| \(| frees | uses | sends | changes | chooses |$)")
 
 
 class Case(NamedTuple):
@@ -28,6 +33,7 @@ class Case(NamedTuple):
 
 
 CASES: list[Case] = []
+FOLLOWED: set[str] = set()  # the findings of `follows`
 
 
 def case(finding: str, command: str, **blanks: str) -> Callable[[Callable[[], World]], Callable[[], World]]:
@@ -38,10 +44,19 @@ def case(finding: str, command: str, **blanks: str) -> Callable[[Callable[[], Wo
     return register
 
 
+def follows(finding: str) -> pytest.MarkDecorator:
+    """Gives the test the parameter `finding`."""
+    FOLLOWED.add(finding)
+    return pytest.mark.parametrize("finding", [finding])
+
+
 def cases_of(module: str) -> list[Any]:
-    """The parameters for the test of a module's cases."""
+    """The parameters for the test of a module's cases, with the markers of their situations."""
     own = [each for each in CASES if each.arrange.__module__ == module]
-    return [pytest.param(each, id=f"{each.arrange.__name__}, {each.command}") for each in own]
+    return [
+        pytest.param(each, id=f"{each.arrange.__name__}, {each.command}", marks=getattr(each.arrange, "pytestmark", ()))
+        for each in own
+    ]
 
 
 def change(world: World, stored: Any, **fields: Any) -> None:
@@ -87,26 +102,53 @@ def opened(world: World) -> Iterator[CommandLine]:
 def found(terminal: CommandLine, finding: str) -> list[Finding]:
     if finding == "swarm:*":
         return [each for each in terminal.findings() if each.kind == "admin-expiring"]
+    if finding == "sites:*":
+        return list(site_findings(terminal.world.snapshot, terminal.world.now))
     return [each for each in terminal.findings() if f"{each.type}:{each.kind}" == finding]
 
 
-def follow(terminal: CommandLine, tried: Case) -> None:
-    (finding,) = found(terminal, tried.finding)
-    line = next(each for each in COMMANDS.findall(finding.advice) if tried.command in each)
-    for blank, value in tried.blanks.items():
-        line = re.sub(rf"\[?\b{blank}\b\]?", value, line)
-    terminal.enter(line)
+def problems(terminal: CommandLine) -> dict[tuple[str, str, str], str]:
+    return {(each.type, each.name, each.kind): each.problem for each in terminal.findings() if not each.note}
+
+
+class Advice(NamedTuple):
+    terminal: CommandLine
+    text: str
+
+    def enter(self, part: str, **blanks: str) -> None:
+        """Runs the command that has this part. `blanks` are for the words in capitals."""
+        lines = [each for each in COMMANDS.findall(self.text) if part in each]
+        assert lines, self.text
+        line = lines[0]
+        for blank, value in blanks.items():
+            line = re.sub(rf"\[?\b{blank}\b\]?", value, line)
+        self.terminal.enter(line)
+
+
+@contextmanager
+def advised(terminal: CommandLine, finding: str, says: str = "", *, leaves_note: bool = False) -> Iterator[Advice]:
+    """The block follows the advice. Then the finding must end, and no new problem may begin.
+
+    `says` is the sentence of the advice that the block acts on. With `leaves_note`, the finding only stops being a problem."""
+
+    def remains() -> list[Finding]:
+        return [each for each in found(terminal, finding) if not (leaves_note and each.note)]
+
+    world = terminal.world
+    assert remains(), problems(terminal)
+    world.run(40)  # it does not end by itself
+    (shown,), before = found(terminal, finding), problems(terminal)
+    assert says in shown.advice
+    yield Advice(terminal, shown.advice)
+    for _ in range(12):  # some end only after two copies of a volume
+        world.run(15)
+        if not remains():
+            break
+    world.run(30)
+    assert not remains()
+    assert not [(key, problem) for key, problem in problems(terminal).items() if key not in before]
 
 
 def check(tried: Case) -> None:
-    world = tried.arrange()
-    with opened(world) as terminal:
-        assert found(terminal, tried.finding)
-        world.run(40)  # it does not end by itself
-        follow(terminal, tried)
-        for _ in range(12):  # some end only after two copies of a volume
-            world.run(15)
-            if not found(terminal, tried.finding):
-                break
-        world.run(30)
-        assert not found(terminal, tried.finding)
+    with opened(tried.arrange()) as terminal, advised(terminal, tried.finding) as advice:
+        advice.enter(tried.command, **tried.blanks)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import shlex
 import threading
+from collections.abc import Coroutine
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Node
 
 from orchestrator.cli import main as program
 from orchestrator.consensus import Committed
@@ -21,10 +23,19 @@ MAX_PAUSES = 3000
 
 
 class _Agent:
-    """A channel to an agent that answers each call with an empty response."""
+    """A channel to an agent. If the world has a method `agent_NAME`, that answers the call; otherwise the response is empty."""
+
+    def __init__(self, log: _WorldLog, node: Node) -> None:
+        self.log, self.node = log, node
 
     def unary_unary(self, path: str, *, response_deserializer: Any, **_: Any) -> Any:
-        return lambda *_, **__: asyncio.sleep(0, response_deserializer(b""))
+        answer = getattr(self.log.world, f"agent_{path.rpartition('/')[2].lower()}", lambda *_: None)
+
+        async def call(request: Any = None, **_: Any) -> Any:
+            with self.log.lock:
+                return answer(self.node, request) or response_deserializer(b"")
+
+        return call
 
     unary_stream = stream_unary = stream_stream = unary_unary
 
@@ -34,7 +45,7 @@ class _WorldLog(LocalConsensus):
 
     def __init__(self, world: World) -> None:
         super().__init__(world.store, node_id="n1")
-        self.world, self.lock, self.has_written = world, threading.Lock(), threading.Event()
+        self.world, self.lock, self.has_written = world, threading.RLock(), threading.Event()
 
     async def propose(self, command: bytes, *, timeout: float) -> Committed:
         with self.lock:
@@ -58,10 +69,22 @@ class CommandLine(ServedApi):
         self.world, self.log = world, _WorldLog(world)
 
     async def _new_api(self) -> Api:
-        return Api(lambda node: _Agent(), clock=self.world.clock, log=self.log)
+        return Api(partial(_Agent, self.log), clock=self.world.clock, log=self.log)
 
     async def _carry_out_releases(self) -> None:
         """The world's leader does."""
+
+    @cached_property
+    def leader(self) -> Api:
+        """The API's parts for the loops of `lead`, which run on another event loop. Both see the same registry and observer."""
+        api = Api(partial(_Agent, self.log), clock=self.world.clock, log=self.log)
+        api.service.ids, api.images, api.observer = self.world.new_id, self.api.images, self.api.observer
+        return api
+
+    def lead(self, loop: Coroutine[Any, Any, None]) -> None:
+        """Adds one of the manager's loops to the leader of a `StackWorld`, until that restarts."""
+        self.world.run(0)
+        self.world.leader.tasks.append(self.world.leader.loop.create_task(loop))
 
     def findings(self) -> list[Finding]:
         return self.run(self.api.observer.findings())

@@ -6,6 +6,8 @@ import pytest
 from tests.simulation.control_plane.conftest import _leaders  # noqa: F401
 from tests.unit.orchestrator.cli.conftest import _no_surroundings  # noqa: F401
 
+pytest.register_assert_rewrite("tests.simulation.advice.cases")
+
 
 @pytest.fixture(autouse=True)
 def _at_a_terminal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

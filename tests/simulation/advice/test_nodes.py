@@ -7,14 +7,18 @@ from typing import Any
 import pytest
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.consensus import Member
 from tests.simulation.advice.cases import (
     HOSTILE,
     Case,
+    advised,
     case,
     cases_of,
     change,
     check,
+    follows,
     lose,
+    opened,
     swarm,
 )
 from tests.simulation.control_plane.world import World
@@ -69,3 +73,23 @@ def a_new_manager_does_not_join() -> World:
 @pytest.mark.parametrize("tried", cases_of(__name__))
 def test_the_advice_ends_the_finding(tried: Case) -> None:
     check(tried)
+
+
+@follows("manager:few-managers")
+@pytest.mark.parametrize("managers", [1, 2, 4])
+def test_enough_workers_are_promoted(finding: str, managers: int) -> None:
+    def join() -> None:
+        """As the agent of a promoted node does: it starts a manager, which joins the log."""
+        for node in world.snapshot.nodes:
+            if node.spec.desired_role == types.NODE_ROLE_MANAGER and node.role != types.NODE_ROLE_MANAGER:
+                change(world, node, role=types.NODE_ROLE_MANAGER)
+                terminal.log.members[node.id] = Member(node.id, f"{node.description.address}:2378")
+        world.after(2, join)
+
+    world = World(1, nodes=5)
+    with opened(world) as terminal:
+        for number in range(1, managers + 1):
+            change(world, world.snapshot.nodes[f"n{number}"], spec={"desired_role": types.NODE_ROLE_MANAGER})
+        join()
+        with advised(terminal, finding) as advice:
+            advice.enter("node promote", NODE="n5", NODE1="n4", NODE2="n5")

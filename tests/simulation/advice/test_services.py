@@ -16,11 +16,11 @@ from orchestrator.store import Create
 from tests.simulation.advice.cases import (
     HOSTILE,
     Case,
+    advised,
     case,
     cases_of,
     change,
     check,
-    follow,
     lose,
     opened,
     start,
@@ -97,7 +97,7 @@ def a_site_is_in_maintenance() -> World:
 
 @case("service:no-console", "console enable", NAME="console.test")
 def a_route_needs_the_console() -> World:
-    world, spec = swarm(), routed_spec(1)
+    world, spec = swarm(proxy={"constraints": ["node.id==n2"]}), routed_spec(1)
     spec.routes[0].login = "@admins"
     start(world, spec)
     return world
@@ -165,6 +165,7 @@ def an_image_is_misspelled_and_not_retried() -> World:
 
 
 @case("service:crashing", "service rollback")
+@pytest.mark.slow
 def a_release_keeps_crashing() -> World:
     world = DataWorld(1)
     world.release_of(forum("A"))
@@ -174,6 +175,7 @@ def a_release_keeps_crashing() -> World:
 
 
 @case("service:holds-release", "service stop")
+@pytest.mark.slow
 def a_job_holds_a_release() -> World:
     world = DataWorld(1)
     world.may_interrupt = True
@@ -225,7 +227,8 @@ def test_more_parallelism_keeps_safe_updates(defaults: int) -> None:
             types.UPDATE_ORDER_START_FIRST,
             types.FAILURE_ACTION_ROLLBACK,
         )
-        follow(terminal, Case("service:held", World, "--update-parallelism", {}))
+        with advised(terminal, "service:held") as advice:
+            advice.enter("--update-parallelism")
     after, expected.parallelism = world.snapshot.services.by_name("web"), 2
     assert effective_update(world.snapshot, after) == expected and after.spec.task == before.spec.task
     assert (after.spec.rollback.order or effective_update(world.snapshot, after).order) == expected.order

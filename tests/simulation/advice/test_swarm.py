@@ -2,28 +2,39 @@
 
 from __future__ import annotations
 
+import asyncio
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from swarm.clock import timestamp
+from swarm.errors import Unavailable
 from swarm.feature_levels import RESTORED_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.teams_pb2 import Team
 
-from orchestrator.store import Create
+from agent.tasks.team_limits import NEARLY_FULL
+from orchestrator.store import Create, Update, copy_of
 from tests.simulation.advice.cases import (
     Case,
+    advised,
     case,
     cases_of,
     change,
     check,
+    follows,
+    opened,
     start,
     swarm,
+    with_volume,
 )
 from tests.simulation.control_plane.mesh_agents import MeshWorld
 from tests.simulation.control_plane.releases import routed_spec
+from tests.simulation.control_plane.stacks import StackWorld
 from tests.simulation.control_plane.world import World, service_spec
+
+OLD_RECEIVER, NEW_RECEIVER = "https://chat.test/old", "https://chat.test/new"
 
 
 def with_proxies(**proxy: Any) -> World:
@@ -122,6 +133,63 @@ def a_source_is_paused() -> World:
     return world
 
 
+class Quotas(World):
+    """Volumes have 100 MiB. Agents report those whose tasks have a limit that is too near."""
+
+    def round(self) -> None:
+        for node in self.snapshot.nodes:
+            changed = copy_of(node)
+            del changed.description.limit_reports[:]
+            for task in self.snapshot.tasks.on_node(node.id):
+                if 0 < (limit := task.team_limits.volume_bytes) * NEARLY_FULL <= 100 << 20:
+                    changed.description.limit_reports.add(
+                        service_id=task.service_id, volume="shop_data", size_bytes=100 << 20, limit_bytes=limit
+                    )
+            if changed != node:
+                self._api([Update(changed)])
+        super().round()
+
+
+@case("volume:size-limit", "--limit-volume-size", BYTES="1g")
+def a_volume_has_reached_the_limit_of_its_team() -> World:
+    world = Quotas(1, nodes=2)
+    world._api([Create(Team(id="t", spec={"name": "shop", "limits": {"volume_bytes": 100 << 20}}))])
+    start(world, with_volume(service_spec(1), "shop_data"), "shop_db")
+    return world
+
+
 @pytest.mark.parametrize("tried", cases_of(__name__))
 def test_the_advice_ends_the_finding(tried: Case) -> None:
     check(tried)
+
+
+def replace_receiver(finding: str, flags: str) -> list[str]:
+    """The receiver stops to answer, and a service fails. Returns the URLs that get a message about that."""
+
+    async def post(url: str, body: bytes) -> None:
+        if url == OLD_RECEIVER:
+            raise Unavailable("the receiver does not answer")
+        told.extend([url] * (b"shop_web" in body))
+
+    world, told = StackWorld(1, nodes=2), list[str]()
+    world._api([Create(Team(id="t", spec={"name": "shop"}))])
+    with opened(world) as terminal:
+        terminal.enter(f"swarmctl swarm notify {flags} {OLD_RECEIVER}")
+        terminal.lead(
+            replace(terminal.leader.notifier, observer=terminal.api.observer, post=post, pause=asyncio.sleep).run()
+        )
+        start(world, service_spec(1, "bad"), "shop_web")
+        world.run(120)
+        with advised(terminal, finding) as advice:
+            advice.enter("URL", URL=NEW_RECEIVER)
+    return told
+
+
+@follows("swarm:notifications")
+def test_the_swarm_gets_another_receiver(finding: str) -> None:
+    assert set(replace_receiver(finding, "")) == {NEW_RECEIVER}
+
+
+@follows("team:notifications")
+def test_a_team_gets_another_receiver(finding: str) -> None:
+    assert set(replace_receiver(finding, "--team shop")) == {NEW_RECEIVER}

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 from swarm.clock import timestamp
+from swarm.names import superseded_volume
 from swarm.v1 import types_pb2 as types
+from swarm.v1.node_pb2 import RemoveNodeVolumeRequest
 
 from orchestrator.store import Create, Update, copy_of
 from tests.simulation.advice.cases import (
+    HOSTILE,
     Case,
     case,
     cases_of,
@@ -71,11 +76,15 @@ def two_nodes_have_contents() -> World:
 class FailingCopies(CopyingWorld):
     """The primary node reports that it cannot reach a node with a copy."""
 
+    def __init__(self, seed: int, **options: Any) -> None:
+        self.unreachable: set[str] = set()  # only for the primary node
+        super().__init__(seed, **options)
+
     def _copy(self, node_ids) -> None:
-        super()._copy(node_ids)
+        super()._copy([node_id for node_id in node_ids if node_id not in self.unreachable])
         if node_ids:
             node = copy_of(self.snapshot.nodes[self.volume.home.node_id])
-            is_reached = all(self.agents[node_id].reachable for node_id in node_ids)
+            is_reached = self.unreachable.isdisjoint(node_ids) and all(self.agents[each].reachable for each in node_ids)
             node.description.volumes[0].problem = "" if is_reached else "no route to host"
             self._api([Update(node)])
 
@@ -92,6 +101,79 @@ def the_node_of_the_first_copy_is_lost() -> World:
     world = FailingCopies(1)
     world.run(40)
     return lose(world, world.volume.copies[0].node_id)
+
+
+@case("volume:moving", "service move", SERVICE="db")
+def the_target_of_a_move_is_unreachable(*, drains: bool = False) -> World:
+    world = FailingCopies(1)
+    world.run(10)
+    primary = world.volume.home.node_id
+    target = max(set(world.agents) - {primary})
+    world.unreachable.add(target)
+    change(world, world.volume, home={"node_id": primary, "next_node_id": target})
+    if drains:
+        world.set_availability(primary, types.AVAILABILITY_DRAIN)
+    return world
+
+
+@case("volume:moving", "--availability active")
+def the_target_of_a_drain_is_unreachable() -> World:
+    return the_target_of_a_move_is_unreachable(drains=True)
+
+
+class Disks(World):
+    """Agents report the volumes that they have, and remove them when the API asks."""
+
+    def keep(self, node_id: str, name: str, position: int = 1) -> None:
+        """Contents with a higher `position` have all writes of those with a lower one."""
+        used = {"name": name, "used_at": timestamp(self.now)}
+        contents = {"name": name, "version": {"branches": [{"id": 1, "position": position}], "term": {"series": 1}}}
+        change(self, self.snapshot.nodes[node_id], description={"used_volumes": [used], "contents": [contents]})
+
+    def agent_remove(self, node: types.Node, request: RemoveNodeVolumeRequest) -> None:
+        changed = copy_of(self.snapshot.nodes[node.id])
+        for reported in (changed.description.used_volumes, changed.description.contents):
+            for each in [each for each in reported if each.name == request.name]:
+                reported.remove(each)
+        self._api([Update(changed)])
+
+
+@case("volume:contents-set-aside", "volume rm")
+def replaced_contents_are_kept() -> World:
+    world = Disks(1, nodes=3)
+    world.keep("n2", superseded_volume("data", int(world.now) - 60))
+    world.keep("n3", superseded_volume("data", int(world.now)))
+    return world
+
+
+def on_node(world: World, node_id: str) -> str:
+    spec = with_volume(service_spec(1), "data")
+    spec.task.placement.constraints.append(f"node.id=={node_id}")
+    return start(world, spec, "db")
+
+
+@case("volume:other-contents", "volume rm")
+def another_node_has_older_contents() -> World:
+    world = Disks(1, nodes=3)
+    change(world, world.snapshot.nodes["n3"], description={"hostname": HOSTILE})
+    world.keep("n2", "data", position=2)
+    world.keep("n3", "data")
+    on_node(world, "n2")
+    return world
+
+
+@case("service:data-elsewhere", "volume rm")
+def a_service_has_left_its_data() -> World:
+    world = Disks(1, nodes=3)
+    db = on_node(world, "n2")
+    world.keep("n2", "data")
+    world.update_service(db, lambda spec: spec.task.placement.constraints.__setitem__(0, "node.id==n3"))
+    return world
+
+
+@case("service:data-elsewhere", "node rm")
+def a_service_has_left_a_lost_node() -> World:
+    return lose(a_service_has_left_its_data(), "n2")
 
 
 @pytest.mark.parametrize("tried", cases_of(__name__))
