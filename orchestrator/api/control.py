@@ -197,7 +197,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
 
         def decide(snapshot: Snapshot) -> list[Change]:
             found = find(snapshot, kind, request.reference)
-            response.id = found.id
+            response.id, response.warnings[:] = found.id, plain.removal_warnings(snapshot, kind, found)
             return plain.remove_object(snapshot, kind, found)
 
         await self._write(kind.message, request.request_id, decide)

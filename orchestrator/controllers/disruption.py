@@ -3,7 +3,7 @@
 Each slot that does not serve counts against the update's parallelism, whatever the reason. So nothing completes an outage
 that a lost host has begun. A task that does not serve may always stop, so that a fix still goes out.
 
-A rollback needs only that another slot keeps serving. It does not wait for vacant slots, so it ends while a host is down.
+A rollback needs only that another slot keeps serving. No change waits for vacant slots, so it ends while a host is down.
 
 The slots of one drained node do not hold each other, or a node with two replicas could never be emptied. A host that shuts
 down waits only briefly, and only for tasks that are starting. So `node reboot` asks before it begins.
@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
 
-from swarm.feature_levels import STOP_RULE, has_defaults
+from swarm.feature_levels import RELEASE_RULES, STOP_RULE, has_defaults
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, TASK_STATE_COMPLETE, TASK_STATE_READY, Service, Task
 
@@ -47,10 +47,17 @@ def serves(state: ServiceState, task: Task) -> bool:
     return is_healthy(task) and state.node_condition(task) not in (NodeCondition.LOST, NodeCondition.GONE)
 
 
-def is_vacant(state: ServiceState, slot: Slot) -> bool:
-    """Whether the slot does not serve, and its task with the current spec cannot be placed."""
-    is_waiting = is_unplaceable(slot.newest) and not state.is_dirty(slot.newest)
-    return is_waiting and not any(serves(state, task) for task in slot.current)
+def is_vacant(state: ServiceState, slot: Slot, *, in_rollback: bool) -> bool:
+    """Whether a change ends without this slot, which does not serve and fits no node. In an update, its host must be lost."""
+    if (
+        not is_unplaceable(slot.newest)
+        or state.is_dirty(slot.newest)
+        or any(serves(state, task) for task in slot.current)
+    ):
+        return False
+    last = next(filter(has_run, reversed(slot.tasks)), None)
+    is_lost = last is not None and state.node_condition(last) in (NodeCondition.LOST, NodeCondition.GONE)
+    return in_rollback or (is_lost and has_defaults(state.snapshot.cluster, RELEASE_RULES))
 
 
 def _stays_down(state: ServiceState, task: Task) -> bool:

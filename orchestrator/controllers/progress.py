@@ -2,7 +2,7 @@
 
 A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task
 completed and is not restarted. A change has converged when all slots have, no update is in progress, and the tasks have run
-for the monitor period. The monitor period catches processes that fail soon after their start. A rollback does not wait for
+for the monitor period. The monitor period catches processes that fail soon after their start. A change does not wait for
 vacant slots (`disruption`), and its outcome names one.
 
 The managers decide this, so that clients need no copy of the rules for restarts.
@@ -62,7 +62,7 @@ from orchestrator.services.restarts import exited_by_itself, restart_at
 from orchestrator.services.update_defaults import monitor_period
 from orchestrator.services.verdicts import start_failure
 from orchestrator.store import Snapshot
-from orchestrator.store.states import is_ended, is_healthy, is_live, is_wanted
+from orchestrator.store.states import is_ended, is_healthy, is_live, is_unplaceable, is_wanted
 from orchestrator.store.task_table import slot_key
 
 MAX_EXAMINED = 100  # slots with the newest troubled tasks; one reason is enough
@@ -156,9 +156,7 @@ class RolloutProgress:
     arrived: list[Task] = field(default_factory=list)
     failed: list[Task] = field(default_factory=list)  # failed and not restarted
     pending: list[Task] = field(default_factory=list)
-    vacant: list[Task] = field(
-        default_factory=list
-    )  # a rollback does not wait for them; of a sidecar: its main service's
+    vacant: list[Task] = field(default_factory=list)  # not awaited; a sidecar has those of its main service
     stable_in: float | None = None  # seconds until the monitor period ends; None while tasks are pending
 
 
@@ -184,8 +182,9 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     if slots is None:
         return RolloutProgress(OUTCOME_CONVERGED, f"service {service.spec.name} {_next_run(service, now)}")
     main = main_of(snapshot, service.id)
-    if before.state == UPDATE_STATE_ROLLBACK_STARTED:
-        progress.vacant = _vacant(snapshot, main or service, now)
+    in_rollback = before.state == UPDATE_STATE_ROLLBACK_STARTED
+    if main is not None or any(is_unplaceable(slot.newest) for slot in slots):
+        progress.vacant = _vacant(snapshot, main or service, now, in_rollback=in_rollback)
         excused = {task.id for task in progress.vacant}
         slots = [slot for slot in slots if slot.newest.id not in excused]
     for slot in slots:
@@ -203,11 +202,11 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     return progress
 
 
-def _vacant(snapshot: Snapshot, service: Service, now: float) -> list[Task]:
+def _vacant(snapshot: Snapshot, service: Service, now: float, *, in_rollback: bool) -> list[Task]:
     """The newest task of each vacant slot. Empty if all slots are vacant."""
     state = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
     slots = mode_of(service).awaited(state, state.slots()) or ()
-    found = [slot.newest for slot in slots if is_vacant(state, slot)]
+    found = [slot.newest for slot in slots if is_vacant(state, slot, in_rollback=in_rollback)]
     return found if len(found) < len(slots) and not is_job(service.spec) else []
 
 
@@ -325,7 +324,7 @@ def _ended(tasks: Sequence[Task]) -> str:
 
 
 def vacancy(tasks: Sequence[Task]) -> str:
-    """Names a task that a rollback did not wait for."""
+    """Names a task that a change did not wait for."""
     for task in tasks:
         return f"{task_name(task.service_name, task.slot, task.node_id)} does not run yet: {task.status.message}"
     return ""

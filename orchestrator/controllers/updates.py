@@ -113,7 +113,7 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
             order = config.order or view.default_order or stack_rollback_order(view.snapshot, service)
             changes += begin_update(view, slot, order)
         return UpdateDecision(tuple(changes), earliest(progress.settling), frozenset(slot.key for slot in chosen))
-    excused = progress.vacant if view.is_rolling_back and progress.vacant < total else 0
+    excused = progress.vacant if progress.vacant < total else 0
     if progress.unfinished > excused or progress.in_flight or progress.watched:
         return UpdateDecision(tuple(changes), earliest([*progress.settling, *progress.watched]))
     changed = copy_of(service)
@@ -140,7 +140,9 @@ def _next_slots(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot])
     if not view.service.spec.ordered:
         return sorted(dirty, key=lambda slot: (is_healthy(slot.newest), slot.key))
     highest_first = sorted(dirty, key=lambda slot: -slot.newest.slot)
-    if all(is_healthy(slot.newest) or (view.is_rolling_back and is_vacant(view, slot)) for slot in slots):
+    if all(
+        is_healthy(slot.newest) or (view.is_rolling_back and is_vacant(view, slot, in_rollback=True)) for slot in slots
+    ):
         return highest_first
     return [slot for slot in highest_first if not is_healthy(slot.newest)]
 
@@ -172,7 +174,7 @@ def _measure(view: ServiceState, service: Service, config: UpdateConfig, slots: 
         elif failure is None:  # the update does not wait for failed slots
             progress.unfinished += 1
             progress.unplaced += is_unplaceable(newest)
-            progress.vacant += is_vacant(view, slot)
+            progress.vacant += is_vacant(view, slot, in_rollback=view.is_rolling_back)
             is_prepared = newest.status.state == newest.desired_state == TASK_STATE_READY or needs_old_address(newest)
             progress.prepared += is_prepared and any(serves(view, task) for task in slot.older)
             progress.in_flight += _was_updated(view, slot) and not is_unplaceable(newest)

@@ -57,6 +57,13 @@ def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") 
             )
 
 
+def closed_rollbacks(snapshot: Snapshot, what: str, uses: Uses) -> Iterator[str]:
+    """Warnings for an object that is removed, although the next rollback of a service would need it."""
+    previous = ((each.spec.name, snapshot.revisions.get(each.previous_revision_id)) for each in snapshot.services)
+    if names := sorted(name for name, revision in previous if revision and uses(revision.spec)):
+        yield f"without {what}, no rollback can return {some_of(names, MAX_NAMED)} to the previous version"
+
+
 def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
     """Also before the controllers have begun the update. The interim spec of a handover is meant to free its networks."""
     state = service.update_status.state

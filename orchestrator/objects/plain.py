@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -25,7 +25,7 @@ from orchestrator.identity.users import specs as user_specs
 from orchestrator.identity.users.rights import users_of
 from orchestrator.objects import backups, logins, sources
 from orchestrator.objects import volumes as declarations
-from orchestrator.objects.in_use import check_removable
+from orchestrator.objects.in_use import Uses, check_removable, closed_rollbacks
 from orchestrator.queries.lookup import find
 from orchestrator.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.store.hidden import keep_hidden, values_at
@@ -148,15 +148,24 @@ def update_object(
     return [Update(changed)] if changed != stored else []
 
 
-def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]:
-    """Raises InUse, and what the kind's `removal` check raises."""
-    versions = snapshot.table(kind).versions(obj.spec.name)
-    keys = {(kind, version.id) for version in versions}
+def removal_warnings(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Iterator[str]:
+    if STACK_LABEL not in obj.spec.labels:  # the releases of a stack keep its own objects
+        yield from closed_rollbacks(snapshot, f'{kind.name} "{obj.spec.name}"', _users(snapshot, kind, obj))
+
+
+def _users(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
+    keys = {(kind, version.id) for version in snapshot.table(kind).versions(obj.spec.name)}
 
     def uses(spec: ServiceSpec) -> bool:
         named = [*kinds.references(spec.task), *((kinds.SECRET, each) for each in route_secrets(spec.routes))]
         return any((of, each.id) in keys if each.id else (of, each.name) == (kind, obj.spec.name) for of, each in named)
 
+    return uses
+
+
+def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]:
+    """Raises InUse, and what the kind's `removal` check raises."""
+    versions, uses = snapshot.table(kind).versions(obj.spec.name), _users(snapshot, kind, obj)
     check_removable(snapshot, f'{kind.name} "{obj.spec.name}"', uses, obj.spec.labels.get(STACK_LABEL, ""))
     PLAIN[kind].removal(snapshot, obj)
     return [Remove(*kinds.key_of(each)) for each in (*versions, *PLAIN[kind].dependents(snapshot, obj))]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.advice import swarmctl
-from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition
+from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, PermissionDenied, SwarmError
 from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
 from swarm.ids import IdSource
 from swarm.names import some_of
@@ -53,20 +53,22 @@ def approve(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSo
         )
     held = copy_of(snapshot.releases[request.rehearsal_id])
     line, held.team = f"{wanted.actor.user or 'A user'} has approved request {number}", wanted.team or held.team
-    if not (held.rehearsal.is_skipped or held.rehearsal.stage):  # its rehearsal is still to come
-        again = candidates.options_of(held)
-        again.rehearsal.spec.CopyFrom(held.rehearsal.spec)
-        again.rehearsal.spec.leaves_data = True
-        again.steps.append(line)
-        made = rehearsals.begin(snapshot, stack_of(snapshot, held), again, now, ids)
-        ledger.supersede(lambda each: each.id == held.id, line)
-        request.rehearsal_id = made.release.id
-        return made._replace(commits=ledger.commits(ids, made.commits))
-    held.steps.append(line)
     commits: Commits = []
     try:
+        if not (held.rehearsal.is_skipped or held.rehearsal.stage):  # its rehearsal is still to come
+            again = candidates.options_of(held)
+            again.rehearsal.spec.CopyFrom(held.rehearsal.spec)
+            again.rehearsal.spec.leaves_data = True
+            again.steps.append(line)
+            made = rehearsals.begin(snapshot, stack_of(snapshot, held), again, now, ids)
+            ledger.supersede(lambda each: each.id == held.id, line)
+            request.rehearsal_id = made.release.id
+            return made._replace(commits=ledger.commits(ids, made.commits))
+        held.steps.append(line)
         commits = _release(ledger, held, [], now, ids)
-    except Conflict as error:
+    except PermissionDenied:
+        raise  # another user may have the rights
+    except SwarmError as error:  # otherwise `status` would advise the same approval again
         candidates.fail(held, error)
     return Submitted(ledger.commits(ids, preceded_by([Update(held)], commits)), held)
 

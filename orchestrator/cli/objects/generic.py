@@ -26,6 +26,7 @@ from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import FilterFlag, Managers, filters, for_each, inspect_each, reading, session
+from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import change_object, get_object, list_objects
 from orchestrator.wording import words
@@ -107,7 +108,7 @@ class ObjectCommands:
 
             def remove(reference: str) -> None:
                 request = control.RemoveRequest(kind=self._kind, reference=reference)
-                managers.call(lambda stub: stub.RemoveObject, request)
+                show_warnings(managers.call(lambda stub: stub.RemoveObject, request).warnings)
                 output.line(reference)
 
             for_each(references, remove)

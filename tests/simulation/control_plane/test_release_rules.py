@@ -244,6 +244,18 @@ def test_a_push_waits_if_a_user_has_repaired_the_stack_meanwhile(world, policy, 
     assert world.production() == {"C"} and not is_repaired(world)
 
 
+def test_an_approved_request_that_cannot_begin_has_failed_and_waits_no_more(world) -> None:
+    git, stack = Repository(world), files("C")
+    git.build_time = 20
+    stack.services[-1].task.placement.constraints.append("node.labels.typo==1")
+    git.push(stack)
+    world.run(6)
+    repair(world)
+    world.run(20)
+    world.ask(approve, git.newest.waiting_request)
+    assert world.stages() == ["served", "failed"] and "keeps shop-rehearsal" in git.newest.error
+
+
 def test_restarts_and_earlier_requests_hold_up_no_push(world) -> None:
     git = Repository(world)
     git.build_time = 40
@@ -271,7 +283,7 @@ def test_the_retry_of_a_push_does_not_undo_a_repair(world) -> None:
 # ------------------------------------------------------------------------------------ 5: every retry has a budget
 
 
-@pytest.mark.parametrize("level", [9, pytest.param(8, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("level", [9, 8])
 def test_a_mistyped_constraint_clones_production_three_times(level: int) -> None:
     world = RequestWorld(1)
     world.set_level(level, defaults=level)

@@ -66,7 +66,7 @@ class RequestWorld(CloneWorld):
         self._api([Update(cluster)])
 
 
-@pytest.fixture(params=[9, pytest.param(8, marks=pytest.mark.slow)])
+@pytest.fixture(params=[9, 8])
 def world(request: pytest.FixtureRequest) -> RequestWorld:
     made = RequestWorld(1)
     made.set_level(request.param, defaults=request.param)

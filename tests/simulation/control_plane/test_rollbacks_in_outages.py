@@ -22,12 +22,12 @@ SHAPES = ["stop-first", "start-first", "volumes", "ordered", "global", "pod", "s
 class Outage(PodWorld):
     """The service `web` has one replica on each node. Version B has replaced version A."""
 
-    def __init__(self, shape: str, nodes: int = 3) -> None:
+    def __init__(self, shape: str, nodes: int = 3, defaults: int = 8) -> None:
         super().__init__(1, nodes=nodes)
         self.shape, self.size = shape, nodes
         self.changed = "proxy" if shape == "sidecar" else "web"
         cluster = copy_of(self.snapshot.cluster)
-        cluster.spec.defaults_level = 8
+        cluster.spec.defaults_level = defaults
         self._api([Update(cluster)])
         for version in "AB":
             self.deploy(self.stack(version))
@@ -74,6 +74,7 @@ def test_the_rollback_of_a_stack_ends_while_a_host_is_down(shape: str) -> None:
     world.roll_back_stack()
     world.run_without_outage(40)
     assert world.served() == ["A", "A"] and world.releases[-1].state == stacks.RELEASE_STATE_SERVED
+    assert shape == "global" or any("does not run yet" in each for each in world.releases[-1].warnings)
     world.heal("n2")
     world.run(30)
     assert world.served() == ["A", "A", "A"]
@@ -138,3 +139,15 @@ def test_a_rollback_does_not_end_while_no_replica_can_run() -> None:
     world.run(30)
     assert world.progress().outcome == OUTCOME_UNSPECIFIED
     assert world.service("web").update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED
+
+
+@pytest.mark.parametrize(("defaults", "replicas", "serves"), [(9, 4, True), (8, 4, False), (9, 5, False)])
+def test_a_release_ends_without_the_replica_of_a_lost_host_but_waits_for_a_new_one(defaults, replicas, serves) -> None:
+    world = Outage("stop-first", nodes=4, defaults=defaults)
+    world.lose("n2")
+    stack = world.stack("C")
+    stack.services[0].update.parallelism, stack.services[0].mode.replicated.replicas = replicas - 2, replicas
+    world.deploy(stack)
+    world.run_without_outage(40)
+    assert world.served() == ["C"] * 3 and (world.releases[-1].state == stacks.RELEASE_STATE_SERVED) == serves
+    assert "lacks-tasks" in {each.kind for each in findings_of(world)}

@@ -54,7 +54,7 @@ def test_a_rollback_whose_external_object_is_gone_is_refused_and_changes_nothing
     create(swarm, kind)
     swarm.deploy(files("app", kind))
     swarm.deploy(files("next"))
-    swarm.run(f"{kind} rm old")
+    assert "no rollback can return s_web to the previous version" in swarm.run(f"{kind} rm old")
     history = swarm.history()
     printed = swarm.run("stack rollback s", 3)
     assert f'service "s_web" needs the {kind} "old", which no longer exists; create it again' in printed
