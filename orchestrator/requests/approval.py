@@ -79,7 +79,8 @@ def newer_changes(ledger: Ledger, request: StackRequest, stack: Stack, *, prune:
     if changed and request.trigger == StackRequest.TRIGGER_IMAGE:
         raise Conflict("the stack was changed meanwhile, so the image is rehearsed again")
     if changed and has_defaults(ledger.snapshot.cluster, RELEASE_RULES):
-        return [f"it would undo what was changed in {some_of(changed)} since it began"]
+        since = "while it waited" if request.stage == StackRequest.STAGE_WAITING else "after it began"
+        return [f"a user changed or rolled back {some_of(changed)} {since}, and it would undo that"]
     return []
 
 

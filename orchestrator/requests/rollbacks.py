@@ -20,7 +20,7 @@ from orchestrator.releases.history import History
 from orchestrator.releases.submission import Submitted
 from orchestrator.requests.ledger import Ledger
 from orchestrator.requests.pushes import note_rollback
-from orchestrator.requests.states import is_unsubmitted
+from orchestrator.requests.states import is_unsubmitted, record_of
 from orchestrator.requests.submission import submitted
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import OPEN_STAGES, has_failed, has_outcome, has_run, has_served
@@ -28,7 +28,12 @@ from orchestrator.store import Snapshot, copy_of
 
 _AUTOMATIC = stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
 _ASKED = (stacks.RELEASE_SOURCE_DEPLOY, stacks.RELEASE_SOURCE_ROLLBACK)
-_FAILURES = (StackRequest.STAGE_FAILED, StackRequest.STAGE_ROLLED_BACK, StackRequest.STAGE_WAITING)
+_FAILURES = (
+    StackRequest.STAGE_FAILED,
+    StackRequest.STAGE_ROLLED_BACK,
+    StackRequest.STAGE_SUPERSEDED,
+    StackRequest.STAGE_WAITING,
+)
 
 
 def roll_back(
@@ -78,12 +83,12 @@ def roll_back(
 def _follows_own_failure(ledger: Ledger, history: History, user: str) -> bool:
     """Whether this is the second half of `deploy || rollback`. It is a request too, so the next rollback goes out."""
     own = next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
-    asked = (each for each in history.releases if each.source in _ASKED and each.number != own.release)
-    later = [each for each in asked if seconds_of(each.meta.created_at) > seconds_of(own.created_at)]
-    replacing = sum(each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later)
-    if own.trigger != StackRequest.TRIGGER_DEPLOY or own.release == history.last.number:  # that is still to be undone
-        return False
-    return replacing <= 1 if own.stage == StackRequest.STAGE_SUPERSEDED else own.stage in _FAILURES and not replacing
+    if own.trigger != StackRequest.TRIGGER_DEPLOY or own.stage not in _FAILURES or own.release == history.last.number:
+        return False  # in the last case, its changes are still to be undone
+    record = record_of(ledger.snapshot, ledger.name, own)
+    ended_at = seconds_of(record.meta.updated_at if record else own.created_at)
+    later = (each for each in history.releases if seconds_of(each.meta.created_at) > ended_at)
+    return not any(each.source in _ASKED and each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later)
 
 
 def _follows_any_failure(ledger: Ledger, history: History, user: str) -> bool:

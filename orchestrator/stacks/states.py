@@ -66,7 +66,7 @@ def is_waiting(rehearsal: Release) -> bool:
 
 
 def approval_advice(stack: str, request: int) -> str:
-    return "correct the change; or, to accept that: " + swarmctl("stack approve {} {}", stack, request)
+    return "correct its files; or, to go ahead: " + swarmctl("stack approve {} {}", stack, request)
 
 
 def shrink(rehearsal: Release) -> None:

@@ -162,7 +162,7 @@ def test_corrected_files_after_a_failed_update(terminal: CommandLine, git: Git, 
 @pytest.mark.parametrize("approves", [True, False])
 def test_an_approval_or_a_corrected_change(terminal: CommandLine, git: Git, finding: str, approves: bool) -> None:
     push(git, commit("C", "shop_new"))
-    with advised(terminal, finding, "correct the change") as advice:
+    with advised(terminal, finding, "correct its files") as advice:
         if approves:
             advice.enter("stack approve")
         else:

@@ -103,6 +103,16 @@ def test_a_script_does_not_undo_the_release_that_has_superseded_its_own(world) -
     assert world.production() == {"D"}
 
 
+def test_a_script_does_not_undo_the_rollback_for_which_its_deployment_waits(world) -> None:
+    world.submit(files("C"))
+    world.finish()
+    world.submit(files("D"), rehearse=RehearsalSpec())
+    world.run(3)
+    for world.user in ("bob", "ann"):
+        world.ask(roll_back)
+        assert world.production() == {"B"}
+
+
 def test_a_script_that_has_stopped_waiting_ends_only_its_rehearsal(world) -> None:
     world.submit(files("C"), rehearse=RehearsalSpec())
     wanted = Release(actor={"user": "ann"})
@@ -118,7 +128,7 @@ def test_a_rollback_goes_out_beside_the_rehearsal_of_a_fix_which_then_waits(worl
     assert git.newest.state == SourceDeployment.REHEARSING
     world.ask(roll_back)
     assert (world.production(), world.stages()[1:]) == ({"A"}, ["waiting", "served"])
-    assert "would undo what was changed in shop_migrate, shop_web, shop_worker" in git.newest.error
+    assert "rolled back shop_migrate, shop_web, shop_worker after it began" in git.newest.error
     world.ask(approve, git.newest.waiting_request)
     assert world.production() == {"C"} and git.newest.state == SourceDeployment.SERVED
 
@@ -236,10 +246,10 @@ def test_a_push_waits_if_a_user_has_repaired_the_stack_meanwhile(world, policy, 
     repair(world)
     world.run(20)
     world.until_quiet()
-    assert is_repaired(world) and "changed in shop_web since it began" in git.newest.error
+    assert is_repaired(world) and "shop_web after it began" in git.newest.error
     repair(world, "worker")
     world.ask(approve, 2)
-    assert world.production() == {"B"} and "changed in shop_worker since" in git.newest.error
+    assert world.production() == {"B"} and "shop_worker while it waited" in git.newest.error
     world.ask(approve, 2)
     assert world.production() == {"C"} and not is_repaired(world)
 

@@ -174,7 +174,7 @@ def test_a_push_waits_for_each_approval(
         world.leader.restart()
         world.until_quiet()
         assert (world.stages(), world.production()) == (["waiting"], {"A"}) and reason in git.newest.error
-        assert world.advice() == ["correct the change; or, to accept that: swarmctl stack approve shop 1"]
+        assert world.advice() == ["correct its files; or, to go ahead: swarmctl stack approve shop 1"]
         world.ask(approve, 1)
     assert (world.stages(), world.production(), world.advice()) == (["served"], {"B"}, [])
     assert git.newest.state == SourceDeployment.SERVED and git.builds == 1
