@@ -249,7 +249,7 @@ def test_a_push_waits_if_a_user_has_repaired_the_stack_meanwhile(world, policy, 
     assert is_repaired(world) and "shop_web after it began" in git.newest.error
     repair(world, "worker")
     world.ask(approve, 2)
-    assert world.production() == {"B"} and "shop_worker while it waited" in git.newest.error
+    assert world.production() == {"B"} and "rolled back shop_worker " in git.newest.error
     world.ask(approve, 2)
     assert world.production() == {"C"} and not is_repaired(world)
 
