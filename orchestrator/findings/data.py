@@ -6,16 +6,19 @@ from collections.abc import Iterator
 
 from swarm.advice import swarmctl
 from swarm.feature_levels import DATA_UPGRADES, has_defaults
-from swarm.names import some_of, superseded_volume
+from swarm.names import STACK_LABEL, some_of, superseded_volume
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import written_volumes
 from swarm.specs.templates import in_slot
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.findings.finding import NOTE, WARNING, finding
+from orchestrator.objects.volumes import services_using
 from orchestrator.services.databases import endangers_data
 from orchestrator.services.update_defaults import DATABASE_PORTS, serving_task
+from orchestrator.stacks.states import has_served
 from orchestrator.store import Snapshot
 
 
@@ -41,6 +44,8 @@ def anonymous_data_findings(snapshot: Snapshot) -> Iterator[Finding]:
 def way_back(snapshot: Snapshot, service: Service) -> str:
     """Completes the advice for a paused update. Empty unless an earlier version needs its earlier data."""
     name, served = service.spec.name, service.served_revisions
+    if (release := snapshot.releases.last_of(service)) and (commands := return_to_snapshots(snapshot, release)):
+        return f", or return to the snapshots, which lack all later writes: {commands}"
     revisions = (each for each in snapshot.revisions.of_service(service.id) if each.number in served)
     number = max((each.number for each in revisions if endangers_data(snapshot, service, each.spec)), default=0)
     if not number:
@@ -50,6 +55,27 @@ def way_back(snapshot: Snapshot, service: Service) -> str:
         return f", or restore a backup of its data and return: {rollback}"
     commands = " && ".join((swarmctl("service stop {}", name), *restores, rollback, swarmctl("service start {}", name)))
     return f", or return to the snapshot, which lacks all later writes: {commands}"
+
+
+def return_to_snapshots(snapshot: Snapshot, release: Release) -> str:
+    """The commands that undo a one-way release with its data. Empty if it has no snapshots, or no release to return to."""
+    stack, at = release.stack, release.snapshots.at.seconds
+    earlier = [each for each in snapshot.releases.of_stack(stack) if has_served(each) and each.number < release.number]
+    if not (release.snapshots.are_taken and earlier):
+        return ""
+    specs = [each.spec for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack]
+    names = {spec.name for spec in specs if not is_job(spec)}
+    kept = {
+        volume: superseded_volume(volume, at) for volume, users in services_using(snapshot).items() if users & names
+    }
+    restores = [_restore(kept[volume], volume) for volume in sorted(kept) if snapshot.nodes.with_volume(kept[volume])]
+    rollback = swarmctl("stack rollback --yes --detach --to {} {}", earlier[-1].number, stack)
+    start = swarmctl("service start {}", sorted(names & {spec.name for spec in earlier[-1].contents.services}))
+    return " && ".join((swarmctl("service stop {}", sorted(names)), *restores, rollback, start)) if restores else ""
+
+
+def _restore(kept: str, volume: str) -> str:
+    return f"{swarmctl('volume backup {}', kept)} | {swarmctl('volume restore {}', volume)}"
 
 
 def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[str]:
@@ -63,5 +89,5 @@ def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[
             volume = in_slot(template, service.spec.name, task.slot)
             kept = superseded_volume(volume, task.upgrade.snapshot_at.seconds)
             if any(used.name == kept for used in node.description.used_volumes):
-                commands[volume] = f"{swarmctl('volume backup {}', kept)} | {swarmctl('volume restore {}', volume)}"
+                commands[volume] = _restore(kept, volume)
     return sorted(commands.values())

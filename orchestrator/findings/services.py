@@ -201,7 +201,9 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
     if was_rolled_back(service) and now - since < ROLLED_BACK_FOR and cause_of(service) != types.UPDATE_CAUSE_STACK:
         origin = origin_of(snapshot, service.spec.labels)
         repeat = origin.deploy() if origin.stack else "repeat it"
-        stay = origin.lasting(swarmctl("service update {}", name))
+        stay = swarmctl("service update {}", name)
+        if origin.stack:
+            stay = f"take the change out of the stack's files, and run `{stay}`"
         yield finding(
             "service",
             name,

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.leases import TAKEOVER_DELAY
-from swarm.names import is_superseded_volume, some_of
+from swarm.names import is_superseded_volume, some_of, superseded_volume
 from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.storage.volumes import has_primary
 from swarm.specs.syntax.wording import memory
@@ -19,6 +19,7 @@ from swarm.volume_versions import Relation, compare
 
 from orchestrator.controllers.volumes.copies import awaited_until, can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
+from orchestrator.findings.data import return_to_snapshots
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
 from orchestrator.queries.advice import reference
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
@@ -244,20 +245,22 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:
                     continue
                 if not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name)))):
                     kept.setdefault(used.name.rpartition(".")[0], []).append((used, node))
+    one_way = sorted((each for each in snapshot.releases if each.one_way), key=lambda each: each.number)
     for name, found in sorted(kept.items()):
         found.sort(key=lambda pair: (pair[0].name, node_name(pair[1])))
         shown = [f"{used.name} on {node_name(node)}{_size(used, ' ({})')}" for used, node in found]
         total = sum(used.size_bytes for used, _ in found)
         in_all = f"; {memory(total)} in all" if total and len(found) > 1 else ""
         names = list(dict.fromkeys(used.name for used, _ in found[:MAX_NAMED]))
-        yield finding(
-            "volume",
-            name,
-            "contents-set-aside",
-            f"keeps contents that were replaced: {some_of(shown, MAX_NAMED)}{in_all}",
-            "if you no longer need them: " + swarmctl("volume rm {}", names),
-            severity=NOTE,
-        )
+        way_back = ""
+        what, advice = "contents that were replaced", "if you no longer need them: " + swarmctl("volume rm {}", names)
+        for release in one_way:
+            if superseded_volume(name, release.snapshots.at.seconds) in names:
+                what = f"contents from before the one-way release {release.number}"
+                if commands := return_to_snapshots(snapshot, release):
+                    way_back = f". To return to them, without all later writes: {commands}"
+        problem = f"keeps {what}: {some_of(shown, MAX_NAMED)}{in_all}"
+        yield finding("volume", name, "contents-set-aside", problem, advice + way_back, severity=NOTE)
 
 
 def _size(used: types.UsedVolume, form: str) -> str:

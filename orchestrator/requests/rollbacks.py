@@ -71,7 +71,10 @@ def roll_back(
         if (one_way := history.one_way_since(target)) is not None:
             risk = f"release {one_way.number} was approved as one-way: earlier ones failed on its data in the rehearsal"
             if not (crosses_one_way or dry_run):
-                raise FailedPrecondition(f"{risk}; deploy a fix, or restore the data first and repeat this with --yes")
+                advice = (
+                    f"deploy a fix, or return to its snapshots as `{swarmctl('status')}` says; --yes keeps today's data"
+                )
+                raise FailedPrecondition(f"{risk}; {advice}")
             wanted.warnings.append(risk)
         made = submission.roll_back(history, target, wanted, now, dry_run=dry_run)
     if ledger.source.id and (target or (has_work and not has_rules)):

@@ -58,7 +58,7 @@ def deploy(
 
     risks, may_wait = [], trigger in UNATTENDED and keeps_requests(snapshot)
     if may_wait and stack_named(snapshot, name).policy.rehearse and not options.HasField("rehearse"):
-        risks.append("it turns rehearsals off, because its files lack `x-release.rehearse`")
+        risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
     if made.is_new or risks or not is_request:
         rehearses = options.HasField("rehearse") and is_in_use(current, name, now, ids)
         wanted.rehearsal.CopyFrom(Rehearsal(spec=options.rehearse, is_skipped=not rehearses))

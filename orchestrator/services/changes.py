@@ -126,7 +126,8 @@ def roll_back_service(
     if not number and (one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id])):
         raise FailedPrecondition(
             f'service "{service.spec.name}" failed with its previous version on the data of release {one_way.number}, '
-            f"which was approved as one-way; deploy a fix, or restore the data first and add --to {previous.number}"
+            f"which was approved as one-way; deploy a fix, or return to its snapshots as `swarmctl status` says; "
+            f"--to {previous.number} starts that revision on today's data"
         )
     restored, problem = restored_spec(snapshot, service, previous)
     changed.spec.CopyFrom(restored)

@@ -30,6 +30,9 @@ def after_failure(
             if previous is not None and endangers_data(snapshot, service, previous.spec):
                 service = copy_of(service)
                 service.previous_revision_id = ""  # so `deploy || service rollback` does not do it either
+    if previous and snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
+        service = copy_of(service)
+        service.previous_revision_id = ""  # so no client advises a rollback
     return paused(snapshot, service, reason, now)
 
 

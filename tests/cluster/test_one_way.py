@@ -1,7 +1,8 @@
-"""A one-way release keeps snapshots of all volumes, restarts no database, and the manual's steps return to them."""
+"""A one-way release keeps snapshots of all volumes, restarts no database, and the advice of `status` returns to them."""
 
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 
@@ -58,12 +59,13 @@ def test_a_one_way_release_can_return_to_its_snapshots(lab: TestLab, tmp_path: P
     assert (contents(data, "schema"), contents(files, "starts")) == (["1"], ["1"])
     assert (contents("final_data", "schema"), contents("final_files", "starts")) == (["2"], ["1", "2"])
     assert lab.swarmctl("service", "ps", "-q", "final_db") == database
-    eventually(lambda: data in lab.run("status").stdout, timeout=60, period=1)
 
-    lab.swarmctl("service", "stop", "final_web", "final_db")
-    for kept in (data, files):
-        lab.shell(f"volume backup {kept} | {SWARMCTL} volume restore {kept.rpartition('.')[0]}")
-    deploy(1, "--detach")
-    lab.swarmctl("service", "start", "final_db", "final_web")
+    def advice() -> str:
+        found = json.loads(lab.run("status", "--format", "json").stdout)["findings"]
+        return next((each["advice"] for each in found if data in each["advice"] and files in each["advice"]), "")
+
+    commands = eventually(advice, timeout=60, period=1).partition("later writes: swarmctl ")[2]
+    assert lab.run("stack", "rollback", "final").returncode == 10
+    lab.shell(commands.replace("swarmctl ", f"{SWARMCTL} "))
     assert (contents("final_data", "schema"), contents("final_files", "starts")) == (["1"], ["1", "1"])
     eventually(lambda: "final-rehearsal" not in lab.swarmctl("stack", "ls"), timeout=90, period=1)

@@ -115,6 +115,8 @@ def _note_clones(response: control.GetStackResponse) -> None:
         if each.rehearsal.is_skipped or is_waiting(each):
             continue
         outcome = each.error or ("passed" if has_outcome(each) else f"running in stack {each.rehearsal.copy}")
+        if each.state == stacks.RELEASE_STATE_SUPERSEDED:
+            outcome = f"not released, because {each.error}"
         if not each.error and each.rehearsal.way_back == stacks.Rehearsal.WAY_BACK_FAILS:
             outcome = "it showed no way back, and a user accepted that"
         output.note(f"Rehearsal {each.number}, {words.ago(output.since(each.meta.created_at))}: {outcome}")
