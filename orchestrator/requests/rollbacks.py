@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from copy import deepcopy
 
 from swarm.advice import swarmctl
@@ -11,11 +12,12 @@ from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
 from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, StackRequest
-from swarm.v1.types_pb2 import TaskSpec
+from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.requests import keeps_requests, open_rehearsals
 from orchestrator.releases import submission
+from orchestrator.releases.contents import captured
 from orchestrator.releases.history import History
 from orchestrator.releases.submission import Submitted
 from orchestrator.requests.ledger import Ledger
@@ -126,9 +128,16 @@ def _previous(history: History) -> Release | None:
     current, served = history.last, [each for each in history.served if each is not history.last]
     if current.restores and not has_outcome(current):
         return None
+    running = captured(history.snapshot, history.name).services
+    if has_served(current) and not history.unfinished and not _has_tasks_of(current, running):
+        return current  # a manual update has not served, so no release has adopted it
     if has_run(current):
         # Scaling or restarting a release does not make it another one.
-        while served and current.source == stacks.RELEASE_SOURCE_ADOPTED and _tasks(current) == _tasks(served[-1]):
+        while (
+            served
+            and current.source == stacks.RELEASE_SOURCE_ADOPTED
+            and _has_tasks_of(current, served[-1].contents.services)
+        ):
             current = served.pop()
         served = [each for each in served if each.number < (current.restores or current.number)]
     served = [each for each in served if each.contents.services]
@@ -137,11 +146,11 @@ def _previous(history: History) -> Release | None:
     return served[-1]
 
 
-def _tasks(release: Release) -> list[TaskSpec]:
-    tasks = [deepcopy(spec.task) for spec in release.contents.services]
-    for task in tasks:
+def _has_tasks_of(release: Release, specs: Iterable[ServiceSpec]) -> bool:
+    own, others = ([deepcopy(spec.task) for spec in each] for each in (release.contents.services, specs))
+    for task in (*own, *others):
         task.force_update = 0
-    return tasks
+    return own == others
 
 
 def _staying(snapshot: Snapshot, history: History) -> Submitted:

@@ -121,6 +121,16 @@ def test_a_script_that_has_stopped_waiting_ends_only_its_rehearsal(world) -> Non
     assert (world.production(), world.stages()[1]) == ({"B"}, "superseded")
 
 
+def test_a_rollback_undoes_only_a_manual_update_that_has_not_served(world) -> None:
+    world.update_service(
+        world.service("web").id, lambda spec: spec.task.placement.constraints.append("node.labels.a==b")
+    )
+    world.run(30)
+    world.ask(roll_back)
+    assert world.production() == {"B"} and not world.service("web").spec.task.placement.constraints
+
+
+@pytest.mark.essential
 def test_a_rollback_goes_out_beside_the_rehearsal_of_a_fix_which_then_waits(world) -> None:
     git = Repository(world)
     git.push(files("C"))
@@ -151,6 +161,7 @@ def test_a_fix_is_rehearsed_although_a_replica_of_production_fits_no_node(world)
 # --------------------------------------------------------------------- 2: an automatic rollback undoes one release
 
 
+@pytest.mark.essential
 def test_a_revert_that_changes_nothing_takes_no_service_further_back() -> None:
     """C leaves a bad setting on disk, so the worker crashes with each version from then on."""
     world = StackWorld(1)
@@ -205,6 +216,7 @@ def release_one_way(world: RequestWorld, stack: Stack) -> None:
     assert "no way back" in git.newest.error
 
 
+@pytest.mark.essential
 def test_a_one_way_release_is_crossed_only_with_consent(world) -> None:
     release_one_way(world, files("C"))
     world.ask(approve, 2)
