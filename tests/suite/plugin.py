@@ -1,7 +1,7 @@
 """The runner's plugin for pytest. It selects the tests of one part, and records their results.
 
-The gate has the tests that are neither slow nor cluster tests, and those marked `essential`. Of a slow test, or one with
-a parameter `seed` or `thorough`, it has only the first case. Every other test belongs to the shard of its file.
+The gate has the tests that are neither slow nor cluster tests, and those marked `essential`. Of a simulation, a slow test,
+or one with a parameter `seed` or `thorough`, it has only the first case. Every other test belongs to the shard of its file.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     if (directory := config.getoption("--results")) and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(Recorder(Results(directory)))
+        config.pluginmanager.register(Recorder(Results(directory), config.getoption("--part")))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
@@ -47,21 +47,24 @@ def parts_of(items: Iterable[pytest.Function]) -> Iterator[str]:
     begun = set()
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
-        function = item.path, item.originalname
+        path = item.nodeid.partition("::")[0]
+        function = path, item.originalname
         is_candidate = "essential" in markers or not markers & {"slow", "cluster"}
-        is_later = function in begun and ("slow" in markers or {"seed", "thorough"} & set(item.fixturenames))
-        if is_candidate and not is_later:
+        is_costly = (
+            "slow" in markers or path.startswith("tests/simulation/") or {"seed", "thorough"} & {*item.fixturenames}
+        )
+        if is_candidate and not (is_costly and function in begun):
             begun.add(function)
             yield GATE
         else:
-            yield shard_of(item.nodeid.partition("::")[0]).name
+            yield shard_of(path).name
 
 
 class Recorder:
     """Writes each result at once, so an interrupted run loses none."""
 
-    def __init__(self, results: Results) -> None:
-        self._results = results
+    def __init__(self, results: Results, part: str) -> None:
+        self._results, self._part = results, part
         self._reports: dict[str, list[pytest.TestReport]] = defaultdict(list)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
@@ -69,7 +72,8 @@ class Recorder:
         if report.when not in ("setup", "call"):  # its teardown, or the crash of its worker
             reports = self._reports.pop(report.nodeid)
             outcome = min((each.outcome for each in reports), key=[FAILED, "skipped", "passed"].index)
-            self._results.add(Result(_test_id(report.nodeid), outcome, sum(each.duration for each in reports)))
+            seconds = sum(each.duration for each in reports)
+            self._results.add(Result(_test_id(report.nodeid), outcome, seconds, self._part))
 
 
 def _test_id(nodeid: str) -> str:
