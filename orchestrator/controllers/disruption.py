@@ -199,7 +199,7 @@ def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | Non
             command = to_set_parallelism(snapshot, service, len(holding) + 1)
             return Hold(
                 f"{what} does not stop {name_of_task(old)} while {name_of_task(stuck)} does not serve",
-                f"repair {name_of_task(stuck)} first. To accept one replica fewer meanwhile: {command}",
+                f"repair {name_of_task(stuck)} first. To accept that fewer replicas serve, perhaps none: {command}",
             )
     return None
 
