@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from copy import deepcopy
 
 from swarm.advice import swarmctl
@@ -11,16 +12,17 @@ from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
 from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release, StackRequest
-from swarm.v1.types_pb2 import TaskSpec
+from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.queries.clones import stack_named
 from orchestrator.queries.requests import keeps_requests, open_rehearsals
 from orchestrator.releases import submission
+from orchestrator.releases.contents import captured
 from orchestrator.releases.history import History
 from orchestrator.releases.submission import Submitted
 from orchestrator.requests.ledger import Ledger
 from orchestrator.requests.pushes import note_rollback
-from orchestrator.requests.states import is_unsubmitted
+from orchestrator.requests.states import is_unsubmitted, record_of
 from orchestrator.requests.submission import submitted
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import OPEN_STAGES, has_failed, has_outcome, has_run, has_served
@@ -28,7 +30,12 @@ from orchestrator.store import Snapshot, copy_of
 
 _AUTOMATIC = stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
 _ASKED = (stacks.RELEASE_SOURCE_DEPLOY, stacks.RELEASE_SOURCE_ROLLBACK)
-_FAILURES = (StackRequest.STAGE_FAILED, StackRequest.STAGE_ROLLED_BACK, StackRequest.STAGE_WAITING)
+_FAILURES = (
+    StackRequest.STAGE_FAILED,
+    StackRequest.STAGE_ROLLED_BACK,
+    StackRequest.STAGE_SUPERSEDED,
+    StackRequest.STAGE_WAITING,
+)
 
 
 def roll_back(
@@ -66,7 +73,10 @@ def roll_back(
         if (one_way := history.one_way_since(target)) is not None:
             risk = f"release {one_way.number} was approved as one-way: earlier ones failed on its data in the rehearsal"
             if not (crosses_one_way or dry_run):
-                raise FailedPrecondition(f"{risk}; deploy a fix, or restore the data first and repeat this with --yes")
+                advice = (
+                    f"deploy a fix, or return to its snapshots as `{swarmctl('status')}` says; --yes keeps today's data"
+                )
+                raise FailedPrecondition(f"{risk}; {advice}")
             wanted.warnings.append(risk)
         made = submission.roll_back(history, target, wanted, now, dry_run=dry_run)
     if ledger.source.id and (target or (has_work and not has_rules)):
@@ -78,12 +88,12 @@ def roll_back(
 def _follows_own_failure(ledger: Ledger, history: History, user: str) -> bool:
     """Whether this is the second half of `deploy || rollback`. It is a request too, so the next rollback goes out."""
     own = next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
-    asked = (each for each in history.releases if each.source in _ASKED and each.number != own.release)
-    later = [each for each in asked if seconds_of(each.meta.created_at) > seconds_of(own.created_at)]
-    replacing = sum(each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later)
-    if own.trigger != StackRequest.TRIGGER_DEPLOY or own.release == history.last.number:  # that is still to be undone
-        return False
-    return replacing <= 1 if own.stage == StackRequest.STAGE_SUPERSEDED else own.stage in _FAILURES and not replacing
+    if own.trigger != StackRequest.TRIGGER_DEPLOY or own.stage not in _FAILURES or own.release == history.last.number:
+        return False  # in the last case, its changes are still to be undone
+    record = record_of(ledger.snapshot, ledger.name, own)
+    ended_at = seconds_of(record.meta.updated_at if record else own.created_at)
+    later = (each for each in history.releases if seconds_of(each.meta.created_at) > ended_at)
+    return not any(each.source in _ASKED and each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later)
 
 
 def _follows_any_failure(ledger: Ledger, history: History, user: str) -> bool:
@@ -118,9 +128,16 @@ def _previous(history: History) -> Release | None:
     current, served = history.last, [each for each in history.served if each is not history.last]
     if current.restores and not has_outcome(current):
         return None
+    running = captured(history.snapshot, history.name).services
+    if has_served(current) and not history.unfinished and not _has_tasks_of(current, running):
+        return current  # a manual update has not served, so no release has adopted it
     if has_run(current):
         # Scaling or restarting a release does not make it another one.
-        while served and current.source == stacks.RELEASE_SOURCE_ADOPTED and _tasks(current) == _tasks(served[-1]):
+        while (
+            served
+            and current.source == stacks.RELEASE_SOURCE_ADOPTED
+            and _has_tasks_of(current, served[-1].contents.services)
+        ):
             current = served.pop()
         served = [each for each in served if each.number < (current.restores or current.number)]
     served = [each for each in served if each.contents.services]
@@ -129,11 +146,11 @@ def _previous(history: History) -> Release | None:
     return served[-1]
 
 
-def _tasks(release: Release) -> list[TaskSpec]:
-    tasks = [deepcopy(spec.task) for spec in release.contents.services]
-    for task in tasks:
+def _has_tasks_of(release: Release, specs: Iterable[ServiceSpec]) -> bool:
+    own, others = ([deepcopy(spec.task) for spec in each] for each in (release.contents.services, specs))
+    for task in (*own, *others):
         task.force_update = 0
-    return tasks
+    return own == others
 
 
 def _staying(snapshot: Snapshot, history: History) -> Submitted:

@@ -103,6 +103,16 @@ def test_a_script_does_not_undo_the_release_that_has_superseded_its_own(world) -
     assert world.production() == {"D"}
 
 
+def test_a_script_does_not_undo_the_rollback_for_which_its_deployment_waits(world) -> None:
+    world.submit(files("C"))
+    world.finish()
+    world.submit(files("D"), rehearse=RehearsalSpec())
+    world.run(3)
+    for world.user in ("bob", "ann"):
+        world.ask(roll_back)
+        assert world.production() == {"B"}
+
+
 def test_a_script_that_has_stopped_waiting_ends_only_its_rehearsal(world) -> None:
     world.submit(files("C"), rehearse=RehearsalSpec())
     wanted = Release(actor={"user": "ann"})
@@ -111,6 +121,16 @@ def test_a_script_that_has_stopped_waiting_ends_only_its_rehearsal(world) -> Non
     assert (world.production(), world.stages()[1]) == ({"B"}, "superseded")
 
 
+def test_a_rollback_undoes_only_a_manual_update_that_has_not_served(world) -> None:
+    world.update_service(
+        world.service("web").id, lambda spec: spec.task.placement.constraints.append("node.labels.a==b")
+    )
+    world.run(30)
+    world.ask(roll_back)
+    assert world.production() == {"B"} and not world.service("web").spec.task.placement.constraints
+
+
+@pytest.mark.essential
 def test_a_rollback_goes_out_beside_the_rehearsal_of_a_fix_which_then_waits(world) -> None:
     git = Repository(world)
     git.push(files("C"))
@@ -118,7 +138,7 @@ def test_a_rollback_goes_out_beside_the_rehearsal_of_a_fix_which_then_waits(worl
     assert git.newest.state == SourceDeployment.REHEARSING
     world.ask(roll_back)
     assert (world.production(), world.stages()[1:]) == ({"A"}, ["waiting", "served"])
-    assert "would undo what was changed in shop_migrate, shop_web, shop_worker" in git.newest.error
+    assert "rolled back shop_migrate, shop_web, shop_worker after it began" in git.newest.error
     world.ask(approve, git.newest.waiting_request)
     assert world.production() == {"C"} and git.newest.state == SourceDeployment.SERVED
 
@@ -141,6 +161,7 @@ def test_a_fix_is_rehearsed_although_a_replica_of_production_fits_no_node(world)
 # --------------------------------------------------------------------- 2: an automatic rollback undoes one release
 
 
+@pytest.mark.essential
 def test_a_revert_that_changes_nothing_takes_no_service_further_back() -> None:
     """C leaves a bad setting on disk, so the worker crashes with each version from then on."""
     world = StackWorld(1)
@@ -195,6 +216,7 @@ def release_one_way(world: RequestWorld, stack: Stack) -> None:
     assert "no way back" in git.newest.error
 
 
+@pytest.mark.essential
 def test_a_one_way_release_is_crossed_only_with_consent(world) -> None:
     release_one_way(world, files("C"))
     world.ask(approve, 2)
@@ -236,12 +258,24 @@ def test_a_push_waits_if_a_user_has_repaired_the_stack_meanwhile(world, policy, 
     repair(world)
     world.run(20)
     world.until_quiet()
-    assert is_repaired(world) and "changed in shop_web since it began" in git.newest.error
+    assert is_repaired(world) and "shop_web after it began" in git.newest.error
     repair(world, "worker")
     world.ask(approve, 2)
-    assert world.production() == {"B"} and "changed in shop_worker since" in git.newest.error
+    assert world.production() == {"B"} and "rolled back shop_worker " in git.newest.error
     world.ask(approve, 2)
     assert world.production() == {"C"} and not is_repaired(world)
+
+
+def test_an_approved_request_that_cannot_begin_has_failed_and_waits_no_more(world) -> None:
+    git, stack = Repository(world), files("C")
+    git.build_time = 20
+    stack.services[-1].task.placement.constraints.append("node.labels.typo==1")
+    git.push(stack)
+    world.run(6)
+    repair(world)
+    world.run(20)
+    world.ask(approve, git.newest.waiting_request)
+    assert world.stages() == ["served", "failed"] and "keeps shop-rehearsal" in git.newest.error
 
 
 def test_restarts_and_earlier_requests_hold_up_no_push(world) -> None:
