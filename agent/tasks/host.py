@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
@@ -33,6 +33,11 @@ class TaskCounters:
         self.images = {"ok": 0, "failed": 0}
         self.failed_probes: Counter[ServiceKey] = Counter()
         self.oom_kills: Counter[ServiceKey] = Counter()
+
+    def drop_unused(self, present: Container[ServiceKey]) -> None:
+        """Drops the zeros of services without a task on this node. Each rehearsal has services with new names."""
+        for service in [each for each, kills in self.oom_kills.items() if not kills and each not in present]:
+            del self.oom_kills[service]
 
 
 class NetworkGate(Protocol):

@@ -141,6 +141,7 @@ class TaskSupervisor:
         finally:
             if self.workers[task_id].container.is_removed:
                 del self.workers[task_id], self._running[task_id]
+                self._host.counters.drop_unused({worker.service for worker in self.workers.values()})
                 if not self.workers:
                     self._emptied.set()
 

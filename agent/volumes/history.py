@@ -108,6 +108,7 @@ class History:
     def forget(self, name: str) -> None:
         """Call this when the contents are gone."""
         self._file(name).unlink(missing_ok=True)
+        self._tips.pop(name, None)
 
     def _advance(self, name: str, about: About) -> None:
         self._ensure_term(about)
