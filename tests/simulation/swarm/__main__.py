@@ -1,0 +1,52 @@
+"""Plays seeds of the swarm's simulation. It tells the whole story of a single one, and otherwise those of the failures."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+import time
+from contextlib import nullcontext
+
+MODULE = "tests.simulation.swarm"
+
+
+def main():
+    from tests.simulation.swarm.defects import DEFECTS
+    from tests.simulation.swarm.plays import PLAYS, NoSuchCommit
+    from tests.simulation.swarm.world import Violation
+
+    parser = argparse.ArgumentParser(prog=f"python -m {MODULE}", description=__doc__)
+    parser.add_argument("seed", type=int, help="the first seed")
+    parser.add_argument("count", type=int, nargs="?", default=1, help="how many seeds (default: 1)")
+    parser.add_argument("--play", choices=PLAYS, default="random", help="what happens (default: random)")
+    parser.add_argument("--defect", choices=DEFECTS, help="put this fault back into the product")
+    parser.add_argument("--exit-first", "-x", action="store_true", help="stop at the first seed that fails")
+    options, passed, failed = parser.parse_args(), 0, 0
+    flags = f"--play {options.play}" + (f" --defect {options.defect}" if options.defect else "")
+    for seed in range(options.seed, options.seed + options.count):
+        began = time.process_time()
+        try:
+            with DEFECTS[options.defect].put_back() if options.defect else nullcontext():
+                story = PLAYS[options.play](seed).world.story
+        except NoSuchCommit:
+            break
+        except Violation as violation:
+            failed += 1
+            print(*violation.__notes__, f"seed {seed} failed: {violation}", sep="\n")
+            print(f"To replay it: .venv/bin/python -m {MODULE} {flags} {seed}", flush=True)
+            if options.exit_first:
+                break
+        else:
+            passed += 1
+            if options.count == 1:
+                print(*story, sep="\n")
+            print(f"seed {seed} passed ({time.process_time() - began:.1f} s of CPU time)", flush=True)
+    print(f"{passed} passed, {failed} failed")
+    return int(failed > 0 or not passed)
+
+
+if __name__ == "__main__":
+    if os.environ.get("PYTHONHASHSEED") != "0":  # the order of a set of strings must be the same in each run
+        os.execve(sys.executable, sys.orig_argv, {**os.environ, "PYTHONHASHSEED": "0"})
+    sys.exit(main())

@@ -1,0 +1,62 @@
+"""Faults that the product once had, put back one at a time. A simulation that missed them would prove nothing."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from unittest import mock
+
+from swarm.v1.stacks_pb2 import StackRequest
+
+from orchestrator.api.stacks import image_updates
+from orchestrator.cli.commands.stack import deploy
+from orchestrator.controllers.disruption import Disruptions
+from orchestrator.objects import in_use
+from orchestrator.queries.requests import open_rehearsals
+from orchestrator.releases import crashes
+from orchestrator.releases.history import History
+from orchestrator.requests import approval, rollbacks, states
+from tests.simulation.swarm import rules
+
+
+@dataclass(frozen=True)
+class Defect:
+    rule: str  # that notices it
+    first_seed: int  # one that found it when this was written; the search begins there
+    patches: list[tuple[object, str, object]]
+
+    @contextmanager
+    def put_back(self):
+        with ExitStack() as stack:
+            for owner, name, replacement in self.patches:
+                stack.enter_context(mock.patch.object(owner, name, replacement))
+            yield
+
+
+def _returning(result):
+    return lambda *arguments, **options: result
+
+
+def _follows_only_without_open_rehearsals(snapshot, source, may_follow=image_updates._may_follow):
+    return may_follow(snapshot, source) and not open_rehearsals(snapshot, source.spec.name)
+
+
+_ENDLESS = {StackRequest.CAUSE_NO_VERDICT: states.RULES[StackRequest.CAUSE_NO_VERDICT]._replace(attempts=1000)}
+
+DEFECTS = {
+    "dead-host-blocks-rollback": Defect(rules.GOES_OUT, 1, [(Disruptions, "_has_spare", _returning(False))]),
+    "any-failure-disarms-rollback": Defect(
+        rules.GOES_OUT, 1, [(rollbacks, "_follows_own_failure", rollbacks._follows_any_failure)]
+    ),
+    "rollback-goes-too-far": Defect(rules.UNDOES_EXACTLY, 1, [(History, "ran", History.served)]),
+    "earlier-release-is-blamed": Defect(rules.UNDOES_EXACTLY, 1, [(crashes, "_began_later", _returning(False))]),
+    "one-way-is-forgotten": Defect(rules.WAY_BACK, 1, [(History, "one_way_since", _returning(None))]),
+    "secret-of-update-is-removed": Defect(rules.WAY_BACK, 1, [(in_use, "_is_updating", _returning(False))]),
+    "older-request-undoes-repair": Defect(rules.NOTHING_OLDER, 1, [(approval, "changed_since", _returning([]))]),
+    "manual-change-is-not-named": Defect(rules.NOTHING_OLDER, 1, [(deploy, "undone_changes", _returning([]))]),
+    "unstated-replicas-are-reset": Defect(rules.NOTHING_OLDER, 1, [(deploy, "keep_replicas", _returning([]))]),
+    "rehearsals-never-end": Defect(rules.BUDGET, 1, [(states, "RULES", states.RULES | _ENDLESS)]),
+    "approval-stops-image-polls": Defect(
+        rules.BUDGET, 1, [(image_updates, "_may_follow", _follows_only_without_open_rehearsals)]
+    ),
+}

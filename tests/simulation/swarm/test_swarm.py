@@ -1,0 +1,63 @@
+"""Runs the simulation of the whole swarm. It gets a process of its own, because it replaces the clock and the sockets."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.simulation.swarm.defects import DEFECTS
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[3]
+SEARCHED_SEEDS = 100  # for each defect
+MAX_LOSSES = 1000  # more than twice the commits of a release
+
+
+def simulation(*arguments):
+    command = [sys.executable, "-m", "tests.simulation.swarm", *map(str, arguments)]
+    return subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+
+
+def assert_passes(*arguments):
+    done = simulation(*arguments)
+    assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_random_history_keeps_the_rules(seed):
+    assert_passes(seed)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("play", ["good-release", "bad-release"])
+def test_a_release_ends_the_same_wherever_the_leader_is_lost(play):
+    assert_passes("--play", play, "--exit-first", 0, MAX_LOSSES)
+
+
+@pytest.mark.exhaustive
+def test_nothing_grows_in_a_long_run():
+    assert_passes("--play", "long", 0)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("name", DEFECTS)
+def test_random_histories_find_a_fault_that_is_put_back(name):
+    defect = DEFECTS[name]
+    found = simulation("--defect", name, "--exit-first", defect.first_seed, SEARCHED_SEEDS)
+    assert f"failed: {defect.rule}: " in found.stdout, found.stdout
+
+
+@pytest.mark.exhaustive
+def test_the_printed_command_replays_a_failure():
+    name = "secret-of-update-is-removed"
+    found = simulation("--defect", name, "--exit-first", DEFECTS[name].first_seed - 1, SEARCHED_SEEDS).stdout
+    arguments = shlex.split(re.search(r"To replay it: \S+ -m \S+ (.*)", found)[1])
+    story = re.compile(r"^ *\d+:\d\d\.\d .*", re.MULTILINE)
+    assert story.findall(found)
+    assert story.findall(simulation(*arguments).stdout) == story.findall(found)
