@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.store import kinds
 from tests.simulation.swarm.history import UNFINISHED, Author
-from tests.simulation.swarm.shop import STACK, WEB
+from tests.simulation.swarm.shop import DATABASE, STACK, WEB
 
 GOES_OUT = "a person's rollback goes out"
 UNDOES_EXACTLY = "an automatic rollback undoes exactly the failed release"
@@ -101,7 +101,7 @@ class Rules:
         earlier = self._runs[: self._runs.index(rollback)]
         own = [each for each in earlier if each.user == rollback.user and each.words[1] in ("deploy", "rollback")]
         requests = [each for each in own if not (each.is_a("stack", "rollback") and each.exit.code != 0)]
-        last = requests[-1] if requests and "--to" not in rollback.words else None
+        last = requests[-1] if requests else None
         return last if last and not last.is_a("stack", "rollback") and last.exit.code != 0 else None
 
     def _has_left_no_trace(self, deployment, rollback):
@@ -122,9 +122,8 @@ class Rules:
         stored = snapshot.releases.of_stack(STACK)
         current = stored[-1].restores or stored[-1].number
         served = [each for each in stored if each.state == stacks.RELEASE_STATE_SERVED and each.number < current]
-        if not served or any(
-            number > (served[-1].restores or served[-1].number) for number in self._one_way_releases()
-        ):
+        one_way = max(self._one_way_releases(), default=0)
+        if not served or one_way > (served[-1].restores or served[-1].number):
             return False
         # An adopted release that only scales is the same as the one before it.
         targets = served[-2:] if stored[-1].source == stacks.RELEASE_SOURCE_ADOPTED else served[-1:]
@@ -165,9 +164,8 @@ class Rules:
 
     def _crosses_no_one_way_release(self, before, change):
         """No user of this simulation consents to that."""
-        one_way = [
-            each for each in self._history.changes if each.release and each.release.number in self._one_way_releases()
-        ]
+        numbers = self._one_way_releases()
+        one_way = [each for each in self._history.changes if each.release and each.release.number in numbers]
         schema = max((each.setup.build.schema for each in one_way), default=0)
         rows = self._site.disk("rows")
         if rows and change.setup.build.schema < min(schema, before.setup.build.schema, rows.read()["schema"]):
@@ -194,27 +192,24 @@ class Rules:
         request = next((each for each in stack.requests if each.number == change.release.request), None)
         if request is None or before.author not in (Author.COMMAND, Author.ROLLBACK):
             return
-        approvals = [each for each in self._runs if each.words[1:2] in (("approve",), ("sync",), ("resume",))]
-        is_approved = any(each.exit is None or each.began > before.at for each in approvals)
-        if seconds_of(request.created_at) < before.at and self._undone_by(change) and not is_approved:
+        began, changes = seconds_of(request.created_at), self._history.changes
+        base = [each for each in changes if each.at <= began][-1:]
+        approvals = [each for each in self._runs if each.words[1] in ("approve", "sync", "resume")]
+        if not base or any(each.exit is None or each.began > before.at for each in approvals):
+            return
+        first, second, third = map(_settings, (base[0], before, change))
+        if any(first[name] != second[name] != third[name] for name in first):
             self._fail(NOTHING_OLDER, f"request {request.number} undoes what {before.author.value} did after it began")
 
     def _names_what_it_undoes(self, before, change):
-        outputs = [
-            each.output for each in self._world.commands if each.began > before.at and "deploy" in each.arguments
-        ]
-        if not outputs or [each.author for each in self._history.changes[-3:-1]] != [Author.DEPLOYMENT, Author.COMMAND]:
+        recent = self._history.changes[-3:]
+        commands = [each for each in self._world.commands if each.began > before.at and "deploy" in each.arguments]
+        if not commands or [each.author for each in recent[:-1]] != [Author.DEPLOYMENT, Author.COMMAND]:
             return
-        for name in self._undone_by(change):
-            if name in NAMED and not any(NAMED[name] in each for each in outputs):
+        first, second, third = map(_settings, recent)
+        for name, word in NAMED.items():
+            if first[name] == third[name] != second[name] and not any(word in each.output for each in commands):
                 self._fail(NOTHING_OLDER, f"release {change.release.number} silently undoes a change of {name}")
-
-    def _undone_by(self, change):
-        """The settings that it takes back to what they were before the last change."""
-        if len(self._history.changes) < 3:
-            return []
-        first, second, third = (vars(each.setup) | {"replicas": each.replicas} for each in self._history.changes[-3:])
-        return [name for name in first if first[name] == third[name] != second[name]]
 
     def _keeps_unstated_replicas(self, before, change):
         if not self._traits.states_replicas and change.replicas != before.replicas:
@@ -267,10 +262,11 @@ class Rules:
     def check_advice(self, finding, findings):
         """For the last command. `findings` are those after the swarm has come to rest again.
 
-        The advice to try a request again cannot know whether that will succeed."""
+        The advice to approve or repeat a request cannot know whether that will fail, or wait again."""
         began, ended = self._runs[-1].began, self._runs[-1].exit
         requests = (*self._history.releases.values(), *self._history.rehearsals.values())
-        if any(_created_at(each) >= began and each.state != stacks.RELEASE_STATE_SERVED for each in requests):
+        moved = [each for each in requests if seconds_of(each.meta.updated_at) >= began]
+        if any(each.state != stacks.RELEASE_STATE_SERVED for each in moved):
             return
         if ended.code == InvalidArgument.exit_code:
             self._fail(ADVICE, f"its command is invalid: {ended.last_line}")
@@ -282,13 +278,15 @@ class Rules:
         """For a healed swarm at rest."""
         snapshot, hosts = self._world.snapshot, self._world.hosts.values()
         found = [f"stack {each.spec.name}" for each in snapshot.table(kinds.STACK) if each.spec.name != STACK]
-        found += [
-            f"service {each.spec.name}" for each in snapshot.services if not each.spec.name.startswith(f"{STACK}_")
-        ]
+        found += [f"service {each.spec.name}" for each in snapshot.services if each.spec.name not in (WEB, DATABASE)]
         found += [f"volume {each.name}" for host in hosts for each in host.directories.volumes.glob(f"{STACK}-*")]
         wanted = {each.id for each in snapshot.tasks if each.desired_state == types.TASK_STATE_RUNNING}
         found += [f"a container of {each.service}" for each in self._world.containers() if each.id not in wanted]
         return found + [f"release or rehearsal {each.number}, unfinished" for each in self._history.unfinished()]
+
+
+def _settings(change):
+    return vars(change.setup) | {"replicas": change.replicas}
 
 
 def _created_at(release):
