@@ -89,12 +89,15 @@ class Rules:
         if has_begun:
             if failed and self._has_left_no_trace(failed, run):
                 self._fail(GOES_OUT, f"the rollback after {run.user}'s failed deployment has undone another release")
-        elif self._rollbacks_ran_until >= run.began or any(each.restores for each in self._history.unfinished()):
-            return  # the command follows the rollback that is running
-        elif run.exit.code == 0 and not failed:
+        elif failed or self._was_going_back(run.began):
+            return  # the command only reports how that has ended
+        elif run.exit.code == 0:
             self._fail(GOES_OUT, f"{run.user}'s rollback did nothing: {run.exit.output.strip()}")
-        elif run.exit.code not in (0, *NO_ANSWER) and self._has_way_back():
+        elif run.exit.code not in NO_ANSWER and self._has_way_back():
             self._fail(GOES_OUT, f"{run.user}'s rollback was refused: {run.exit.output.strip()}")
+
+    def _was_going_back(self, since):
+        return self._rollbacks_ran_until >= since or any(each.restores for each in self._history.unfinished())
 
     def _own_failed_deployment(self, rollback):
         """The user's last request before the rollback, if that was a deployment which has not succeeded."""
