@@ -41,22 +41,31 @@ def _follows_only_without_open_rehearsals(snapshot, source, may_follow=image_upd
     return may_follow(snapshot, source) and not open_rehearsals(snapshot, source.spec.name)
 
 
+def _still_has_revisions(snapshot, release):
+    for entry in release.services:
+        if (service := snapshot.services.get(entry.id)) and service.revision_id == entry.revision_id:
+            yield entry, service
+
+
+_NEVER, _NOTHING = _returning(False), _returning([])
 _ENDLESS = {StackRequest.CAUSE_NO_VERDICT: states.RULES[StackRequest.CAUSE_NO_VERDICT]._replace(attempts=1000)}
 
 DEFECTS = {
-    "dead-host-blocks-rollback": Defect(rules.GOES_OUT, 1, [(Disruptions, "_has_spare", _returning(False))]),
+    "dead-host-blocks-rollback": Defect(rules.GOES_OUT, 52, [(Disruptions, "_has_spare", _NEVER)]),
     "any-failure-disarms-rollback": Defect(
-        rules.GOES_OUT, 1, [(rollbacks, "_follows_own_failure", rollbacks._follows_any_failure)]
+        rules.GOES_OUT, 10, [(rollbacks, "_follows_own_failure", rollbacks._follows_any_failure)]
     ),
     "rollback-goes-too-far": Defect(rules.UNDOES_EXACTLY, 1, [(History, "ran", History.served)]),
-    "earlier-release-is-blamed": Defect(rules.UNDOES_EXACTLY, 1, [(crashes, "_began_later", _returning(False))]),
-    "one-way-is-forgotten": Defect(rules.WAY_BACK, 1, [(History, "one_way_since", _returning(None))]),
-    "secret-of-update-is-removed": Defect(rules.WAY_BACK, 1, [(in_use, "_is_updating", _returning(False))]),
-    "older-request-undoes-repair": Defect(rules.NOTHING_OLDER, 1, [(approval, "changed_since", _returning([]))]),
-    "manual-change-is-not-named": Defect(rules.NOTHING_OLDER, 1, [(deploy, "undone_changes", _returning([]))]),
-    "unstated-replicas-are-reset": Defect(rules.NOTHING_OLDER, 1, [(deploy, "keep_replicas", _returning([]))]),
-    "rehearsals-never-end": Defect(rules.BUDGET, 1, [(states, "RULES", states.RULES | _ENDLESS)]),
+    "earlier-release-is-blamed": Defect(
+        rules.UNDOES_EXACTLY, 48, [(crashes, "_began_later", _NEVER), (crashes, "_running", _still_has_revisions)]
+    ),
+    "one-way-is-forgotten": Defect(rules.WAY_BACK, 12, [(History, "one_way_since", _returning(None))]),
+    "secret-of-update-is-removed": Defect(rules.WAY_BACK, 15, [(in_use, "_is_updating", _NEVER)]),
+    "older-request-undoes-repair": Defect(rules.NOTHING_OLDER, 10, [(approval, "changed_since", _NOTHING)]),
+    "manual-change-is-not-named": Defect(rules.NOTHING_OLDER, 3, [(deploy, "undone_changes", _NOTHING)]),
+    "unstated-replicas-are-reset": Defect(rules.NOTHING_OLDER, 43, [(deploy, "keep_replicas", _NOTHING)]),
+    "rehearsals-never-end": Defect(rules.BUDGET, 12, [(states, "RULES", states.RULES | _ENDLESS)]),
     "approval-stops-image-polls": Defect(
-        rules.BUDGET, 1, [(image_updates, "_may_follow", _follows_only_without_open_rehearsals)]
+        rules.BUDGET, 12, [(image_updates, "_may_follow", _follows_only_without_open_rehearsals)]
     ),
 }

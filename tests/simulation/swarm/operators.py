@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import itertools
 import json
+import math
 import shlex
 from dataclasses import dataclass, replace
 
@@ -26,6 +27,7 @@ class Run:
     user: str
     words: tuple[str, ...]
     began: float  # wall time
+    ended: float = math.inf
     exit: Exit | None = None
 
     def is_a(self, *words):
@@ -72,6 +74,7 @@ class Operators:
         self.runs.append(run)
         self._world.tell(f"{user}$ swarmctl {shlex.join(run.words)}")
         run.exit = ended = await self._world.swarmctl(user, *words, **options)
+        run.ended = self._world.loop.wall()
         outcome = "stops waiting" if ended.code is None else f"gets exit code {ended.code}"
         if ended.code != 0 or run.is_a("stack", "rollback"):
             self._world.tell(f"{user} {outcome} for `{shlex.join(run.words[:2])}`: {ended.last_line}")

@@ -108,16 +108,16 @@ class Rules:
         return last if last and not last.is_a("stack", "rollback") and last.exit.code != 0 else None
 
     def _has_left_no_trace(self, deployment, rollback):
-        """Whether the stack was as before the deployment when the rollback began, and nobody else had done anything."""
-        changes = self._history.changes
-        meanwhile = [each for each in changes if deployment.began <= each.at < rollback.began]
-        releases = [each for each in self._history.releases.values() if _created_at(each) < rollback.began]
-        since = [each for each in releases if _created_at(each) >= deployment.began]
-        if self._runs[-2:] != [deployment, rollback] or deployment.exit.code in NO_ANSWER:
+        """Whether a script has run the rollback right after a deployment that changed nothing, or was undone."""
+        if rollback.began > deployment.ended + 1 or deployment.exit.code in NO_ANSWER:
             return False
-        is_undone = not meanwhile or meanwhile[-1].author is Author.AUTOMATIC_ROLLBACK
-        is_alone = all(each.actor.user == deployment.user for each in since)
-        return is_undone and is_alone and releases[-1].state == stacks.RELEASE_STATE_SERVED
+        since = [each for each in self._history.releases.values() if _created_at(each) >= deployment.began]
+        since = [each for each in since if _created_at(each) < rollback.began and each.actor.user]
+        if all(each.actor.user != deployment.user for each in since):
+            return True
+        is_alone = self._runs[-2:] == [deployment, rollback]
+        outcomes = [each.state for each in since]
+        return is_alone and outcomes == [stacks.RELEASE_STATE_ROLLED_BACK, stacks.RELEASE_STATE_SERVED]
 
     def _has_way_back(self):
         """Whether a release before the current one has served, and still has its key. No one-way release is in between."""
