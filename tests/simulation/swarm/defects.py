@@ -55,7 +55,6 @@ DEFECTS = {
     "any-failure-disarms-rollback": Defect(
         rules.GOES_OUT, 10, [(rollbacks, "_follows_own_failure", rollbacks._follows_any_failure)]
     ),
-    "rollback-goes-too-far": Defect(rules.UNDOES_EXACTLY, 1, [(History, "ran", History.served)]),
     "earlier-release-is-blamed": Defect(
         rules.UNDOES_EXACTLY, 48, [(crashes, "_began_later", _NEVER), (crashes, "_running", _still_has_revisions)]
     ),

@@ -173,9 +173,8 @@ class Operators:
         """The CI job runs `deploy || rollback`."""
         if self._rng.random() < 0.8 and self._traits.has_database and not options:
             options = ("--one-way",) * self._traits.is_rehearsed
-        ended = await self.swarmctl(
-            user, "stack", "deploy", "-c", self._project(files) / "compose.yaml", *options, STACK
-        )
+        compose_file = self._project(files) / "compose.yaml"
+        ended = await self.swarmctl(user, "stack", "deploy", "-c", compose_file, *options, STACK)
         if user == "ci" and ended.code:
             await self.swarmctl(user, "stack", "rollback", STACK)
 

@@ -41,7 +41,7 @@ def bad_release(number):
 
 
 async def _losing_leader(number, scenario, *, flaw):
-    """The leader is lost before the release's first commit for 0, after it for 1, before the second for 2, and so on.
+    """The leader is lost before the first commit of the push for 0, after it for 1, before the second for 2, and so on.
 
     All numbers have the same history until then. The release must end as it would have without that."""
     await scenario.go_live()

@@ -111,11 +111,10 @@ class Scenario:
             self.world.fail(rules.NO_LEFTOVERS, ", ".join(self.rules.leftovers()))
 
     async def come_to_rest(self):
-        """It needs no limit: a swarm that never rests breaks the rule on retries, or on restlessness."""
         wall, history = self.world.loop.wall, self.history
         history.active_at = began = wall()
         while wall() < history.active_at + (STUCK if history.unfinished() else QUIET):
-            if wall() > began + 3600:
+            if wall() > began + 3600.0:
                 self.world.fail(rules.BUDGET, "the stack has not come to rest within an hour")
             await asyncio.sleep(5)
 

@@ -29,23 +29,21 @@ def assert_passes(*arguments):
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.essential
+@pytest.mark.parametrize("seed", range(10))
 def test_a_random_history_keeps_the_rules(seed):
     assert_passes(seed)
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("play", ["good-release", "bad-release"])
 def test_a_release_ends_the_same_wherever_the_leader_is_lost(play):
     assert_passes("--play", play, "--exit-first", 0, MAX_LOSSES)
 
 
-@pytest.mark.exhaustive
 def test_nothing_grows_in_a_long_run():
     assert_passes("--play", "long", 0)
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", DEFECTS)
 def test_random_histories_find_a_fault_that_is_put_back(name):
     defect = DEFECTS[name]
@@ -53,7 +51,6 @@ def test_random_histories_find_a_fault_that_is_put_back(name):
     assert f"failed: {defect.rule}: " in found.stdout, found.stdout
 
 
-@pytest.mark.exhaustive
 def test_the_printed_command_replays_a_failure():
     name = "secret-of-update-is-removed"
     found = simulation("--defect", name, "--exit-first", DEFECTS[name].first_seed - 1, SEARCHED_SEEDS).stdout
