@@ -41,12 +41,14 @@ async def cancelled(*tasks: asyncio.Future[Any], grace_period: float = _CLEANUP_
 
 async def carried_through(work: Coroutine[Any, Any, T]) -> T:
     """Runs work that must not stop half-way. If the caller is cancelled meanwhile, the cancellation waits for the
-    work to end."""
+    work to end, and its error is dropped."""
     task = asyncio.create_task(work)
     try:
         return await asyncio.shield(task)
     finally:
         await asyncio.wait({task})
+        if not task.cancelled():
+            task.exception()
 
 
 async def stopped(task: asyncio.Task[Any]) -> None:
