@@ -114,7 +114,9 @@ def check_managers(message: Message, level: int) -> None:
 @cache
 def known_to_nodes() -> int:
     """The level of this program, if it runs as a node's agent."""
-    messages = types_pb2.DESCRIPTOR.message_types_by_name.values()
+    from swarm.v1 import node_pb2  # most commands do not need it
+
+    messages = [each for file in (types_pb2, node_pb2) for each in file.DESCRIPTOR.message_types_by_name.values()]
     return max(_since(message, name) for message in messages for name in message.fields_by_name)
 
 

@@ -33,6 +33,9 @@ SHARDS = (
         "simulation/control_plane/*",
         f"{_CORE} {_RELEASES} orchestrator/findings/* orchestrator/forecast/* orchestrator/dispatcher/*",
     ),
+    Shard(
+        "swarm", "simulation/swarm/*", f"{_CORE} {_RELEASES} orchestrator/manager/* orchestrator/api/* agent/tasks/*"
+    ),
     Shard("simulation", "simulation/*"),
     Shard(
         "servers-setup",
@@ -78,7 +81,7 @@ SHARDS = (
     Shard(
         "stacks",
         "cluster/test_stack* cluster/test_clone* cluster/test_following* cluster/test_previews.py cluster/test_rehearsal* "
-        "cluster/test_release* cluster/test_sops.py",
+        "cluster/test_release* cluster/test_one_way.py cluster/test_sops.py",
         _RELEASES,
     ),
     Shard(

@@ -371,7 +371,12 @@ def test_a_new_password_of_the_database_can_be_pushed(world: RequestWorld, rehea
     git.push(files("B"))
     world.until_quiet()
     assert [each.rehearsal.is_skipped for each in world.snapshot.releases.rehearsals_of("shop")] == [not rehearses]
-    assert stack_named(world.snapshot, "shop").policy == POLICY and git.newest.state == SourceDeployment.SERVED
+    policy = stack_named(world.snapshot, "shop").policy
+    assert (
+        policy.rehearse
+        and [each.command for each in policy.checks] == [["check"]]
+        and git.newest.state == SourceDeployment.SERVED
+    )
 
 
 @pytest.mark.parametrize(("deployed", "loses_leader"), [("B", False), ("D", False), ("D", True), ("other", False)])

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import pytest
 from swarm.clock import duration
+from swarm.errors import InUse
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
@@ -669,7 +670,9 @@ def test_an_update_that_fails_does_not_return_to_a_removed_network() -> None:
 
     world.update_service(web, detach)
     world.run(10)
-    world.commit("api", remove_network(world.snapshot, world.snapshot.networks[network]))
+    with pytest.raises(InUse, match="may roll back"):
+        remove_network(world.snapshot, world.snapshot.networks[network])
+    world.commit("api", [Remove(kinds.NETWORK, network)])  # as an older leader would
     task = world.serving(web)[0]
     world.container_ends(world.agents[task.node_id], task.id)
     world.run(60)

@@ -71,7 +71,7 @@ def test_no_service_names_a_removed_volume_and_nodes_hold_what_their_tasks_need(
 
 
 def test_a_volume_that_is_removed_under_a_service_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(plain, "check_unused", lambda *_: None)
+    monkeypatch.setattr(plain, "check_removable", lambda *_: None)
     with pytest.raises(AssertionError, match="which was removed"):
         for seed in range(8):
             live(seed)
