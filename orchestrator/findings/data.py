@@ -15,7 +15,6 @@ from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.findings.finding import NOTE, WARNING, finding
-from orchestrator.objects.volumes import services_using
 from orchestrator.services.databases import endangers_data
 from orchestrator.services.update_defaults import DATABASE_PORTS, serving_task
 from orchestrator.stacks.states import has_served
@@ -65,10 +64,10 @@ def return_to_snapshots(snapshot: Snapshot, release: Release) -> str:
         return ""
     specs = [each.spec for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == stack]
     names = {spec.name for spec in specs if not is_job(spec)}
-    kept = {
-        volume: superseded_volume(volume, at) for volume, users in services_using(snapshot).items() if users & names
-    }
-    restores = [_restore(kept[volume], volume) for volume in sorted(kept) if snapshot.nodes.with_volume(kept[volume])]
+    stored = {used.name for node in snapshot.nodes for used in node.description.used_volumes}
+    written = {volume for spec in specs for volume in written_volumes(spec)}
+    own = sorted(volume for volume in stored if volume in written or volume.startswith(f"{stack}_"))
+    restores = [_restore(kept, volume) for volume in own if (kept := superseded_volume(volume, at)) in stored]
     rollback = swarmctl("stack rollback --yes --detach --to {} {}", earlier[-1].number, stack)
     start = swarmctl("service start {}", sorted(names & {spec.name for spec in earlier[-1].contents.services}))
     return " && ".join((swarmctl("service stop {}", sorted(names)), *restores, rollback, start)) if restores else ""
