@@ -123,12 +123,14 @@ class Rules:
         """Whether a release before the current one has served, and still has its key. No one-way release is in between."""
         snapshot = self._world.snapshot
         stored = snapshot.releases.of_stack(STACK)
+        # An adopted release that only scales is the same as the one before it.
+        while stored[-1].source == stacks.RELEASE_SOURCE_ADOPTED and _tasks(stored[-1]) in map(_tasks, stored[-2:-1]):
+            stored.pop()
         current = stored[-1].restores or stored[-1].number
         served = [each for each in stored if each.state == stacks.RELEASE_STATE_SERVED and each.number < current]
         one_way = max(self._one_way_releases(), default=0)
         if not served or one_way > (served[-1].restores or served[-1].number):
             return False
-        # An adopted release that only scales is the same as the one before it.
         targets = served[-2:] if stored[-1].source == stacks.RELEASE_SOURCE_ADOPTED else served[-1:]
         keys = {each.name for release in targets for each in release.contents.external}
         return all(map(snapshot.table(kinds.SECRET).by_name, keys))
@@ -290,6 +292,10 @@ class Rules:
 
 def _settings(change):
     return vars(change.setup) | {"replicas": change.replicas}
+
+
+def _tasks(release):
+    return [spec.task for spec in release.contents.services]
 
 
 def _created_at(release):
