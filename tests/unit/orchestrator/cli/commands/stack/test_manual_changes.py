@@ -6,7 +6,9 @@ import pytest
 from swarm.specs.scheduling.modes import current_replicas
 
 from orchestrator.cli.commands.stack import deploy
+from orchestrator.stacks.states import is_finished
 from orchestrator.store import Update, copy_of
+from tests.support.waiting import eventually
 from tests.unit.orchestrator.cli.commands.stack import test_releases
 from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm
 
@@ -93,6 +95,7 @@ def test_a_rollback_a_removal_and_new_content_are_named(swarm: Swarm) -> None:
         "secret key: its content",
     ]
     for content, lines in (("three", ["secret key: its content"]), ("four", [])):
+        eventually(lambda: all(map(is_finished, swarm.api.snapshot.releases)))  # only then do the managers report drift
         swarm.file.write_text("four")
         swarm.run(f"secret update s_key {swarm.file}")
         assert undone(swarm.deploy(both("web:2").replace("one", content), "-q --detach")) == lines
