@@ -199,6 +199,7 @@ class Member:
         await self._retry_step(self._write_boot, ResourceExhausted)
         self._parts.images.logins.expect()
         await self._retry_step(self._read_routes, SwarmError)
+        await self.volumes.copies.recover()
         server = self._listen(self.record.listen_address)
         hooks = SwarmHooks(
             node_id=self.record.node_id,

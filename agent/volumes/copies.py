@@ -8,6 +8,9 @@ STATE/volumes/.copies/NAME has these directories, each with the files in `conten
 * `earlier/*` are some copies that were replaced (`retention` decides which). They share unchanged files in the same way.
 
 Beside them, `versions` is the list of files that came with the last pass.
+
+The copies of a set wait in `incoming` until all have arrived. STATE/volumes/.copies-completing names their round while they are
+exchanged, so that a node that loses power can exchange the rest.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -25,8 +28,9 @@ from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
 from swarm.host import durable
 from swarm.host.process import CommandFailed, run
+from swarm.rpc.cancellation import carried_through
 from swarm.v1 import types_pb2 as types
-from swarm.v1.copies_pb2 import CopyTransfer
+from swarm.v1.copies_pb2 import CompleteCopiesRequest, CopyTransfer
 from swarm.v1.node_pb2 import StoredCopy
 
 from agent.host.disk import RESERVE, disk_error, exchange, remove_tree, reserve, tree_sizes
@@ -49,6 +53,8 @@ class CopyStore:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         # Volume → `About.moment` of its last pass. The entry is removed when anything else touches `incoming`.
         self._moments: dict[str, str] = {}
+        self._waiting: dict[str, About] = {}  # the same for a last pass that waits for the rest of its set
+        self._completing, self._completing_lock = volumes / ".copies-completing", asyncio.Lock()
 
     def held(self) -> Sequence[About]:
         """The metadata of this node's complete copies, sorted by volume."""
@@ -110,6 +116,7 @@ class CopyStore:
     async def begin(self, start: About) -> Path:
         """Prepares for a pass. Returns the target directory. The caller holds the volume. Raises SwarmError."""
         begun = self._moments.pop(start.volume, "")
+        self._waiting.pop(start.volume, None)
         if start.HasField("contents_at") and start.moment not in ("", begun):
             raise Unavailable(
                 f"the first part of the copy of the volume {start.volume} is gone; the next round repeats it"
@@ -164,34 +171,98 @@ class CopyStore:
             raise disk_error(error, place) from error
 
     async def finish(self, start: About, *, partial: bool = False) -> None:
-        """Call this after a successful pass. The last one makes `incoming` the complete copy. The caller holds the
-        volume. Raises Conflict if a `partial` pass leaves other files than the sender listed, or another SwarmError."""
+        """Call this after a successful pass. The last one makes `incoming` the complete copy, unless it belongs to a set.
+        The caller holds the volume.
+
+        Raises Conflict if a `partial` pass leaves other files than the sender listed, or another SwarmError."""
         from agent.volumes import file_lists
 
         if not start.HasField("contents_at"):
             self._moments[start.volume] = start.moment
             return
         place = self._directory / start.volume
-        incoming, complete = place / "incoming", place / "complete"
         try:
             if partial:
-                await file_lists.match_list(place / "versions", incoming / _CONTENT)
-            write_about(incoming / _ABOUT, start)
-            size = await _size(incoming)
-            await durable.sync_file_system(incoming)
-            if complete.exists():
-                exchange(incoming, complete)
-            else:
-                incoming.rename(complete)
-            await asyncio.to_thread(durable.sync, place)
+                await file_lists.match_list(place / "versions", place / "incoming" / _CONTENT)
+            if start.set_round:
+                await durable.sync_file_system(place)  # now, because the sender does not wait long for the completion
+                self._waiting[start.volume] = start
+                return
+            size = await self._seal(start)
+            await carried_through(asyncio.to_thread(self._exchange, [start.volume]))
         except OSError as error:
             raise disk_error(error, place) from error
+        await self._clean_up(start, size)
+
+    def waiting(self, volume: str, set_round: str) -> About:
+        """The metadata of a copy that waits for the rest of its set. Raises Unavailable."""
+        if volume not in self._waiting or self._waiting[volume].set_round != set_round:
+            raise Unavailable(f"the new copy of the volume {volume} is gone; the next round repeats it")
+        return self._waiting[volume]
+
+    async def complete_together(self, request: CompleteCopiesRequest) -> None:
+        """Completes all these copies of a set, or none. Do not cancel it. Raises SwarmError."""
+        names = sorted(set(request.volumes))
+        async with AsyncExitStack() as stack:
+            for name in names:
+                await stack.enter_async_context(self.hold(name))
+            starts = [self.waiting(name, request.set_round) for name in names]
+            for start in starts:
+                del self._waiting[start.volume]
+                if start.volume in request.frozen:
+                    start.contents_at.CopyFrom(request.frozen_at)
+            try:
+                sizes = [await self._seal(start) for start in starts]
+                async with self._completing_lock:
+                    await asyncio.to_thread(durable.write_atomically, self._completing, request.set_round.encode())
+                    await asyncio.to_thread(self._exchange_set)
+            except OSError as error:
+                raise disk_error(error, self._directory) from error
+            for start, size in zip(starts, sizes, strict=True):
+                await self._clean_up(start, size)
+
+    async def recover(self) -> None:
+        """Completes the rest of a set after a power cut. Call this before the copies are reported, used or changed."""
         try:
-            await self._retire(start, incoming, size)
+            if self._completing.exists():
+                await asyncio.to_thread(self._exchange_set)
         except OSError as error:
-            log.warning("no earlier copy of the volume %s was kept: %s", start.volume, error)
-        await _remove_copy(incoming)
-        await self._prune_earlier(start.volume)
+            log.warning("the copies of a set may show different moments until its next round: %s", error)
+
+    def _exchange_set(self) -> None:
+        set_round = self._completing.read_bytes().decode()
+        incoming = {name: read_about(self._directory / name / "incoming" / _ABOUT) for name in self.names()}
+        self._exchange([name for name, about in incoming.items() if about and about.set_round == set_round])
+        self._completing.unlink()
+
+    async def _seal(self, start: About) -> int:
+        """Puts `incoming` on the disk as a finished copy. Returns its size. Raises OSError."""
+        incoming = self._directory / start.volume / "incoming"
+        await carried_through(asyncio.to_thread(write_about, incoming / _ABOUT, start))
+        size = await _size(incoming)
+        await durable.sync_file_system(incoming)
+        return size
+
+    def _exchange(self, volumes: Sequence[str]) -> None:
+        """Makes `incoming` the complete copy of each volume. Raises OSError."""
+        places = [self._directory / name for name in volumes]
+        for place in places:
+            if (place / "complete").exists():
+                exchange(place / "incoming", place / "complete")
+            else:
+                (place / "incoming").rename(place / "complete")
+        for place in places:
+            durable.sync(place)
+
+    async def _clean_up(self, new: About, size: int) -> None:
+        """Keeps or removes the copy that `new` has replaced."""
+        replaced = self._directory / new.volume / "incoming"
+        try:
+            await self._retire(new, replaced, size)
+        except OSError as error:
+            log.warning("no earlier copy of the volume %s was kept: %s", new.volume, error)
+        await _remove_copy(replaced)
+        await self._prune_earlier(new.volume)
 
     async def _retire(self, new: About, replaced: Path, new_size: int) -> None:
         """Adds a copy to the earlier ones, and removes those that are no longer needed. Raises OSError."""
@@ -241,6 +312,7 @@ class CopyStore:
     async def forget(self, volume: str) -> None:
         """Like `remove`, for a caller that holds the volume."""
         self._moments.pop(volume, None)
+        self._waiting.pop(volume, None)
         await remove_tree(self._directory / volume)
 
 

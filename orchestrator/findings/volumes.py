@@ -43,6 +43,7 @@ from orchestrator.scheduler.volumes.remedies import (
     undecided,
     volume_named,
 )
+from orchestrator.scheduler.volumes.sets import ahead_of, failover_time
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
@@ -59,6 +60,8 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
         if problem := _without_contents(snapshot, volume):
             yield problem
+        if now - seconds_of(volume.rewind.at) < MENTIONED_FOR:
+            yield from _others_ahead(snapshot, volume)
         if problem or not volume.home.node_id:
             continue
         if volume.home.next_node_id:
@@ -107,7 +110,7 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
         where += f"; the copy on {node_name(copy.node)} will take over"
         advice = f"wait for that, or {advice}"
         if since:
-            where += f" at {show_time(since + max(TAKEOVER_DELAY, seconds_of(volume.spec.copies.failover)), '')}"
+            where += f" at {show_time(since + max(TAKEOVER_DELAY, failover_time(snapshot, volume)), '')}"
     severity = WARNING if fails_over else CRITICAL
     return finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
 
@@ -201,6 +204,21 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         since=seconds_of(volume.home.since),
         severity=NOTE,
     )
+
+
+def _others_ahead(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]:
+    """Names the volumes of the stack that did not go back as far as this one."""
+    if ahead := ahead_of(snapshot, volume.spec.name, volume.rewind):
+        shown = some_of([f"{name} (up to {show_time(at, '')})" for name, at in ahead.items()], MAX_NAMED)
+        yield finding(
+            "volume",
+            volume.spec.name,
+            "others-ahead",
+            f"went back to {show_time(seconds_of(volume.rewind.to), '')}, but later writes remain in {shown}",
+            "check what the application stored between these times: a row may lack its file, or a file its row",
+            since=seconds_of(volume.rewind.at),
+            severity=NOTE,
+        )
 
 
 def _to_read(node: str, volume: str) -> str:

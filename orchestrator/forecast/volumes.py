@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from swarm.advice import swarmctl
 from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, UNKNOWN
+from swarm.names import some_of
 from swarm.specs.storage.backups import left_behind
 from swarm.specs.templates import in_slot
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
 from orchestrator.forecast.playing import Play
-from orchestrator.scheduler.volumes.placement import Copy, is_lost, newest_copy, report_of
-from orchestrator.scheduler.volumes.primaries import local_volumes, primary_of
+from orchestrator.queries.advice import origin_of, reference
+from orchestrator.scheduler.volumes.placement import Copy, has_slot_volumes, is_lost, newest_copy, report_of, users_of
+from orchestrator.scheduler.volumes.primaries import local_volumes, primaries_of, primary_of
 from orchestrator.scheduler.volumes.remedies import to_set_copies, volume_named
+from orchestrator.scheduler.volumes.sets import ahead_of
 from orchestrator.store.states import is_wanted
 from orchestrator.store.tables import node_name
 
@@ -46,6 +49,11 @@ def _effect(play: Play, name: str, node_id: str) -> Effect:
         effect.outcome, effect.advice = LOSES_DATA, ""
         effect.reason = f"its copy on {after.nodes.name_of(volume.home.node_id)} takes over"
         effect.data_since.CopyFrom(volume.home.contents_at)
+        if ahead := list(ahead_of(after, name, volume.rewind)):
+            effect.reason += f", but later writes remain in {some_of(ahead)}, so their data may not match"
+            effect.advice = _to_go_back_together(
+                play, volume_named(play.before, name), volume_named(play.before, ahead[0])
+            )
     elif volume.home.node_id != node_id and node_id not in after.nodes:
         effect.outcome, effect.reason = LOSES_DATA, "it starts empty"
     elif (copy := newest_copy(after, volume)) is not None:
@@ -62,6 +70,22 @@ def _effect(play: Play, name: str, node_id: str) -> Effect:
     else:
         effect.reason = "no copy or backup of it is known to be left"
     return effect
+
+
+def _to_go_back_together(play: Play, volume: types.Volume, ahead: types.Volume) -> str:
+    """The next step after which `ahead` goes back to the same moment as the volume."""
+    before, name = play.before, ahead.spec.name
+    user = min(users_of(before, ahead), key=lambda each: each.spec.name)
+    if primaries_of(before, user, name) != {volume.home.node_id}:
+        if has_slot_volumes(user.spec.task):
+            return f"keep data that must match {name} in that service, or in an object store"
+        node = reference(before, before.nodes[volume.home.node_id])
+        return "keep them on one node: " + swarmctl("service move {} {}", user.spec.name, node)
+    for each in (volume, ahead):
+        if each.spec.copies.before:
+            command = swarmctl("volume update --before {} --after {} {}", "", "", each.spec.name)
+            return f"copy them in one freeze: {origin_of(before, each.spec.labels).lasting(command)}"
+    return _advice(play, ahead)
 
 
 def _may_have_caught_up(play: Play, volume: types.Volume, copy: Copy) -> bool:

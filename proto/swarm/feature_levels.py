@@ -45,6 +45,7 @@ WHOLE_CHECKOUTS = 8  # as a default: sources fetch submodules and the files of G
 DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
 RELEASE_RULES = 9  # requests store their state; as defaults: see the five rules in the reference on releases
 KEPT_REPLICAS = 9  # as a default: a deployment keeps a replica count that its files do not state
+COPY_SETS = 9  # `Volume.copy_set` and `rewind`; as a default: the volumes of a set are promoted at one time
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.

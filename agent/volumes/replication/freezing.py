@@ -7,17 +7,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
-from swarm.errors import SwarmError, Unavailable
+from swarm.errors import FailedPrecondition, SwarmError, Unavailable
 from swarm.rpc.cancellation import carried_through
+from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase, Runtime
 
 log = logging.getLogger(__name__)
 
+COMMAND_TIMEOUT = 60.0  # for the commands before and after a copy
 EXEC_GRACE = 1.5  # seconds that an `exec` may need to enter its container
 
 Frozen = Callable[[Callable[[], Iterable[str]]], AbstractAsyncContextManager[None]]  # as `Freezer.frozen`
@@ -58,6 +60,31 @@ class Freezer:
     async def _runs(self, container_id: str) -> bool:
         state = await self.runtime.state(container_id)
         return state is not None and state.phase is ContainerPhase.RUNNING and not state.paused
+
+    @asynccontextmanager
+    async def prepared(self, users: Sequence[str], commands: types.VolumeCopies) -> AsyncIterator[None]:
+        """Runs the volume's commands in its containers, before and after a copy. It freezes nothing."""
+        running = []
+        for user in users:
+            state = await self.runtime.state(user)
+            if state is not None and state.phase is ContainerPhase.RUNNING:
+                running.append(user)
+        try:
+            for user in running:
+                await self._execute(user, commands.before)
+            yield
+        finally:
+            for user in running:
+                if commands.after:
+                    await self._execute(user, commands.after)
+
+    async def _execute(self, container_id: str, command: str) -> None:
+        words = ("/bin/sh", "-c", command)
+        result = await self.runtime.exec(container_id, words, timeout=COMMAND_TIMEOUT)
+        if result.exit_code != 0:
+            output = result.output.decode(errors="replace").strip()[-200:]
+            failure = f"the command `{command}` exited with code {result.exit_code}"
+            raise FailedPrecondition(f"{failure}: {output}" if output else failure)
 
     async def thaw_all(self) -> None:
         """Call this when the agent starts."""

@@ -1,17 +1,20 @@
 """Replicates the volumes whose primary node is this one, and reports this node's volumes and copies to the managers.
 
-Each of these volumes has an asyncio task. It runs a round (`rounds`) every minute, or as the volume's settings say. If the
-volume leaves this node, the last round waits until no container uses it. Then the copies are complete, and are marked as final.
+Each of these volumes gets a round (`rounds`) every minute, or as its settings say. The volumes of a set get theirs together
+(`sets`), as soon as one is due. If a volume leaves this node, its last round waits until no container uses it. Then the copies
+are complete, and are marked as final.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+import secrets
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from typing import TYPE_CHECKING
 
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -25,7 +28,6 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import term_of
 
-from agent.runtime.interface import ContainerPhase
 from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to
 from agent.volumes.replication.freezing import Freezer
@@ -33,6 +35,12 @@ from agent.volumes.replication.generations import activate, note_successor
 from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.replication.snapshots import next_label
 from agent.volumes.store import VolumeStore
+
+if TYPE_CHECKING:  # most hosts send no copies
+    from agent.volumes.replication.capture import Quiesce
+    from agent.volumes.replication.rounds import Round
+    from agent.volumes.replication.sets import Member
+    from agent.volumes.replication.transfer import CopyTarget
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +52,7 @@ CHECK_INTERVAL = 10.0  # seconds between two scans of this node's volumes and co
 MOVE_CHECK_INTERVAL = 2.0  # the same while a volume moves away
 REPORT_INTERVAL = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
 OVERDUE = 5.0  # seconds by which a copy may be late before its primary node seems lost
-COMMAND_TIMEOUT = 60.0  # for the commands before and after a copy
+MAX_HOLD_BACK = 300.0  # seconds for which a slow or failing volume may delay the copies of its set
 SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused because it did not know the volume yet
 CATCH_UP_TIMEOUT = 60.0  # seconds for which a backup or a restored snapshot waits for the copies
 MAX_DESCRIPTION = 60 << 10  # bytes; the managers accept 64 KiB
@@ -60,6 +68,7 @@ class ReplicationState:
     stopped_at: float = -NEVER  # the same for a shutdown, which cannot wait for a backoff
     covered: float = -NEVER  # when the last finished round began
     reached: frozenset[str] = frozenset()  # the nodes that it reached
+    holds_back_since: float = NEVER  # since when its rounds are too slow for its set, or fail
     problem: str = ""
     too_early: bool = False  # a node refused a round for the first time, because it did not know its copy yet
     froze: float = 0.0  # seconds
@@ -77,15 +86,19 @@ class ReplicationState:
             return NEVER
         if self.began < self.stopped_at:
             return -NEVER
-        if self.too_early:
-            return self.began + SHORT_RETRY_DELAY
-        if self.problem:
-            return self.began + max(
-                RETRY_DELAY, 0.0 if volume.home.next_node_id else FREEZE_BACKOFF_FACTOR * self.froze
-            )
+        if self.too_early or self.problem:
+            return self.rests_until(volume)
         if volume.home.HasField("leaving_since") or not targets <= self.reached or self.began < self.wanted_at:
             return -NEVER
         return self.began + (seconds_of(volume.spec.copies.every) or DEFAULT_INTERVAL)
+
+    def rests_until(self, volume: types.Volume) -> float:
+        """No round begins earlier, even if another volume of its set is due."""
+        if self.began < self.stopped_at or not (self.too_early or self.problem):
+            return -NEVER
+        if self.too_early:
+            return self.began + SHORT_RETRY_DELAY
+        return self.began + max(RETRY_DELAY, 0.0 if volume.home.next_node_id else FREEZE_BACKOFF_FACTOR * self.froze)
 
 
 @dataclass(eq=False)
@@ -104,7 +117,7 @@ class PrimaryVolumes:
 
     def __post_init__(self) -> None:
         self._progress: dict[str, ReplicationState] = {}  # by volume id
-        self._running: dict[str, asyncio.Task[None]] = {}  # by volume id
+        self._running: dict[str, asyncio.Task[None]] = {}  # the rounds, by volume id
         self._changed = Pulse()
         self._reported: Sequence[types.HeldVolume] = ()
         self._reported_at = -NEVER
@@ -128,9 +141,10 @@ class PrimaryVolumes:
     async def stop_copying(self, name: str) -> None:
         """Ends the round of a removed volume. Its next pass would create the copies again after their removal."""
         volume = self.store.swarm.declared(name)
-        if volume is not None and volume.id in self._running:
-            await cancelled(self._running[volume.id])
+        if volume is not None:
             self._progress.pop(volume.id, None)
+            if volume.id in self._running:
+                await cancelled(self._running[volume.id])
 
     async def catch_up(self, name: str) -> None:
         """Waits for a new round, unless copying fails or takes too long.
@@ -166,13 +180,15 @@ class PrimaryVolumes:
         """Runs until cancelled."""
         sizes, measuring = ReplacedSizes(self.store), None
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._schedule(group))
             while True:
                 changed = self._changed.upcoming  # also notices changes during this pass
                 await self._adopt()
                 mine = self.mine()
                 for volume in mine:
-                    if volume.id not in self._running or self._running[volume.id].done():
-                        self._running[volume.id] = group.create_task(self._keep(volume.id))
+                    if volume.id not in self._progress:
+                        self._progress[volume.id] = ReplicationState()
+                        self.changed()
                 held, used = await asyncio.to_thread(lambda: (self.held(), self.store.used()))
                 missing, versions = await asyncio.to_thread(lambda: (self.store.missing(), self.store.contents()))
                 if (unmeasured := sizes.fill_in(used, versions)) and (measuring is None or measuring.done()):
@@ -268,75 +284,130 @@ class PrimaryVolumes:
             async with asyncio.timeout(seconds if seconds < NEVER else None):
                 await self._changed.wait()
 
-    async def _keep(self, volume_id: str) -> None:
-        """Runs rounds for one volume while this node is its primary."""
-        progress = self._progress.setdefault(volume_id, ReplicationState())
-        while volume := next((volume for volume in self.mine() if volume.id == volume_id), None):
+    async def _schedule(self, group: asyncio.TaskGroup) -> None:
+        """Begins the rounds that are due."""
+        while True:
+            now, wake_at = self.clock.monotonic(), NEVER
+            self._running = {id_: task for id_, task in self._running.items() if not task.done()}
+            for volumes in self._sets(now):
+                if any(each.id in self._running for each in volumes):
+                    continue
+                if (due := self._due(volumes, now)) > now:
+                    wake_at = min(wake_at, due)
+                    continue
+                task = group.create_task(self._copy([(each, self._progress[each.id]) for each in volumes]))
+                task.add_done_callback(lambda _: self.changed())
+                self._running |= {each.id: task for each in volumes}
+            await self._wait(wake_at - now)
+
+    def _sets(self, now: float) -> Iterable[list[types.Volume]]:
+        """The volumes that need rounds, grouped by those that get them together. Forgets the state of those that have left."""
+        mine = {each.id: each for each in self.mine() if each.id in self._progress}
+        self._progress = {id_: each for id_, each in self._progress.items() if id_ in mine or id_ in self._running}
+        sets: dict[tuple[str, str], list[types.Volume]] = {}
+        for volume in mine.values():
+            progress = self._progress[volume.id]
             if progress.sent_ahead_to != volume.home.next_node_id:
                 progress.sent_ahead_to = ""
-            delay = progress.due(volume) - self.clock.monotonic()
-            if delay <= 0 and volume.home.HasField("leaving_since") and self._has_stopping_tasks(volume):
-                delay = SHORT_RETRY_DELAY
-            if delay > 0:
-                if not copied_to(volume) or volume.home.conflict:
-                    progress.problem, progress.reached = "", frozenset()
-                await self._wait(delay)
+            if not copied_to(volume) or volume.home.conflict:
+                progress.problem, progress.reached = "", frozenset()
                 continue
-            progress.began, before = self.clock.monotonic(), progress.problem
-            try:
-                await self._round(volume, progress)
-            except (SwarmError, OSError) as error:
-                progress.problem, progress.too_early = str(error), False
-            progress.covered = progress.began
-            if progress.problem and progress.problem != before:
-                log.warning("the volume %s was not copied: %s", volume.spec.name, progress.problem)
-            self.changed()
-        del self._progress[volume_id]
+            is_alone = volume.home.HasField("leaving_since") or now >= progress.holds_back_since + MAX_HOLD_BACK
+            key = (volume.copy_set, "") if volume.copy_set and not is_alone else ("", volume.id)
+            sets.setdefault(key, []).append(volume)
+        return sets.values()
+
+    def _due(self, volumes: Sequence[types.Volume], now: float) -> float:
+        due = min(self._progress[each.id].due(each) for each in volumes)
+        if due <= now and any(
+            each.home.HasField("leaving_since") and self._has_stopping_tasks(each) for each in volumes
+        ):
+            return now + SHORT_RETRY_DELAY
+        return max(due, *(self._progress[each.id].rests_until(each) for each in volumes))
 
     def _has_stopping_tasks(self, volume: types.Volume) -> bool:
         """Whether a volume that leaves this node only waits for its tasks. They may have a long grace period."""
         users = self.store.users(volume.spec.name)
         return bool(users) and not any(map(self.store.is_standalone, users))
 
-    async def _round(self, volume: types.Volume, progress: ReplicationState) -> None:
-        from agent.volumes.replication.rounds import copy_round
+    async def _copy(self, volumes: Sequence[tuple[types.Volume, ReplicationState]]) -> None:
+        """One round of a volume or a set."""
+        from agent.volumes.replication.sets import SetRound
+
+        began, set_round = self.clock.monotonic(), secrets.token_hex(8) if len(volumes) > 1 else ""
+        for _, progress in volumes:
+            progress.began = began
+            if not set_round:  # the rest of its set may wait for this round
+                progress.holds_back_since = min(progress.holds_back_since, began)
+        members = {volume.spec.name: self._member(volume, progress, set_round) for volume, progress in volumes}
+        made = SetRound(set_round, members, self._freeze, self.clock, MAX_HOLD_BACK)
+        await made.run()
+        for volume, progress in volumes:
+            name, before = volume.spec.name, progress.problem
+            if isinstance(result := made.results[name], Exception):
+                progress.problem, progress.too_early = str(result), False
+                progress.froze = made.froze or progress.froze
+            else:
+                self._record(volume, progress, members[name].targets, result)
+            is_behind = progress.problem or self.clock.monotonic() >= began + MAX_HOLD_BACK
+            holds_back = name in made.culprits if set_round else is_behind
+            progress.holds_back_since = min(progress.holds_back_since, began) if holds_back else NEVER
+            progress.covered = began
+            if progress.problem and progress.problem != before:
+                log.warning("the volume %s was not copied: %s", name, progress.problem)
+
+    def _freeze(self, names: Collection[str]) -> Quiesce:
+        return lambda: self.freezer.frozen(lambda: sorted({user for name in names for user in self.store.users(name)}))
+
+    def _member(self, volume: types.Volume, progress: ReplicationState, set_round: str) -> Member:
+        from agent.volumes.replication.sets import Member
         from agent.volumes.replication.transfer import CopyTarget
 
-        name, primary, peers = volume.spec.name, volume.home, self.mirror().peers
+        primary, peers = volume.home, self.mirror().peers
         is_leaving = primary.HasField("leaving_since")
-        progress.moved = 0
-        if not is_leaving:
-            progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0
         paces = {} if is_leaving else {primary.next_node_id: partial(self._pace, volume, progress)}
         targets = {
             id_: CopyTarget(_route(self.host_name, peers[id_]), partial(self.connect, peers[id_]), paces.get(id_))
             for id_ in copied_to(volume)
             if id_ in peers
         }
-        if is_leaving:
-            if primary.next_node_id in targets:  # stopped tasks do not wait for the other copies
-                targets = {primary.next_node_id: targets[primary.next_node_id]}
+        if is_leaving and primary.next_node_id in targets:  # stopped tasks do not wait for the other copies
+            targets = {primary.next_node_id: targets[primary.next_node_id]}
+        return Member(partial(self._round, volume, progress, targets, set_round), targets)
+
+    async def _round(
+        self,
+        volume: types.Volume,
+        progress: ReplicationState,
+        targets: Mapping[str, CopyTarget],
+        set_round: str,
+        freeze: Quiesce,
+    ) -> Round:
+        from agent.volumes.replication.rounds import copy_round
+
+        name, primary, commands = volume.spec.name, volume.home, volume.spec.copies
+        progress.moved = 0
+        if primary.HasField("leaving_since"):
             async with self.store.unused(name) as source:
                 start = await self._label(volume)
                 start.left_at.CopyFrom(primary.leaving_since)
-                made = await copy_round(start, source, targets, nullcontext, self.clock)
-        else:
-            commands = volume.spec.copies
+                return await copy_round(start, source, targets, nullcontext, self.clock)
+        progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0
+        start = await self._label(volume)
+        start.set_round = set_round
+        return await copy_round(
+            start,
+            self.store.path(name),
+            targets,
+            (lambda: self.freezer.prepared(self.store.users(name), commands)) if commands.before else freeze,
+            self.clock,
+            changing=bool(commands.before),
+            scratch=self.store.scratch,
+        )
 
-            def still() -> AbstractAsyncContextManager[None]:
-                if commands.before:
-                    return self._prepared(self.store.users(name), commands)
-                return self.freezer.frozen(lambda: self.store.users(name))
-
-            made = await copy_round(
-                await self._label(volume),
-                self.store.path(name),
-                targets,
-                still,
-                self.clock,
-                changing=bool(commands.before),
-                scratch=self.store.scratch,
-            )
+    def _record(self, volume: types.Volume, progress: ReplicationState, targets: Collection[str], made: Round) -> None:
+        name, primary = volume.spec.name, volume.home
+        is_leaving = primary.HasField("leaving_since")
         progress.reached = frozenset(targets) - frozenset(made.problems)
         problem = "; ".join(str(problem) for problem in made.problems.values())
         if problem != progress.problem and any(isinstance(each, Conflict) for each in made.problems.values()):
@@ -344,7 +415,7 @@ class PrimaryVolumes:
         is_unknown_there = bool(problem) and all(isinstance(each, PermissionDenied) for each in made.problems.values())
         progress.too_early = is_unknown_there and not (progress.too_early or progress.problem)
         progress.problem = "" if progress.too_early else problem
-        if unknown := [id_ for id_ in copied_to(volume) if id_ not in peers]:
+        if unknown := [id_ for id_ in copied_to(volume) if id_ not in self.mirror().peers]:
             progress.problem = f"the address of node {unknown[0]} is not known yet"
         progress.froze = made.froze
         progress.sent_ahead_to = ""
@@ -368,31 +439,6 @@ class PrimaryVolumes:
         progress.moved += size
         if current.home.rate and not current.home.HasField("leaving_since"):
             await asyncio.sleep(size / current.home.rate)
-
-    @asynccontextmanager
-    async def _prepared(self, users: Sequence[str], commands: types.VolumeCopies) -> AsyncIterator[None]:
-        """Runs the volume's commands in its containers, before and after a copy."""
-        running = []
-        for user in users:
-            state = await self.freezer.runtime.state(user)
-            if state is not None and state.phase is ContainerPhase.RUNNING:
-                running.append(user)
-        try:
-            for user in running:
-                await self._execute(user, commands.before)
-            yield
-        finally:
-            for user in running:
-                if commands.after:
-                    await self._execute(user, commands.after)
-
-    async def _execute(self, container_id: str, command: str) -> None:
-        words = ("/bin/sh", "-c", command)
-        result = await self.freezer.runtime.exec(container_id, words, timeout=COMMAND_TIMEOUT)
-        if result.exit_code != 0:
-            output = result.output.decode(errors="replace").strip()[-200:]
-            failure = f"the command `{command}` exited with code {result.exit_code}"
-            raise FailedPrecondition(f"{failure}: {output}" if output else failure)
 
 
 def add_contents(description: types.NodeDescription, versions: Sequence[types.Contents]) -> None:

@@ -8,10 +8,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarm.errors import Conflict, PermissionDenied
+from swarm.rpc.cancellation import carried_through
 from swarm.rpc.servers import current_peer
 from swarm.rpc.streams import first_of
 from swarm.v1 import types_pb2 as types
-from swarm.v1.copies_pb2 import CopyTransfer
+from swarm.v1.copies_pb2 import CompleteCopiesRequest, CompleteCopiesResponse, CopyTransfer
 from swarm.v1.copies_pb2_grpc import NodeCopiesServicer
 
 from agent.volumes.copies import CopyStore, copied_to
@@ -43,6 +44,17 @@ class NodeCopiesService(NodeCopiesServicer):
             async for answer in answers:
                 yield answer
         self.arrived()
+
+    async def Complete(self, request: CompleteCopiesRequest, context: Any) -> CompleteCopiesResponse:
+        for name in request.volumes:
+            check_sender(
+                self.volumes(), self.copies.waiting(name, request.set_round), current_peer().name, self.node_id
+            )
+        try:
+            await carried_through(self.copies.complete_together(request))
+        finally:
+            self.arrived()
+        return CompleteCopiesResponse()
 
 
 def check_sender(

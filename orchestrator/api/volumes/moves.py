@@ -43,6 +43,7 @@ from orchestrator.scheduler.volumes.placement import (
 )
 from orchestrator.scheduler.volumes.primaries import command_to_move, local_volumes, primaries_of
 from orchestrator.scheduler.volumes.remedies import remedy_commands, volume_named
+from orchestrator.scheduler.volumes.sets import promoted_with
 from orchestrator.scheduler.volumes.waits import Way
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_live, is_wanted
@@ -138,7 +139,7 @@ def _check_can_be_primary(snapshot: Snapshot, volume: types_pb2.Volume, node: ty
 
 
 def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> list[types_pb2.Volume]:
-    """The volume and its siblings, promoted to the node. Raises FailedPrecondition if their tasks could not run on the node."""
+    """The volume, its siblings and its set, promoted to the node. Raises FailedPrecondition if its tasks cannot run there."""
     name, primary = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
     if allow := to_allow_users(snapshot, volume, node):
         raise FailedPrecondition(
@@ -150,7 +151,9 @@ def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types
             f"restore --node {node_name(node)} {other} < ARCHIVE, or give it up with its node: swarmctl node rm {primary}"
         )
     together = [copy_of(volume)]
-    for sibling in siblings(snapshot, volume):  # a task needs all its volumes on one node
+    of_set = [each for each in promoted_with(snapshot, volume) if not to_allow_users(snapshot, each, node)]
+    # A task needs all its volumes on one node.
+    for sibling in {each.id: each for each in (*siblings(snapshot, volume), *of_set)}.values():
         copy = default_copy(snapshot, sibling, node.id) if sibling.home.node_id == volume.home.node_id else None
         if copy is not None:
             together.append(copy_of(sibling))

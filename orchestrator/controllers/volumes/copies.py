@@ -1,8 +1,8 @@
 """Chooses the nodes that hold the copies of a volume.
 
 A copy should survive the failure that takes its volume's primary node down. So the nodes differ in their label `zone` if
-possible. They should also be able to run the tasks that use the volume. A node keeps its copy until enough others have complete
-ones.
+possible. They should also be able to run the tasks that use the volume. The copies of a set go to the same nodes. A node keeps
+its copy until enough others have complete ones.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Volum
 
 from orchestrator.scheduler.filters import Demand, Refusals, whole_demand
 from orchestrator.scheduler.volumes.placement import NEEDS, copies_of, users_of, volume_sets
+from orchestrator.scheduler.volumes.sets import others_in_set
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import zone_of
 
@@ -45,20 +46,20 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
     good.sort(key=lambda node_id: node_id not in complete)  # if there are too many, those with a complete copy stay
     demands = demands_on(snapshot, volume) if wanted else ()
     unfit = [id_ for id_ in good if returns_by[id_] == float("inf") and not can_run(snapshot.nodes[id_], demands)]
-    good.sort(key=lambda node_id: node_id in unfit)
+    followed = _followed(snapshot, volume)
+    good.sort(key=lambda node_id: (node_id in unfit, node_id not in followed))
     good = good[:wanted]
-    if (
-        good
-        and good[-1] in unfit
-        and any(can_run(node, demands) for node in rank(snapshot, volume, {primary, *present}))
-    ):
-        good.pop()  # the tasks could not run with this copy
+    if good and (good[-1] in unfit or (followed and good[-1] not in followed)):
+        others = {node.id for node in rank(snapshot, volume, {primary, *present}) if can_run(node, demands)}
+        if others if good[-1] in unfit else others & followed:
+            good.pop()  # the tasks could not run with this copy, or not with the rest of their set
     ranked = rank(snapshot, volume, {primary, *present}) if len(good) < wanted else []
     while len(good) < wanted and ranked:
         taken = {zone for node_id in (primary, *good) if (zone := zone_of(snapshot.nodes.get(node_id)))}
+        # The first of the best.
         best = min(
-            ranked, key=lambda node: (not can_run(node, demands), zone_of(node) in taken)
-        )  # the first of the best
+            ranked, key=lambda node: (not can_run(node, demands), node.id not in followed, zone_of(node) in taken)
+        )
         ranked.remove(best)
         good.append(best.id)
     if len(complete.intersection(good)) < wanted:
@@ -67,15 +68,23 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
     return Chosen(sorted(good), min(waits, default=None))
 
 
+def _followed(snapshot: Snapshot, volume: Volume) -> set[str]:
+    """The nodes with copies of the first volume of the set, which has the most. Empty for that volume."""
+    first = min([volume, *others_in_set(snapshot, volume)], key=lambda each: (-each.spec.copies.count, each.id))
+    return set() if first is volume else {copy.node_id for copy in first.copies}
+
+
 def rank(snapshot: Snapshot, volume: Volume, without: Collection[str]) -> list[Node]:
     """The nodes that can receive the volume, best first.
 
-    These can run its tasks, hold copies of the tasks' other volumes, and have the fewest copies."""
+    These can run its tasks and those of its set, hold copies of the tasks' other volumes, and have the fewest copies."""
     demands = demands_on(snapshot, volume)
+    of_set = [demand for other in others_in_set(snapshot, volume) for demand in demands_on(snapshot, other)]
     held = Counter(copy.node_id for other in snapshot.table(kinds.VOLUME) for copy in other.copies)
     beside = {copy.node_id for other in siblings(snapshot, volume) for copy in other.copies}
     nodes = [node for node in snapshot.nodes if node.id not in without and can_receive(node)]
-    return sorted(nodes, key=lambda node: (not can_run(node, demands), node.id not in beside, held[node.id], node.id))
+    nodes.sort(key=lambda node: (node.id not in beside, held[node.id], node.id))
+    return sorted(nodes, key=lambda node: (not can_run(node, demands), not can_run(node, of_set)))
 
 
 def siblings(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:

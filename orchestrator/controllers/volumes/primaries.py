@@ -57,6 +57,7 @@ from orchestrator.scheduler.volumes.placement import (
     volume_sets,
     volumes_with_primary,
 )
+from orchestrator.scheduler.volumes.sets import copy_sets, failover_time, others_in_set
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of, earliest, features, kinds
 from orchestrator.store.states import has_run, is_live, is_wanted
 
@@ -79,9 +80,11 @@ class VolumePrimaries:
             return Decision()
         changes: list[Change] = []
         wakes: list[float | None] = []
+        sets = copy_sets(snapshot)
         for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id):
             if has_primary(volume) and not has_unknown_backups(snapshot, volume):
                 changed = copy_of(volume)
+                changed.copy_set = sets.get(volume.id, "")
                 waited = self._waited(volume, steady)
                 wakes += [decide_primary(snapshot, changed, now, waited), _renew_copies(snapshot, changed, now)]
                 if changed != volume:
@@ -192,7 +195,7 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
         if not (fails_over and is_leased):
             return None  # the operator has to decide
         since = primary.leaving_since if node is None else node.status.since
-        due = max(due, seconds_of(since) + seconds_of(volume.spec.copies.failover))
+        due = max(due, seconds_of(since) + failover_time(snapshot, volume))
     if due > now:
         return due
     if promoted:
@@ -226,7 +229,20 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
 
     beside, demands = _nodes_of_siblings(snapshot, volume), demands_on(snapshot, volume)
     fit = [] if primary.conflict else filter(may_take_over, copies_of(snapshot, volume))
-    return min(fit, key=lambda copy: (not can_run(copy.node, demands), copy.node.id not in beside), default=None)
+
+    def distance(copy: Copy) -> tuple[bool, bool, int]:
+        left_out = sum(not _can_join(snapshot, each, volume, copy.node) for each in others_in_set(snapshot, volume))
+        return not can_run(copy.node, demands), copy.node.id not in beside, left_out
+
+    return min(fit, key=distance, default=None)
+
+
+def _can_join(snapshot: Snapshot, other: Volume, lost: Volume, node: Node) -> bool:
+    """Whether another volume of a lost volume's set can continue on the node, or does so already."""
+    if other.home.node_id != lost.home.node_id:
+        return other.home.node_id == node.id
+    has_copy = any(copy.node.id == node.id for copy in copies_of(snapshot, other))
+    return has_copy and can_run(node, demands_on(snapshot, other))
 
 
 def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.advice import Origin, swarmctl
 from swarm.clock import timestamp
-from swarm.feature_levels import Need
+from swarm.feature_levels import COPY_SETS, Need
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.specs.storage.volumes import binds, has_lost, has_primary, volume_mounts
 from swarm.specs.templates import in_slot
@@ -22,6 +22,7 @@ from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
     HeldVolume,
     Node,
+    Rewind,
     Service,
     TaskSpec,
     Volume,
@@ -40,7 +41,7 @@ from orchestrator.scheduler.volumes.contents import (
     terms_of,
 )
 from orchestrator.scheduler.volumes.writers import volume_names
-from orchestrator.store import Snapshot, kinds
+from orchestrator.store import Snapshot, features, kinds
 
 MISSING = "is missing on"  # between a volume and a node that is up
 NEEDS = Need(4, "copies of volumes")  # older agents make no copies, and do not know that a volume has left them
@@ -77,16 +78,16 @@ def has_slot_volumes(task: TaskSpec) -> bool:
 def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
     """The volumes with a primary node that tasks of the service need together: one set, or one for each slot."""
     spec = service.spec
-    return (list(volumes_with_primary(snapshot, spec.task, spec.name, slot)) for slot in _slots(snapshot, service))
+    return (list(volumes_with_primary(snapshot, spec.task, spec.name, slot)) for slot in slots_of(snapshot, service))
 
 
 def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
     """Whether a slot of the service mounts the volume. It need not be declared."""
     spec = service.spec
-    return any(volume.spec.name in volume_names(spec.task, spec.name, slot) for slot in _slots(snapshot, service))
+    return any(volume.spec.name in volume_names(spec.task, spec.name, slot) for slot in slots_of(snapshot, service))
 
 
-def _slots(snapshot: Snapshot, service: Service) -> list[int]:
+def slots_of(snapshot: Snapshot, service: Service) -> list[int]:
     """One slot for each set of volumes that tasks of the service have."""
     slots = snapshot.tasks.slots(service.id) if has_slot_volumes(service.spec.task) else ()
     return sorted({tasks[0].slot for _, tasks in slots}) or [0]
@@ -205,3 +206,5 @@ def set_primary(
         supersedes=latest((*volume.home.supersedes, volume.home.removed.contents.version.term, *terms_of(given_up))),
     )
     volume.home.CopyFrom(primary)
+    if contents_at is not None and features.level_of(snapshot.cluster) >= COPY_SETS:
+        volume.rewind.CopyFrom(Rewind(to=primary.contents_at, at=primary.since))

@@ -20,7 +20,7 @@ NOT_RUN = {
         service:server-errors service:stalled service:starting volume:copy-in-use""",
     "it has no command: users wait, or repair their program, image or files": """
         certificate:ca-rotation image:image-lost image:image-one-holder service:anonymous-data service:not-listening
-        service:unreachable service:untrusted-image stack:not-removed""",
+        service:unreachable service:untrusted-image stack:not-removed volume:others-ahead""",
     "it acts on a host, its network or its version": """
         manager:certificate-expired manager:no-leader manager:unreachable node:cannot-encrypt node:firewall node:no-console
         node:unconnected node:unfit swarm:address-doubled swarm:key-rotation swarm:mixed-versions swarm:no-relay

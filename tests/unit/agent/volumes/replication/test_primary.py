@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import nullcontext
+from copy import deepcopy
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -29,7 +30,7 @@ from tests.unit.agent.volumes.replication.test_generations import volume
 async def primary_of(data: types.Volume, tmp_path: Path) -> PrimaryVolumes:
     store = VolumeStore(Directories(tmp_path / "state", tmp_path / "run"))
     await store.create(types.VolumeSpec(name="data"))
-    mirror = Mock(every=lambda kind: [data], peers={"n1": dispatcher.NodePeer(address="127.0.0.1")})
+    mirror = Mock(every=lambda kind: [deepcopy(data)], peers={"n1": dispatcher.NodePeer(address="127.0.0.1")})
     mirror.find.return_value = None
     primaries = PrimaryVolumes(
         store,

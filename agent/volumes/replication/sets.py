@@ -1,0 +1,156 @@
+"""Copies the volumes of a set (`Volume.copy_set`) at one moment.
+
+Each volume has a round of its own (`rounds`), but the rounds wait for each other and share one freeze. The receivers keep their
+previous copies meanwhile. Afterwards each receiver completes all its new copies in one step, or none if one has failed.
+
+A volume with a `before` command is not frozen. Its round ends before the freeze, so that its rows name no later files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+import grpc
+from swarm.clock import Clock, timestamp
+from swarm.errors import DeadlineExceeded, PermissionDenied, SwarmError, Unavailable, from_rpc
+from swarm.pulse import Pulse
+from swarm.rpc.cancellation import cancelled
+from swarm.v1.copies_pb2 import CompleteCopiesRequest
+from swarm.v1.copies_pb2_grpc import NodeCopiesStub
+
+from agent.volumes.replication.capture import SYNC_TIMEOUT, Quiesce
+from agent.volumes.replication.rounds import Round
+from agent.volumes.replication.transfer import CopyTarget
+
+Result = Round | SwarmError | OSError
+
+
+@dataclass(frozen=True)
+class Member:
+    """`copy` runs the volume's round with the set's freeze."""
+
+    copy: Callable[[Quiesce], Awaitable[Round]]
+    targets: Mapping[str, CopyTarget]  # by node id
+
+
+@dataclass(eq=False)
+class SetRound:
+    """One round of the `members`, which are keyed by volume name. Their passes carry `id`, which is empty for a single volume.
+
+    `freeze` freezes the containers of these volumes. `max_wait`: the seconds for which a member waits for the others."""
+
+    id: str
+    members: Mapping[str, Member]
+    freeze: Callable[[set[str]], Quiesce]
+    clock: Clock
+    max_wait: float
+    results: dict[str, Result] = field(default_factory=dict, init=False)
+    culprits: set[str] = field(default_factory=set, init=False)  # the members that held back the copies of others
+    froze: float = field(default=0.0, init=False)  # seconds, also if the round failed
+
+    def __post_init__(self) -> None:
+        self._ready: set[str] = set()  # those that have asked for the freeze
+        self._read: set[str] = set()  # those that no longer need it
+        self._frozen_at = 0.0
+        self._frozen, self._thawed, self._changed = asyncio.Event(), asyncio.Event(), Pulse()
+
+    async def run(self) -> None:
+        """Afterwards each member has a result."""
+        if not self.id:
+            (name,) = self.members
+            await self._copy(name, self.freeze({name}))
+            return
+        tasks = {name: asyncio.create_task(self._copy(name, partial(self._in_freeze, name))) for name in self.members}
+        for task in tasks.values():
+            task.add_done_callback(lambda _: self._changed.beat())
+        try:
+            await self._freeze_once(tasks)
+            await asyncio.gather(*tasks.values())
+        except (SwarmError, OSError) as error:
+            await cancelled(*tasks.values())
+            self.results = dict.fromkeys(self.members, error)
+            return
+        finally:
+            await cancelled(*tasks.values())
+        nodes = {id_: target for member in self.members.values() for id_, target in member.targets.items()}
+        # A failover takes the newest copy of each volume. So no node with a part of the set may be ahead of one with more.
+        for node_id in sorted(nodes, key=lambda id_: -len(self._sent_to(id_))):
+            await self._complete(node_id, nodes[node_id])
+
+    async def _copy(self, name: str, freeze: Quiesce) -> None:
+        try:
+            self.results[name] = await self.members[name].copy(freeze)
+        except (SwarmError, OSError) as error:
+            self.results[name] = error
+
+    @asynccontextmanager
+    async def _in_freeze(self, name: str) -> AsyncIterator[None]:
+        if name in self._ready:
+            raise Unavailable(f"the volume {name} needed a second freeze, which would show another moment")
+        self._ready.add(name)
+        self._changed.beat()
+        try:
+            await self._frozen.wait()
+            yield
+        finally:
+            self._read.add(name)
+            self._changed.beat()
+        await self._thawed.wait()  # the freeze fails at its end if a container has started
+
+    async def _freeze_once(self, tasks: Mapping[str, asyncio.Task[None]]) -> None:
+        def late() -> set[str]:
+            return {name for name, task in tasks.items() if name not in self._ready and not task.done()}
+
+        await self._changed.wait_until(lambda: len(late()) < len(tasks))
+        if not await self._changed.wait_until(lambda: not late(), self.max_wait):
+            self.culprits = late()
+            raise DeadlineExceeded(f"the volume {min(late())} kept the rest of its set waiting for {self.max_wait:g} s")
+        if self._ready:
+            async with self.freeze(self._ready)():
+                self._frozen_at, began = self.clock.wall(), self.clock.monotonic()
+                self._frozen.set()
+                await self._changed.wait_until(lambda: self._read == self._ready)
+                self.froze = self.clock.monotonic() - began
+            self._thawed.set()
+
+    def _sent_to(self, node_id: str) -> list[str]:
+        return [name for name, member in self.members.items() if node_id in member.targets]
+
+    async def _complete(self, node_id: str, target: CopyTarget) -> None:
+        names = self._sent_to(node_id)
+        arrived = {
+            name: made
+            for name in names
+            if isinstance(made := self.results[name], Round) and node_id not in made.problems
+        }
+        if not arrived:
+            return
+        problem: SwarmError
+        if failed := set(names) - set(arrived):
+            self.culprits |= failed
+            result = self.results[min(failed)]
+            cause = result.problems[node_id] if isinstance(result, Round) else result
+            kind = (
+                PermissionDenied if isinstance(cause, PermissionDenied) else Unavailable
+            )  # the first is retried sooner
+            problem = kind(f"it is copied together with the volume {min(failed)}, which failed: {cause}")
+        else:
+            request = CompleteCopiesRequest(
+                set_round=self.id, volumes=names, frozen=self._ready, frozen_at=timestamp(self._frozen_at)
+            )
+            try:
+                async with target.connect() as channel:
+                    await NodeCopiesStub(channel).Complete(request, timeout=SYNC_TIMEOUT)
+                return
+            except grpc.aio.AioRpcError as error:
+                problem = from_rpc(error, target.name)
+                if (
+                    error.code() is grpc.StatusCode.UNIMPLEMENTED
+                ):  # an older agent completes each copy with its last pass
+                    return
+        for name, made in arrived.items():
+            self.results[name] = replace(made, problems={**made.problems, node_id: problem})
