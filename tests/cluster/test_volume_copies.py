@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from swarm.clock import duration
 from swarm.packing import packed
 from swarm.rpc.channels import open_blocking_local
@@ -58,3 +60,57 @@ def test_a_drained_host_hands_on_its_volume_without_losing_a_write(lab: TestLab)
         assert after[: len(before)] == before
     finally:
         lab.swarmctl("node", "update", "--availability", "active", primary)
+
+
+# The application stores a file, and then the database stores the row that names it. Each first records what it found.
+SHOP = """
+x-common: &common
+  image: web
+  entrypoint: [sh, -c]
+  stop_signal: SIGKILL
+services:
+  app:
+    <<: *common
+    command:
+      - |
+        cp /files/all /found; i=$$(cat /files/all | wc -l)
+        while usleep 20000; do echo $$((i += 1)) >> /files/all; timeout 2 wget -qO- http://db:81/cgi-bin/row?$$i; done
+    volumes: ["files:/files"]
+    deploy: {placement: {constraints: [node.role==worker]}}
+  db:
+    <<: *common
+    command:
+      - |
+        cp /rows/all /found; mkdir -p /db/cgi-bin
+        printf '#!/bin/sh\\necho $$QUERY_STRING >> /rows/all; echo' > /db/cgi-bin/row; chmod +x /db/cgi-bin/row
+        httpd -f -p 81 -h /db
+    volumes: ["rows:/rows"]
+    deploy: {placement: {constraints: [node.role==worker]}}
+volumes:
+  files: {x-copies: {count: 1, every: 1h, failover: 30s}}
+  rows: {x-copies: {count: 1, every: 2s, failover: 30s}}
+"""
+
+
+def test_no_row_lacks_its_file_after_the_host_of_both_volumes_has_died(lab: TestLab, tmp_path: Path) -> None:
+    (tmp_path / "compose.yaml").write_text(SHOP)
+    services, rows = (
+        ("pair_app", "pair_db"),
+        lab.host("w2").state_directory / "volumes/.copies/pair_rows/complete/content/all",
+    )
+    lab.swarmctl("node", "update", "--availability", "pause", "w2")
+    lab.swarmctl("stack", "deploy", "--quiet", "-c", str(tmp_path / "compose.yaml"), "pair", timeout=180)
+    lab.swarmctl("node", "update", "--availability", "active", "w2")
+    first = len(eventually(lambda: rows.read_text().split(), timeout=90))
+    eventually(lambda: len(rows.read_text().split()) > first + 50, timeout=90)
+    forecast = lab.swarmctl("status", "--without", "w1")
+
+    lab.kill("w1")
+    try:
+        for service in services:
+            eventually(lambda service=service: "w2" in {task.node for task in lab.running(service)}, timeout=120)
+        files, named = (eventually(lambda s=s: lab.swarmctl("exec", s, "cat", "/found").split()) for s in services)
+        assert len(named) > 50 and set(named) <= set(files)
+        assert "later writes" not in " ".join((forecast + lab.run("status").stdout).split())
+    finally:
+        lab.start("w1")

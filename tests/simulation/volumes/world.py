@@ -130,6 +130,10 @@ class VolumeWorld(World):
     def findings(self):
         return [*volume_findings(self.snapshot, self.now), *service_findings(self.snapshot, self.now)]
 
+    def mounted(self, *task_ids: str) -> list[str]:
+        """The volumes of these tasks."""
+        return self.names if task_ids else []
+
     def files(self, node_id: str, name: str) -> Files:
         return self.hosts[node_id].disk.volumes.get(name, frozenset())
 
@@ -254,7 +258,7 @@ class VolumeWorld(World):
                         host.activate(volume, self.epoch, self.now)
         description = copy_of(self.snapshot.nodes[node_id]).description
         description.hostname = host.name
-        host.describe(description, node_id, self.declared(), set(self.names if agent.running else ()))
+        host.describe(description, node_id, self.declared(), set(self.mounted(*agent.running)))
         intents = NodeIntents()
         intents.put(node_id, Ready("boot", description))
         for name in self.names:
@@ -278,16 +282,16 @@ class VolumeWorld(World):
             self.report_volumes(agent.node_id)
 
     def _provide(self, agent, task) -> None:
-        host = self.hosts[agent.node_id]
+        host, names = self.hosts[agent.node_id], self.mounted(task.id)
         for volume in self.declared():
-            if volume.HasField("home") and (volume.home.node_id or host.is_old):
+            if volume.spec.name in names and volume.HasField("home") and (volume.home.node_id or host.is_old):
                 if volume.home.node_id != agent.node_id or volume.home.HasField("leaving_since"):
                     raise FailedPrecondition("the volume belongs to another node")
                 host.activate(volume, self.epoch, self.now)
-        for name in self.names:
+        for name in names:
             host.provide(name, self.now)
-        assert not agent.running, f"two containers write on {agent.node_id}"
-        for name in self.names:
+        assert set(names).isdisjoint(self.mounted(*agent.running)), f"two containers write on {agent.node_id}"
+        for name in names:
             lacking = self.needed(name) - self.files(agent.node_id, name)
             assert not lacking, f"a task starts on {agent.node_id}, where {name} lacks {len(lacking)} known writes"
         self.starts += 1
@@ -305,7 +309,7 @@ class VolumeWorld(World):
     def tick(self, number: int) -> None:
         self.after(TICK, lambda: self.tick(number + 1))
         for task_id, node_id in sorted(self.containers().items()):
-            for name in self.names:
+            for name in self.mounted(task_id):
                 write = next(self.writes)
                 self.hosts[node_id].disk.volumes[name] |= {write}
                 self.given_up[name] |= {write} if task_id in self.doomed else set()
@@ -314,15 +318,18 @@ class VolumeWorld(World):
                 self._note_latest(copy_of(volume))
         for volume in self.declared():
             if volume.home.node_id in self.up() and self.hosts[volume.home.node_id].is_primary(volume):
-                if number % COPY_EVERY == 0 or volume.home.next_node_id:
+                if self.is_due(volume, number) or volume.home.next_node_id:
                     self._copy(volume)
                 if number % BACKUP_EVERY == 0 and volume.spec.backups.target:
                     self._back_up(volume)
         self.report_all()
 
+    def is_due(self, volume: Volume, tick: int) -> bool:
+        return tick % COPY_EVERY == 0
+
     def _copy(self, volume: Volume) -> None:
         name, primary = volume.spec.name, volume.home
-        source, in_use = self.hosts[primary.node_id], bool(self.agents[primary.node_id].running)
+        source, in_use = self.hosts[primary.node_id], name in self.mounted(*self.agents[primary.node_id].running)
         targets = [node_id for node_id in copied_to(volume) if node_id in self.up()]
         if not targets or (primary.conflict and not source.is_old) or (in_use and primary.HasField("leaving_since")):
             return

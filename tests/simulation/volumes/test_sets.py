@@ -1,0 +1,185 @@
+"""A stack with rows in one volume and files in another: both go back to one moment, or the swarm says that they do not."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from swarm.clock import duration, seconds_of
+from swarm.names import STACK_LABEL
+from swarm.specs.scheduling.schedules import show_time
+from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest
+from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Volume, VolumeCopy
+
+from orchestrator.api.volumes import moves
+from orchestrator.findings.volumes import MENTIONED_FOR, volume_findings
+from orchestrator.scheduler.volumes.remedies import volume_named
+from orchestrator.store import Update, copy_of
+from tests.simulation.control_plane.test_forecast import predicted
+from tests.simulation.control_plane.world import service_spec
+from tests.simulation.volumes.world import COPY_EVERY, VolumeWorld
+
+USERS = {"files": "app", "rows": "db"}
+PROTECTED = {"copies", "failover"}
+
+
+class Shop(VolumeWorld):
+    """Each tick stores a file, and a row that names it. Only the volumes of a set are copied in the same tick."""
+
+    def __init__(self, seed: int = 1, *, rows_on: str = "n3", stack: str = "shop", **volumes: set[str]) -> None:
+        self.places, self.stack = {"files": "n3", "rows": rows_on}, stack
+        self.file_of: dict[int, int] = {}  # by row
+        super().__init__(seed, {"files": PROTECTED, "rows": PROTECTED} | volumes, nodes=5)
+        self.set_cluster(defaults=9)
+        self.run(60)
+
+    def deploy(self, first: str = "") -> None:
+        for name, service in USERS.items():
+            spec = service_spec(1)
+            spec.labels.update({STACK_LABEL: self.stack} if self.stack else {})
+            spec.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source=name, target="/data")
+            spec.task.placement.constraints.append(f"node.id=={self.places[name]}")
+            service_id = self.create_service(service, spec)
+            self.run(3)
+            self.update_service(service_id, lambda spec: spec.task.placement.ClearField("constraints"))
+
+    def set_cluster(self, *, defaults: int, level: int = 0) -> None:
+        cluster = copy_of(self.snapshot.cluster)
+        cluster.spec.defaults_level, cluster.feature_level = defaults, level or cluster.feature_level
+        self._api([Update(cluster)])
+
+    def volume(self, name: str) -> Volume:
+        return copy_of(volume_named(self.snapshot, name))
+
+    def set_copies(self, name: str, **settings) -> None:
+        volume = self.volume(name)
+        volume.spec.copies.MergeFrom(type(volume.spec.copies)(**settings))
+        self._api([Update(volume)])
+
+    def mounted(self, *task_ids: str) -> list[str]:
+        services = {task.service_name for task in map(self.snapshot.tasks.get, task_ids) if task}
+        return [name for name, service in USERS.items() if service in services]
+
+    def is_due(self, volume: Volume, tick: int) -> bool:
+        return (tick + (0 if volume.copy_set else self.names.index(volume.spec.name))) % COPY_EVERY == 0
+
+    def in_use(self) -> dict[str, str]:
+        """The node of each volume that a container uses."""
+        return {name: node_id for task_id, node_id in self.containers().items() for name in self.mounted(task_id)}
+
+    def tick(self, number: int) -> None:
+        super().tick(number)
+        if len(nodes := self.in_use()) == len(USERS):
+            self.file_of[max(self.files(nodes["rows"], "rows"))] = max(self.files(nodes["files"], "files"))
+
+    def rows_without_file(self) -> set[int]:
+        nodes = self.in_use()
+        rows, files = self.files(nodes["rows"], "rows"), self.files(nodes["files"], "files")
+        return {row for row, file in self.file_of.items() if row in rows and file not in files}
+
+    def ahead(self, later: float = 0.0) -> dict[str, str]:
+        found = volume_findings(self.snapshot, self.now + later)
+        return {each.name: each.problem for each in found if each.kind == "others-ahead"}
+
+    def holders(self, name: str) -> set[str]:
+        return {copy.node_id for copy in self.volume(name).copies}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(6))
+def test_no_row_lacks_its_file_after_a_failover(seed: int) -> None:
+    world, rng = Shop(seed), random.Random(seed)
+    world.set_copies(rng.choice(sorted(USERS)), count=rng.randint(1, 3), failover=duration(rng.choice((30, 50))))
+    for _ in range(2):
+        world.run(rng.uniform(35, 50))
+        lost = world.in_use()["rows"]
+        assert "remain" not in str(predicted(world, without=[lost]))
+        world.crash(lost)
+        world.run(70)
+        assert world.in_use()["rows"] == world.in_use()["files"] != lost
+        assert not world.rows_without_file() and not world.ahead()
+        world.heal(lost)
+
+
+def test_the_copies_of_an_upgraded_swarm_come_together_and_none_is_dropped_before() -> None:
+    world = Shop()
+    world.set_cluster(defaults=8, level=8)
+    for name, node_id in (("files", "n4"), ("rows", "n5")):
+        volume = world.volume(name)
+        del volume.copies[:]
+        volume.copies.append(VolumeCopy(node_id=node_id))
+        world._api([Update(volume)])
+    world.run(40)
+    assert not world.volume("rows").copy_set and world.holders("files") != world.holders("rows")
+    world.set_cluster(defaults=8, level=9)
+    for _ in range(40):
+        world.run(1)
+        assert all(any(name in world.hosts[id_].disk.copies for id_ in world.holders(name)) for name in USERS)
+    assert world.holders("files") == world.holders("rows") in ({"n4"}, {"n5"})
+
+
+def test_services_without_a_stack_or_a_common_volume_have_no_set() -> None:
+    world = Shop(stack="")
+    world.crash("n3")
+    world.run(60)
+    assert not world.volume("rows").copy_set and not world.ahead()
+
+
+@pytest.mark.parametrize(("defaults", "rows_stay"), [(9, True), (8, False)])
+def test_a_set_waits_for_its_longest_failover_time(defaults: int, rows_stay: bool) -> None:
+    world = Shop()
+    world.set_cluster(defaults=defaults)
+    world.set_copies("files", failover=duration(120))
+    world.crash("n3")
+    world.run(60)
+    world.heal("n3")
+    world.run(30)
+    assert (world.in_use()["rows"] == "n3") == rows_stay
+    assert list(world.ahead()) == ([] if rows_stay else ["rows"])
+
+
+@pytest.mark.parametrize(("files", "are_promoted"), [(PROTECTED, True), ({"copies"}, False)])
+def test_a_promotion_takes_the_set_along_unless_the_lost_node_may_still_write(
+    files: set[str], are_promoted: bool
+) -> None:
+    world = Shop(files=files)
+    world.set_copies("rows", failover=duration(600))
+    world.crash("n3")
+    world.run(10)
+    request = PromoteVolumeRequest(reference="rows")
+    world.commit("operator", moves.promote(world.snapshot, request, world.now, ids=world.new_id))
+    world.run(40)
+    assert world.in_use().keys() == ({"files", "rows"} if are_promoted else {"rows"})
+    assert list(world.ahead()) == ([] if are_promoted else ["rows"])
+
+
+def test_status_names_the_volume_that_is_ahead_with_both_times_for_a_day() -> None:
+    world = Shop(rows_on="n4")
+    assert "later writes remain in rows" in predicted(world, without=["n3"])["files"].reason
+    world.run(7)
+    world.crash("n3")
+    world.run(60)
+    home = world.volume("files").home
+    to, at = (show_time(seconds_of(each), "") for each in (home.contents_at, home.since))
+    said = {"files": f"went back to {to}, but later writes remain in rows (up to {at})"}
+    assert world.ahead() == said
+    request = MoveServiceRequest(reference="app", node="n4")
+    world.commit("api", moves.move(world.snapshot, request, world.now, ids=world.new_id)[0])
+    world.run(40)
+    assert world.in_use()["files"] == "n4" and world.ahead() == said
+    assert not world.ahead(later=MENTIONED_FOR)
+
+
+def test_the_advice_of_the_forecast_brings_the_volumes_into_one_set() -> None:
+    world = Shop(rows_on="n4", rows={"copies"})
+
+    def advice() -> str:
+        world.run(50)
+        return predicted(world, without=["n3"])["files"].advice
+
+    assert advice().endswith("swarmctl service move db n3")
+    request = MoveServiceRequest(reference="db", node="n3")
+    world.commit("api", moves.move(world.snapshot, request, world.now, ids=world.new_id)[0])
+    assert advice() == "swarmctl volume update --copies 1 --failover 30s rows"
+    world.set_copies("rows", failover=duration(30))
+    assert not advice()
