@@ -180,7 +180,7 @@ class Manager:
             self._clock,
             id_source(),
             ConfinedWorkers(self.store, self._clock, (options.advertise, options.cluster_port), caches),
-            paths.manager,
+            caches,
         )
         self._leader_work = LeaderWork(
             self.consensus.leadership,

@@ -10,16 +10,15 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
-import tempfile
+import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import AsyncExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 
 from swarm.clock import Clock
-from swarm.errors import AlreadyExists, Conflict, NotFound
+from swarm.errors import AlreadyExists, Conflict, NotFound, Unavailable
 from swarm.ids import IdSource
 from swarm.rpc.cancellation import cancelled, first_failure
 from swarm.supervision import Supervisor
@@ -30,6 +29,7 @@ from orchestrator.queries.standby import is_on_standby
 from orchestrator.requests.ledger import Ledger
 from orchestrator.requests.states import FIRST_RETRY, move
 from orchestrator.sources import deployments
+from orchestrator.sources.caches import SourceCaches
 from orchestrator.sources.repository import Polled
 from orchestrator.sources.workers import Workers
 from orchestrator.store import Snapshot, Store, Transactions, copy_of, kinds
@@ -43,14 +43,12 @@ MAX_CONFLICTS = 10  # in a row
 
 @dataclass(eq=False)
 class SourceFollower:
-    """`directory` takes the archives, which have no names."""
-
     store: Store
     transactions: Transactions
     clock: Clock
     ids: IdSource
     workers: Workers
-    directory: Path
+    files: SourceCaches
 
     def __post_init__(self) -> None:
         self._triggers: dict[str, asyncio.Event] = {}  # by the id of the source
@@ -101,9 +99,8 @@ class SourceFollower:
             return False
         if running.generation < before.spec.generation:  # a rehearsal outlasts a change of the settings
             return False
-        with tempfile.TemporaryFile(dir=self.directory) as archive:
-            async with self._polls_of[source.team_id], self._polls:
-                polled = await self.workers.poll(source, running.commit, archive.fileno())
+        with self.files.archive() as archive:
+            polled = await self._poll(source, running.commit, archive)
         if polled.commit != running.commit:
             return False
 
@@ -137,8 +134,8 @@ class SourceFollower:
                 earliest, deployment_id = self.clock.monotonic() + MIN_PAUSE, self.ids()
                 self._running.add(deployment_id)
                 try:
-                    with tempfile.TemporaryFile(dir=self.directory) as archive:
-                        await self._poll_and_deploy(source, deployment_id, archive.fileno())
+                    with self.files.archive() as archive:
+                        await self._poll_and_deploy(source, deployment_id, archive)
                 finally:
                     self._running.discard(deployment_id)
                 await self._until_next_poll(source_id, trigger)
@@ -157,10 +154,13 @@ class SourceFollower:
             if left <= FIRST_RETRY:
                 return
 
+    async def _poll(self, source: Source, known_commit: str, archive: int) -> Polled:
+        async with self._polls_of[source.team_id], self._polls:
+            return await self.workers.poll(source, known_commit, archive)
+
     async def _poll_and_deploy(self, source: Source, deployment_id: str, archive: int) -> None:
         known_commit = "" if deployments.is_due(source, self.clock.wall()) else source.status.head
-        async with self._polls_of[source.team_id], self._polls:
-            polled = await self.workers.poll(source, known_commit, archive)
+        polled = await self._poll(source, known_commit, archive)
         noted = await self._edit(source.id, partial(self._note_poll, source.spec, polled, deployment_id))
         if noted is None or not _is_newest(noted, deployment_id, SourceDeployment.QUEUED):
             return
@@ -168,10 +168,25 @@ class SourceFollower:
         def start(ledger: Ledger) -> None:
             move(ledger.push, StackRequest.CAUSE_BUILD_BEGAN, ledger.push.detail)
 
-        async with self._deployment_of[source.team_id], self._deployments:
+        size = os.fstat(archive).st_size
+        async with AsyncExitStack() as turn:
+            for lock in (self._deployment_of[source.team_id], self._deployments):
+                with self.files.queued(archive) if lock.locked() else nullcontext():
+                    await turn.enter_async_context(lock)
             started = await self._edit(source.id, start)
-            if started and _is_newest(started, deployment_id, SourceDeployment.BUILDING):
+            if not started or not _is_newest(started, deployment_id, SourceDeployment.BUILDING):
+                return
+            if os.fstat(archive).st_size == size or await self._fetched_again(started, polled, archive):
                 await self._deploy(source, deployment_id, archive)
+
+    async def _fetched_again(self, source: Source, first: Polled, archive: int) -> bool:
+        """For an archive that had no room. Interrupts the deployment unless the repository still has the same files."""
+        again = await self._poll(source, "", archive)
+        if again.tree == first.tree:
+            return True
+        code, error = Unavailable.exit_code, again.error or again.refusal or f"commit {again.commit[:7]} was pushed"
+        await self._edit(source.id, partial(deployments.note_exit, code=code, error=error, now=self.clock.wall()))
+        return False
 
     def _note_poll(self, spec: SourceSpec, polled: Polled, new_id: str, ledger: Ledger) -> None:
         if ledger.source.spec == spec:  # otherwise this task is about to be cancelled

@@ -17,6 +17,7 @@ from orchestrator.manager.release_snapshots import ReleaseSnapshots
 from orchestrator.releases.carrying import Carrier
 from orchestrator.requests.approval import conclude
 from orchestrator.requests.keeping import keep_requests
+from orchestrator.sources.caches import SourceCaches
 from orchestrator.sources.follower import SourceFollower
 from orchestrator.sources.workers import Workers
 from orchestrator.store import Change
@@ -110,9 +111,8 @@ class Leader:
             if self.meters is not None:
                 loops.append(MeteredAutoscaler(world, self, self.meters).run())
             if self.workers is not None:
-                follower = SourceFollower(
-                    world.store, self, world.clock, world.new_id, self.workers, Path(gettempdir())
-                )
+                files = SourceCaches(world.store, Path(gettempdir()))
+                follower = SourceFollower(world.store, self, world.clock, world.new_id, self.workers, files)
                 loops.append(self._follow(follower))
             self.tasks, self.is_replaced = [self.loop.create_task(each) for each in loops], False
         self.loop.run_forever()  # until it is idle

@@ -50,3 +50,16 @@ async def test_nothing_stays_of_an_interrupted_poll_or_a_lost_leadership(kept: S
     assert [contents(kept, name) for name in "ab"] == ["", "b"]
     await cancelled(leading)
     assert not contents(kept, "b") and not any(tmp_path.iterdir())
+
+
+def test_archives_take_the_room_of_caches_and_only_queued_ones_are_emptied(kept, monkeypatch) -> None:
+    monkeypatch.setattr(caches, "MAX_BYTES", 4)
+    fill(kept, "ab")
+    with kept.archive() as running, kept.archive() as first, kept.archive() as second:
+        os.write(running, b"12")
+        os.write(first, b"1")
+        with kept.queued(first):
+            os.write(second, b"12")
+            with kept.queued(second):
+                assert [os.fstat(each).st_size for each in (running, first, second)] == [2, 1, 0]
+    assert [contents(kept, name) for name in "ab"] == ["", "b"]
