@@ -68,7 +68,7 @@ from agent.tasks.supervisor import TaskSupervisor
 from agent.tasks.team_limits import TeamLimits
 from agent.volumes.leases import Leases
 from agent.volumes.replication.generations import protect_copy
-from agent.volumes.replication.primary import PrimaryVolumes, add_contents
+from agent.volumes.replication.primary import PrimaryVolumes
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.reports import VolumeReporter
 from agent.volumes.store import SwarmHooks
@@ -359,7 +359,7 @@ class Member:
             description.fault.CopyFrom(self._fitness.fault)
         if self._repair is not None:
             description.last_repair.CopyFrom(self._repair)
-        add_contents(description, self.volumes.contents())
+        description.contents.extend(self.volumes.contents())
         return description
 
     def report_repair(self, reason: str) -> None:

@@ -15,6 +15,7 @@ from swarm.errors import InvalidArgument
 from swarm.host.labs import IN_LAB
 from swarm.http.listener import check_reach
 from swarm.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, NODE_SOCKET, RUN_DIRECTORY, STATE_DIRECTORY
+from swarm.reports import MAX_LABEL_BYTES
 from swarm.specs.containers.devices import offered
 from swarm.specs.syntax.quantities import byte_count, duration
 from swarm.v1 import types_pb2 as types
@@ -164,6 +165,8 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
         if not (name and separator):
             parser.error(f"--labels: {each!r} is not KEY=VALUE")
         labels[name] = value
+    if types.NodeDescription(engine_labels=labels).ByteSize() > MAX_LABEL_BYTES:
+        parser.error(f"--labels: together they may have {MAX_LABEL_BYTES >> 10} KiB; give fewer or shorter ones")
     return Options(
         chosen.state_dir.absolute(),
         chosen.run_dir.absolute(),

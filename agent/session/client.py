@@ -2,7 +2,8 @@
 
 The client tries the managers in random order, which spreads the sessions over them. If all fail, it waits as long as
 the retry policy says. A `SessionHandler` gets the manager's messages. Task statuses and the index of the applied networks
-wait here until there is a session. The manager sets the heartbeat period.
+wait here until there is a session. The manager sets the heartbeat period. `swarm.reports` fits descriptions and statuses
+to the managers' limits.
 
 Pings notice a manager whose process hangs, and missing keepalives one whose event loop does. Both may be too late
 for a node whose volumes need a lease. So that node asks again soon if an answer is missing, leaves a manager that stays
@@ -30,6 +31,7 @@ from swarm.clock import Clock, seconds_of
 from swarm.errors import NodeRemoved, SwarmError, Unavailable, first_error, from_rpc
 from swarm.identity.peers import TlsMaterial
 from swarm.names import MANAGER_TLS_NAME
+from swarm.reports import fit_description, fit_status
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.channels import open_session_channel
 from swarm.rpc.probe import Probe
@@ -145,7 +147,7 @@ class SessionClient:
 
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         due = self._outbox.due_at()
-        self._outbox.put(task_id, status, self.clock.monotonic(), urgent=urgent)
+        self._outbox.put(task_id, fit_status(status), self.clock.monotonic(), urgent=urgent)
         if self._outbox.due_at() != due:
             self._wake.set()
 
@@ -311,6 +313,7 @@ class SessionClient:
                 await self._reach(channel, call, address)
                 sent_at = self.clock.wall()
                 first = dispatcher.AgentMessage(hello=self.handler.hello())
+                first.hello.description.CopyFrom(fit_description(first.hello.description))
                 first.hello.takes_reads = True
                 self._sent_volume_report = self._volume_report
                 first.hello.volume_report.CopyFrom(self._volume_report)
@@ -448,7 +451,7 @@ class SessionClient:
                 await call.write(dispatcher.AgentMessage(interest=interest))
             if self._describe:
                 self._describe = False
-                await call.write(dispatcher.AgentMessage(description=self.handler.described()))
+                await call.write(dispatcher.AgentMessage(description=fit_description(self.handler.described())))
             if min(self._applied_index, self._awaited_index) > acknowledged and self.clock.monotonic() >= ack_at:
                 acknowledged = self._applied_index
                 ack_at = self.clock.monotonic() + ACK_INTERVAL

@@ -50,7 +50,6 @@ from agent.volumes.subpaths import release_subpaths
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SHARED_PREFIX = "shared-"  # of the last part in the name of an anonymous volume that sidecars mount too
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
-MAX_REPORTED = 200  # volumes; a node's description has a limited size
 MAX_EXAMINED = 10_000  # files that are examined to find the last write
 _REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that users chose
 _USED = "volumes"  # the file in a container's directory
@@ -203,11 +202,11 @@ class VolumeStore:
                     used.by_hand = self._standalone_marker(name).exists()
                     used.empty = all(map(self.is_standalone, users.get(name, ()))) and is_empty(self.path(name))
                     found.append(used)
-        return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)[:MAX_REPORTED]
+        return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)
 
     def missing(self) -> list[str]:
         """The volumes that tasks have used here, and whose files are gone. Reads files."""
-        return self.expected.missing(self._names())[: MAX_REPORTED // 2]
+        return self.expected.missing(self._names())
 
     def activation_lock(self, name: str) -> asyncio.Lock:
         """The lock for deciding which contents become the volume."""

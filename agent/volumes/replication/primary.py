@@ -47,7 +47,6 @@ OVERDUE = 5.0  # seconds by which a copy may be late before its primary node see
 COMMAND_TIMEOUT = 60.0  # for the commands before and after a copy
 SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused because it did not know the volume yet
 CATCH_UP_TIMEOUT = 60.0  # seconds for which a backup or a restored snapshot waits for the copies
-MAX_DESCRIPTION = 60 << 10  # bytes; the managers accept 64 KiB
 NEVER = float("inf")
 
 
@@ -393,15 +392,6 @@ class PrimaryVolumes:
             output = result.output.decode(errors="replace").strip()[-200:]
             failure = f"the command `{command}` exited with code {result.exit_code}"
             raise FailedPrecondition(f"{failure}: {output}" if output else failure)
-
-
-def add_contents(description: types.NodeDescription, versions: Sequence[types.Contents]) -> None:
-    """Adds as many versions as fit. The managers compare the others by their generation."""
-    room = MAX_DESCRIPTION - description.ByteSize()
-    for each in versions:
-        room -= each.ByteSize() + 4
-        if room > 0:
-            description.contents.append(each)
 
 
 def _without_progress(report: types.Contents) -> types.Contents:

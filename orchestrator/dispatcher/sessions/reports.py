@@ -13,15 +13,12 @@ from collections.abc import Iterator
 from swarm.errors import InvalidArgument
 from swarm.escaping import is_word
 from swarm.names import is_node_address
+from swarm.reports import MAX_DESCRIPTION_BYTES, MAX_STATUS_BYTES, fit_description, fit_status
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-MAX_STATUS_BYTES = 8 << 10  # a normal status has a few hundred
-MAX_STATUS_TEXT = 500  # characters that are kept of each text if the status is too large
-MAX_DESCRIPTION_BYTES = 64 << 10  # mostly labels
 MAX_WORD = 256  # characters of a hostname or a boot id
 _CONTAINER_ID = re.compile("[0-9a-f]{64}")
-_CUT = "… (cut)"
 
 
 def check_hello(hello: dispatcher.SessionHello) -> None:
@@ -32,7 +29,8 @@ def check_hello(hello: dispatcher.SessionHello) -> None:
 
 
 def check_description(description: types.NodeDescription) -> None:
-    """Raises InvalidArgument if the description is malformed or too large."""
+    """Fits the description of an older agent in place. Raises InvalidArgument if it is malformed or still too large."""
+    description.CopyFrom(fit_description(description))
     if description.ByteSize() > MAX_DESCRIPTION_BYTES:
         raise InvalidArgument(
             f"the node's description is {description.ByteSize()} bytes large, {MAX_DESCRIPTION_BYTES} are allowed; give the "
@@ -78,23 +76,13 @@ def _words(description: types.NodeDescription) -> Iterator[tuple[str, str]]:
 
 
 def bounded(status: types.TaskStatus) -> types.TaskStatus:
-    """Returns the status, with shortened texts if it is too large.
+    """Returns the status, shortened if it is too large.
 
     Raises InvalidArgument if it is still too large after that.
     """
-    if status.ByteSize() <= MAX_STATUS_BYTES:
-        return status
-    short = types.TaskStatus()
-    short.CopyFrom(status)
-    short.message, short.error = _cut(status.message), _cut(status.error)
-    if status.HasField("container"):
-        short.container.last_output = _cut(status.container.last_output)
+    short = fit_status(status)
     if short.ByteSize() > MAX_STATUS_BYTES:
         raise InvalidArgument(
             f"a task's status of {short.ByteSize()} bytes is larger than the {MAX_STATUS_BYTES} allowed"
         )
     return short
-
-
-def _cut(text: str) -> str:
-    return text if len(text) <= MAX_STATUS_TEXT else text[: MAX_STATUS_TEXT - len(_CUT)] + _CUT

@@ -148,6 +148,26 @@ async def test_hello_names_the_boot_and_what_was_seen(tmp_path: Path) -> None:
         await finished(manager)
 
 
+async def test_descriptions_and_statuses_fit_the_limits_of_older_managers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    large = types.NodeDescription(images=[{"image_id": f"sha256:{number:064x}"} for number in range(1000)])
+    monkeypatch.setattr(Handler, "hello", lambda _: dispatcher.SessionHello(description=large))
+    monkeypatch.setattr(Handler, "described", lambda _: large, raising=False)
+    sizes = []
+
+    async def script(talk: Conversation) -> None:
+        await talk.start()
+        sizes.extend(each.ByteSize() for each in (talk.hello.description, await talk.read("description")))
+        sizes.append((await talk.read("statuses")).updates[0].status.ByteSize())
+
+    async with session(tmp_path, [script]) as (client, _, (manager,)):
+        client.describe()
+        client.status("t", types.TaskStatus(open_ports=range(20_000, 30_000)), urgent=True)
+        await finished(manager)
+    assert [0 < size <= limit << 10 for size, limit in zip(sizes, (64, 64, 8), strict=True)] == [True] * 3
+
+
 async def test_a_session_is_opened_once_the_host_has_descriptors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -6,12 +6,13 @@ from typing import Any
 
 import pytest
 from swarm.errors import InvalidArgument, ResourceExhausted
+from swarm.reports import MAX_STATUS_BYTES, MAX_STATUS_TEXT
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.sessions import statuses
-from orchestrator.dispatcher.sessions.reports import MAX_STATUS_BYTES, MAX_STATUS_TEXT, check_hello
+from orchestrator.dispatcher.sessions.reports import check_hello
 from orchestrator.dispatcher.sessions.statuses import StatusQueue, status_changes
 from orchestrator.store import Create, SetTaskStatus
 from tests.unit.orchestrator.dispatcher.worlds import World, task
