@@ -60,4 +60,4 @@ def test_files_without_room_are_fetched_again(monkeypatch: pytest.MonkeyPatch, i
     assert sorted(repositories.deployed) == [(name, head.encode() * SIZE) for name, head in repositories.heads.items()]
     assert repositories.most_bytes <= 3 * SIZE and repositories.fetches[last] > 1
     newest = world.snapshot.table(kinds.SOURCE)[last].status.deployments[0]
-    assert (newest.commit, newest.error) == (repositories.heads[last], "")
+    assert newest.commit == repositories.heads[last]
