@@ -55,7 +55,6 @@ OVERDUE = 5.0  # seconds by which a copy may be late before its primary node see
 MAX_HOLD_BACK = 300.0  # seconds for which a slow or failing volume may delay the copies of its set
 SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused because it did not know the volume yet
 CATCH_UP_TIMEOUT = 60.0  # seconds for which a backup or a restored snapshot waits for the copies
-MAX_DESCRIPTION = 60 << 10  # bytes; the managers accept 64 KiB
 NEVER = float("inf")
 
 
@@ -439,15 +438,6 @@ class PrimaryVolumes:
         progress.moved += size
         if current.home.rate and not current.home.HasField("leaving_since"):
             await asyncio.sleep(size / current.home.rate)
-
-
-def add_contents(description: types.NodeDescription, versions: Sequence[types.Contents]) -> None:
-    """Adds as many versions as fit. The managers compare the others by their generation."""
-    room = MAX_DESCRIPTION - description.ByteSize()
-    for each in versions:
-        room -= each.ByteSize() + 4
-        if room > 0:
-            description.contents.append(each)
 
 
 def _without_progress(report: types.Contents) -> types.Contents:
