@@ -21,7 +21,7 @@ jobs:
       - run: sudo .ci/run
 
   macos-client:
-    runs-on: macos-14
+    runs-on: macos-26
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4

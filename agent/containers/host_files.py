@@ -8,14 +8,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from pathlib import Path
+from typing import TypeVar
 
 from swarm.errors import InvalidArgument
 
 from agent.containers.settings import ETC_FILES
 from agent.network.interface import ContainerNetwork
+
+Result = TypeVar("Result")
 
 
 def reserve_etc(directory: Path) -> None:
@@ -53,31 +56,40 @@ def _create_source(source: Path) -> None:
 
 
 async def check_source(subject: str, source: Path, advice: str, timeout: float, *, create: bool = False) -> None:
-    """Raises InvalidArgument with the `advice` if the source of a mount does not exist. The check has its own thread that
-    can be abandoned: it hangs forever if the path is on a file server that is gone."""
-    found: Future[bool] = Future()
+    """Raises InvalidArgument with the `advice` if the source of a mount does not exist."""
+
+    def exists() -> bool:
+        if create:
+            _create_source(source)
+        return source.exists()
+
+    if not await examined(subject, exists, timeout):
+        raise InvalidArgument(f"{subject} does not exist on this node; {advice}")
+
+
+async def examined(subject: str, examine: Callable[[], Result], timeout: float) -> Result:
+    """Calls `examine` in a thread that can be abandoned: it hangs forever if its path is on a file server that is gone.
+
+    Raises InvalidArgument."""
+    found: Future[Result] = Future()
     found.set_running_or_notify_cancel()
 
-    def check() -> None:
+    def call() -> None:
         try:
-            if create:
-                _create_source(source)
-            found.set_result(source.exists())
-        except (OSError, InvalidArgument) as error:
+            found.set_result(examine())
+        except Exception as error:  # noqa: BLE001 – the caller gets it
             found.set_exception(error)
 
-    threading.Thread(target=check, daemon=True).start()
+    threading.Thread(target=call, daemon=True).start()
     try:
         async with asyncio.timeout(timeout):
-            there = await asyncio.wrap_future(found)
+            return await asyncio.wrap_future(found)
     except TimeoutError as error:
         raise InvalidArgument(
             f"{subject} could not be checked within {timeout:g} s on this node; is its file server gone?"
         ) from error
     except OSError as error:
         raise InvalidArgument(f"{subject} cannot be used on this node: {error.strerror}") from error
-    if not there:
-        raise InvalidArgument(f"{subject} does not exist on this node; {advice}")
 
 
 def within(rootfs: Path, target: str) -> Path | None:

@@ -15,6 +15,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -24,6 +25,7 @@ from swarm.v1 import types_pb2 as types
 from agent.containers import host_files, settings
 from agent.containers.backends import Backends
 from agent.containers.host_copies import copy_host_path
+from agent.containers.host_paths import EXPECTED, ExpectedPaths, Loss
 from agent.containers.settings import VolumeMount
 from agent.exec.files import FileView
 from agent.host.disk import remove_tree
@@ -115,8 +117,34 @@ class Launch(ABC):
 
     async def provide_volume(self, volume: VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
         """`content` fills the volume if it is new."""
+        if path := self.backends.volumes.bound_path(spec):
+            await self.provide_host_path(f"the device {path} of the volume {spec.name}", Path(path))
         writes = self.will_start and not volume.read_only
         await self.backends.volumes.provide(self.id, spec, content, writes=writes, mode=volume.options.mode)
+
+    async def provide_host_path(self, subject: str, path: Path, *, create: bool = False) -> None:
+        """Raises SwarmError if the path is missing, or has lost the data that containers had there."""
+        expected, timeout = ExpectedPaths(self.backends.directories.state / EXPECTED), self.backends.mount_timeout
+        while loss := await host_files.examined(subject, partial(expected.loss, path), timeout):
+            if not loss.disk and self.recreates_removed_paths():
+                self.notices += (f"{loss.problem('this node')}, so it starts empty",)
+                break
+            await self.wait_for_path(loss)
+        await host_files.check_source(subject, path, self.missing_source, timeout, create=create)
+        if self.starts_by_itself():
+            await host_files.examined(subject, partial(expected.add, path), timeout)
+
+    def starts_by_itself(self) -> bool:
+        """Whether the container or a successor may start later without a user. Only then does it mark its host paths."""
+        return False
+
+    def recreates_removed_paths(self) -> bool:
+        """Whether a directory that is gone counts as removed on purpose, as long as its disk is mounted."""
+        return True
+
+    async def wait_for_path(self, loss: Loss) -> None:
+        """Returns when the path is worth another look."""
+        raise FailedPrecondition(f"{loss.problem('this node')}; {loss.advice}")
 
     async def write_secrets(self) -> None:  # noqa: B027 – only tasks have any
         """Writes secrets and configs to `paths.files`."""
@@ -160,10 +188,8 @@ async def provide_mounts(launch: Launch) -> None:
     container, advice, timeout = launch.spec.container, launch.missing_source, launch.backends.mount_timeout
     for mount in container.mounts:
         if mount.type in (types.MOUNT_TYPE_BIND, types.MOUNT_TYPE_UNSPECIFIED):
-            source = Path(mount.source)
-            await host_files.check_source(
-                f"the bind mount {mount.source}", source, advice, timeout, create=mount.create_source
-            )
+            subject = f"the bind mount {mount.source}"
+            await launch.provide_host_path(subject, Path(mount.source), create=mount.create_source)
     for volume in settings.volumes_of(launch.id, container, launch.image.config):
         spec = types.VolumeSpec()
         spec.CopyFrom(volume.options.spec)

@@ -180,6 +180,7 @@ class Member:
         self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
         self._port_conflicts: dict[PortKey, str] = {}
         self._host_problems = HostProblems()
+        self._defaults_level = 0
         self._routing = Routing()
         self._paths = PathWatch(self.session.describe)
         self._fitness = FitnessWatch(self.record.node_id, self.session, self.assigned, self.proxy)
@@ -203,6 +204,7 @@ class Member:
         hooks = SwarmHooks(
             node_id=self.record.node_id,
             epoch=lambda: self.assigned.mirror.epoch,
+            defaults_level=lambda: self._defaults_level,
             declared=self.assigned.objects.volume_named,
             changed=self._volumes_changed,
             admit=self._leases.admit,
@@ -464,6 +466,7 @@ class Member:
             self._parts.use_registry(self.record.default_registry)
         self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
+        self._defaults_level = settings.defaults_level
         self.plugins.use(settings.plugins)
         self.role.settings(settings)
         self._fitness.take_verdict(is_unfit=is_out_of_service(settings.node))

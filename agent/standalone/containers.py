@@ -189,7 +189,8 @@ class StandaloneContainers:
                 record, notices = await self._new_record(name, request)
                 self._records.reserve(record.id)  # first, so that the next process finds what a killed one leaves
                 try:
-                    record.rootfs = str((await self._launch(record).provide_files()).rootfs)
+                    launch = self._launch(record)
+                    record.rootfs = str((await launch.provide_files()).rootfs)
                     await asyncio.to_thread(self._records.write, record, safely=True)
                 except BaseException:
                     await asyncio.shield(self._remove_leftover(record.id))
@@ -197,7 +198,7 @@ class StandaloneContainers:
         finally:
             self._creating.discard(name)
         self._add(record).container.publish(record)
-        warnings = (*notices, *network_warnings(record.spec, self._networks))
+        warnings = (*notices, *launch.notices, *network_warnings(record.spec, self._networks))
         return containers.CreateContainerResponse(id=record.id, warnings=warnings)
 
     def _launch(self, record: LocalContainer) -> StandaloneLaunch:

@@ -114,7 +114,7 @@ class StandaloneController:
 
     # ------------------------------------------------------------------------------------------------------- runs
 
-    async def start(self) -> None:
+    async def start(self, *, automatic: bool = False) -> None:
         """Does nothing if the container runs. Raises SwarmError."""
         async with self._lock:
             self._check_present()
@@ -125,7 +125,7 @@ class StandaloneController:
             self._cancel_restart()
             self.save(stopped=False, restart_count=0)
             try:
-                await self._run()
+                await self._run(automatic=automatic)
             except SwarmError as error:
                 if self.record.spec.auto_remove:
                     await self._remove(volumes=True)
@@ -134,9 +134,10 @@ class StandaloneController:
                 raise
             self._in_background(self._supervise)
 
-    async def _run(self) -> None:
+    async def _run(self, *, automatic: bool) -> None:
         """Begins a run. After a failure the record says why."""
         launch = self.launch()
+        launch.is_automatic = automatic
         try:
             await self.container.create(launch)
             await self.clients.connect_waiting()
@@ -221,7 +222,7 @@ class StandaloneController:
                     await self._remove(volumes=True)
         try:
             if starts:
-                await self.start()
+                await self.start(automatic=True)
         except SwarmError as error:
             log.warning("%s could not be restarted: %s", self.container, error)
 
@@ -244,7 +245,7 @@ class StandaloneController:
                 if self.record.state != RESTARTING or self._engine.is_shutting_down:  # the next boot restarts it
                     return
                 try:
-                    await self._run()
+                    await self._run(automatic=True)
                     exited = None
                 except SwarmError as error:
                     log.warning("%s could not be restarted: %s", self.container, error)

@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
+from swarm.specs.containers.restart_rules import ALWAYS, ON_FAILURE, UNLESS_STOPPED
 from swarm.specs.networking.ports import exposed_ports
 from swarm.v1.containers_pb2 import LocalContainer, LocalPort
 
@@ -33,6 +34,7 @@ class StandaloneLaunch(Launch):
         self._record, self._networks = record, networks
         self.image = Image(record.image_id, "", record.image, settings.image_config(record))
         self.is_brief = record.spec.auto_remove
+        self.is_automatic = False  # its restart policy starts it, and no user
         self.attachment = StandaloneAttachment(ContainerNetwork(None, "", "", ()), ())
         mode = record.spec.network_mode
         self._shared = mode.removeprefix(SHARED) if mode.startswith(SHARED) else ""  # whose network it uses
@@ -41,6 +43,12 @@ class StandaloneLaunch(Launch):
 
     def hold_image(self) -> AbstractAsyncContextManager[Image]:
         return nullcontext(self.image)  # its root filesystem holds it
+
+    def starts_by_itself(self) -> bool:
+        return self._record.spec.restart.name in (ALWAYS, ON_FAILURE, UNLESS_STOPPED)
+
+    def recreates_removed_paths(self) -> bool:
+        return not self.is_automatic
 
     async def namespace(self) -> Path | None:
         if self._shared:

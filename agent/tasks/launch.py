@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from swarm.errors import InUse, SwarmError
+from swarm.feature_levels import EXPECTED_PATHS
 from swarm.names import HOST_GATEWAY, OWNER_LABEL, RAW_SOCKETS, STACK_LABEL
 from swarm.specs.containers import devices
 from swarm.specs.networking.networks import partner_of
@@ -22,6 +23,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import HostAccess
 
 from agent.containers import settings
+from agent.containers.host_paths import Loss
 from agent.containers.launch import Launch
 from agent.host.layout import Owner
 from agent.images.interface import Image, ImageConfig
@@ -30,6 +32,7 @@ from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings
 from agent.tasks import files, sidecars
+from agent.tasks.events import PrepareProgress
 from agent.tasks.host import TaskHost
 from agent.tasks.pods import pod_id
 from agent.volumes.plugins.protocol import PluginDown
@@ -41,10 +44,11 @@ NETWORK_TIMEOUT = 20.0  # seconds to wait for the node's networks
 OBJECT_TIMEOUT = 20.0  # seconds to wait for an object from the managers
 PLUGIN_TIMEOUT = 60.0  # seconds to wait for a volume plugin; then the scheduler may find a better node
 PLUGIN_POLL = 1.0
+PATH_POLL = 2.0
 
 
 class TaskLaunch(Launch):
-    """`progress` gets the current step and what delays it ("" for nothing). `find_partner` is for sidecars."""
+    """`post` gets the current step and what delays it. `find_partner` is for sidecars."""
 
     owner = Owner.TASK
     missing_source = "create it there or constrain the placement"
@@ -55,16 +59,20 @@ class TaskLaunch(Launch):
         task: types.Task,
         service: types.ServiceSpec,
         host: TaskHost,
-        progress: Callable[[str, str], None],
+        post: Callable[[PrepareProgress], None],
         find_partner: Callable[[str], sidecars.Partner | None],
     ) -> None:
         self._service = service
-        self._task, self._host, self._progress, self._find_partner = task, host, progress, find_partner
+        self._task, self._host, self._post, self._find_partner = task, host, post, find_partner
         self._partner: sidecars.Partner | None = None
         super().__init__(task.id, self._filled_in(), host.backends)
         self.slot = host.starts
+        self._reported_loss: Loss | None = None
         if task.team_limits.copies_host_paths:
             self.paths = replace(self.paths, host_copies=self.paths.etc / "host-paths")  # it is removed with that
+
+    def _progress(self, message: str, delay: str) -> None:
+        self._post(PrepareProgress(message, delay))
 
     @asynccontextmanager
     async def hold_image(self) -> AsyncIterator[Image]:
@@ -197,6 +205,25 @@ class TaskLaunch(Launch):
         if terms := [each.version.term for each in self._task.supersedes if each.name == volume.name]:
             await asyncio.to_thread(volumes.history.supersede, volume.name, terms)
             volumes.swarm.changed()
+
+    async def provide_host_path(self, subject: str, path: Path, *, create: bool = False) -> None:
+        await super().provide_host_path(subject, path, create=create)
+        if self._reported_loss is not None:
+            self._reported_loss = None
+            self._progress("preparing", "")
+
+    def starts_by_itself(self) -> bool:
+        return True
+
+    def recreates_removed_paths(self) -> bool:
+        return self.backends.volumes.swarm.defaults_level() < EXPECTED_PATHS
+
+    async def wait_for_path(self, loss: Loss) -> None:
+        """The task does not fail, because its successor could start empty on another node."""
+        if loss != self._reported_loss:
+            self._reported_loss, problem = loss, loss.problem(self._host.node().hostname)
+            self._post(PrepareProgress(problem, f"{problem}; {loss.advice}", cause=types.TASK_CAUSE_AWAITS_PATH))
+        await self.backends.sleep(PATH_POLL)
 
     async def create_plugin_volumes(self) -> bool:
         """Does not mount them. Returns whether the task has any."""

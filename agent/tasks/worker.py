@@ -271,19 +271,16 @@ class TaskWorker:
         if self.spec is None:
             raise InternalError("the managers did not send the task's spec")
 
-        def progress(message: str, delay: str) -> None:
-            self._post(events.PrepareProgress(message, delay))
-
         if self.task.desired_state == types.TASK_STATE_READY:  # the old task stops when this one is prepared
             await self._route_checks.ask_old(self.task.expected.route_checks)
         task, find_partner = self.task, partial(self._others.partner, self.task)
-        launch = TaskLaunch(task, self.spec, self._host, progress, find_partner)
+        launch = TaskLaunch(task, self.spec, self._host, self._post, find_partner)
         specs = [step_spec(task.id, self.spec, step) for step in self.spec.task.pre_start]
         # Like a step, a plugin's mount must wait for the old task: it could take a disk from that task's node.
         # So must a sidecar, whose partner has no process until then.
         if await launch.create_plugin_volumes() or specs or task.partner_id:
             steps = Steps(self.container, self._post, partial(self._before_start, launch), self._last_line)
-            launches = [StepLaunch(task, spec, self._host, progress, find_partner) for spec in specs]
+            launches = [StepLaunch(task, spec, self._host, self._post, find_partner) for spec in specs]
             if task.pod_id and self._others.has_run(task.pod_id):
                 launches = [step for step in launches if not step.finds_its_volumes()]
             await steps.run(launches, launch, self._may_start)

@@ -16,6 +16,8 @@ from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition
 from swarm.host.process import run
+from swarm.specs.storage.volumes import differences, plugin_of
+from swarm.v1.types_pb2 import VolumeSpec
 
 from agent.host.mounting import mount_points
 
@@ -23,6 +25,16 @@ MOUNT_TIMEOUT = 60.0  # a file server may be slow, or gone
 CHECK_TIMEOUT = 10.0
 COPY_TIMEOUT = 600.0
 _WINDOWS_SHARES = ("cifs", "smb3")
+
+
+def check_same(wanted: VolumeSpec, existing: VolumeSpec) -> None:
+    """Another volume of this name must not stand in for the wanted one. Raises FailedPrecondition."""
+    if found := differences(wanted, existing):
+        what = "that keeps the files of its device" if existing.options and not plugin_of(existing) else ""
+        raise FailedPrecondition(
+            f"the volume {wanted.name} exists on this node with {found}; choose another name, or remove its services "
+            f"and containers, and then the volume ({what or 'that deletes its files'})"
+        )
 
 
 async def mount(options: Mapping[str, str], target: Path, timeout: float = MOUNT_TIMEOUT) -> None:

@@ -27,10 +27,10 @@ from swarm.clock import timestamp
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
 from swarm.host import durable
 from swarm.host.process import run
-from swarm.names import SINGLE_WRITER_LABEL
+from swarm.names import FRESH_LABEL, SINGLE_WRITER_LABEL
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import carried_through
-from swarm.specs.storage.volumes import DRIVER, binds, is_directory, is_single_writer, owner_of, plugin_of
+from swarm.specs.storage.volumes import binds, bound_path, is_directory, is_single_writer, owner_of, plugin_of
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -42,7 +42,7 @@ from agent.host.mounting import unmount
 from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
 from agent.volumes.history import History
-from agent.volumes.mounting import COPY_TIMEOUT, fill, fill_if_empty, is_mounted, mount
+from agent.volumes.mounting import COPY_TIMEOUT, check_same, fill, fill_if_empty, is_mounted, mount
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.mounts import Kill, PluginVolumes
 from agent.volumes.subpaths import release_subpaths
@@ -55,6 +55,7 @@ MAX_EXAMINED = 10_000  # files that are examined to find the last write
 _REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that users chose
 _USED = "volumes"  # the file in a container's directory
 _WRITES = "volumes-written"  # the same while a standalone container runs: those that are not read-only
+_NOT_INHERITED = (FRESH_LABEL, "com.docker.compose.", "com.docker.volume.")  # a snapshot must not pass for its volume
 _NOT_A_VOLUME = "lost+found"  # if the volumes have a separate disk
 
 
@@ -64,6 +65,7 @@ class SwarmHooks:
 
     node_id: str = ""
     epoch: Callable[[], int] = lambda: 0
+    defaults_level: Callable[[], int] = lambda: 0
     declared: Callable[[str], types.Volume | None] = lambda name: None  # the managers' declaration of a volume
     changed: Callable[[], None] = lambda: None  # called when the node's report of its volumes may have changed
     admit: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # waits for the volume's lease
@@ -131,7 +133,7 @@ class VolumeStore:
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
                     self._write_spec(stored)
-                self._check_driver(spec)
+                check_same(spec, self._spec(spec.name))
                 await self._mount(container_id, spec.name, image)
                 if writes and self._has_version(spec.name):
                     await asyncio.to_thread(self.history.before_writes, spec.name)
@@ -150,6 +152,10 @@ class VolumeStore:
     def plugin_of(self, name: str) -> str:
         """Empty if the volume is local, or does not exist."""
         return plugin_of(self._spec(name))
+
+    def bound_path(self, spec: types.VolumeSpec) -> str:
+        """The directory of the host that a mount with this spec would get, if any."""
+        return bound_path(spec if spec.options else self._spec(spec.name))
 
     def labels(self, name: str) -> dict[str, str]:
         return dict(self._spec(name).labels)
@@ -286,7 +292,7 @@ class VolumeStore:
                     self.swarm.changed()
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
-            self._check_driver(spec)
+            check_same(spec, self._spec(spec.name))
             made = containers.LocalVolume(spec=self._spec(spec.name), mountpoint=str(self.path(spec.name)))
             made.created_at.CopyFrom(timestamp(self._spec_file(spec.name).stat().st_mtime))
             made.users.extend(self.users(spec.name))
@@ -390,9 +396,12 @@ class VolumeStore:
         self.swarm.changed()
 
     def keep(self, name: str, content: Path, labels: dict[str, str] | None = None) -> None:
-        """Creates a volume from the directory `content`. Raises OSError, also if a volume of this name has files."""
+        """Makes `content` the volume `NAME.before-TIME`, with the labels of NAME. Raises OSError, also if it has files."""
+        original = name.rpartition(".")[0]
+        own = {**(self.swarm.declared(original) or types.Volume()).spec.labels, **self.labels(original)}
+        inherited = {key: value for key, value in own.items() if not key.startswith(_NOT_INHERITED)}
         durable.rename(content, self.path(name))
-        self._write_spec(types.VolumeSpec(name=name, labels=labels))
+        self._write_spec(types.VolumeSpec(name=name, labels=inherited | (labels or {})))
         self.swarm.changed()
 
     def scratch(self) -> AbstractAsyncContextManager[Path]:
@@ -477,14 +486,6 @@ class VolumeStore:
                     f"the volume {name} allows a single writer, and {'container' if self.is_standalone(user) else 'task'} "
                     f"{user[:12]} uses it; stop that first, or mount the volume read-only"
                 )
-
-    def _check_driver(self, spec: types.VolumeSpec) -> None:
-        """Another volume of this name must not stand in for that of a plugin. Raises FailedPrecondition."""
-        if (wanted := plugin_of(spec)) and (found := self.plugin_of(spec.name)) != wanted:
-            raise FailedPrecondition(
-                f"the volume {spec.name} exists on this node with the driver {found or DRIVER}, not {wanted}; "
-                "remove it, or choose another name"
-            )
 
     async def _remove_from_plugin(self, name: str, *, force: bool = False) -> None:
         if self.plugin_of(name):

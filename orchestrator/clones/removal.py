@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 
 from swarm.clock import seconds_of
@@ -10,6 +11,8 @@ from swarm.feature_levels import YIELDING_CLONES, has_defaults
 from swarm.ids import IdSource
 from swarm.names import DISK_FILLING, DISK_FULL, STACK_LABEL, is_superseded_volume
 from swarm.specs.storage.volumes import volume_mounts
+from swarm.specs.storage.writers import source_of
+from swarm.specs.templates import in_slot
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, VolumeSpec
 
@@ -99,15 +102,16 @@ def owns_volume(stack: stacks.Stack, spec: VolumeSpec) -> bool:
         return True
     if STACK_LABEL in spec.labels:
         return spec.labels[STACK_LABEL] == name
-    return (spec.name.rpartition(".")[0] if is_superseded_volume(spec.name) else spec.name) in stack.volumes
+    original = spec.name.rpartition(".")[0] if is_superseded_volume(spec.name) else spec.name
+    slots = {0, *map(int, re.findall(r"[0-9]{1,9}", original))}
+    return any(in_slot(template, "", slot) == original for template in stack.volumes for slot in slots)
 
 
 def _volume_names(snapshot: Snapshot, stack: stacks.Stack) -> list[str]:
     specs = [each.spec for each in snapshot.table(kinds.VOLUME)]
     for service in services_of(snapshot, stack.spec.name):
-        specs += [
-            VolumeSpec(name=each.source, labels=each.volume.spec.labels) for each in volume_mounts(service.spec.task)
-        ]
+        for each in volume_mounts(service.spec.task):
+            specs.append(VolumeSpec(name=source_of(service.spec, each), labels=each.volume.spec.labels))
     return sorted({spec.name for spec in specs if owns_volume(stack, spec)})
 
 

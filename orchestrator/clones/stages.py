@@ -140,7 +140,7 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
         network = types.NetworkSpec(name=f"{state.copy}_swarm-restore", labels={STACK_LABEL: state.copy})
         jobs = _jobs(snapshot, rehearsal, by_name(stack, "service"), wanted)
         for job in jobs:
-            del job.task.networks[:]
+            del job.task.networks[:], job.task.pre_start[:]  # only the command may use the open egress
             job.task.networks.add(network=network.name)
         stack = replace(stack, networks=[network], services=jobs)
     else:

@@ -73,13 +73,14 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             severity=severity,
             since=seconds_of(service.update_status.completed_at),
         )
-    elif remedy := next(filter(None, map(remedy_of, unplaced)), None):
+    elif waiting := [(task, remedy) for task in filter(is_live, tasks) if (remedy := remedy_of(task))]:
+        first, remedy = waiting[0]
         where, advice = remedy.problem, remedy.advice
-        volumes = placement.volumes_with_primary(snapshot, service.spec.task, name, unplaced[0].slot)
+        volumes = placement.volumes_with_primary(snapshot, service.spec.task, name, first.slot)
         if volume := next((each for each in volumes if has_conflict(snapshot, each)), None):
             where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
-        problem = f"waits for its data ({_running(found)}): {where}"
-        yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=waits_since)
+        problem, since = f"waits for its data ({_running(found)}): {where}", waits_since or _oldest([first])
+        yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=since)
     elif release:
         yield crashing_finding(snapshot, service, release, now, running=_running(found), severity=severity)
     elif loop:

@@ -26,6 +26,7 @@ from orchestrator.services.single_writers import check_regained_volumes, check_w
 from orchestrator.services.splits import split_warnings
 from orchestrator.services.upgrades import snapshot_warnings
 from orchestrator.services.virtual_ips import check_virtual_ips
+from orchestrator.services.volume_changes import check_declared_options
 from orchestrator.store import Change, Create, Snapshot, Update
 from orchestrator.teams.admission import check_changes
 from orchestrator.validation.services import check_kernel_names
@@ -55,6 +56,7 @@ _CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
     lambda snapshot, it: check_routes(snapshot, it.new.spec, it.old.spec),
     lambda snapshot, it: check_writers(snapshot, it.new.spec),
     lambda snapshot, it: check_regained_volumes(snapshot, it.old, it.new.spec) if it.is_rollback else None,
+    lambda snapshot, it: None if it.is_rollback else check_declared_options(snapshot, it.new.spec, it.old.spec),
     lambda snapshot, it: check_virtual_ips(snapshot, it.new.spec),
     lambda snapshot, it: checks.check_dependencies(snapshot, it.new.spec, known=it.old.spec),
 )

@@ -45,6 +45,7 @@ WHOLE_CHECKOUTS = 8  # as a default: sources fetch submodules and the files of G
 DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
 RELEASE_RULES = 9  # requests store their state; as defaults: see the five rules in the reference on releases
 KEPT_REPLICAS = 9  # as a default: a deployment keeps a replica count that its files do not state
+EXPECTED_PATHS = 9  # as a default: a task waits for a directory of the host that was removed after its first use
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.

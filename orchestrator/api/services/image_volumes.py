@@ -1,4 +1,4 @@
-"""Warns if a stack's service has no lasting mount for a `VOLUME` of its image.
+"""Warns if a service has no lasting mount for a `VOLUME` of its image.
 
 Docker Compose gives a new container the anonymous volumes of the old one. On a swarm they are removed with their task.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from pathlib import PurePosixPath
 
-from swarm.names import STACK_LABEL, some_of
+from swarm.names import some_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 
@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 def needs_volume_check(spec: types.ServiceSpec, before: types.ServiceSpec) -> bool:
     """Registries limit their requests, so only a new image or a removed mount causes a check."""
     new, old = spec.task.container, before.task.container
-    if STACK_LABEL not in spec.labels or is_job(spec) or not new.image_digest:
+    if is_job(spec) or not new.image_digest:
         return False
     return new.image_digest != old.image_digest or not _mounted(old) <= _mounted(new)
 

@@ -21,6 +21,7 @@ from orchestrator.services.canaries import as_canary, as_promoted
 from orchestrator.services.changes import check_updatable, roll_back_service, scale_sidecars, update_service
 from orchestrator.services.gate import Admitted
 from orchestrator.services.verdicts import outcomes
+from orchestrator.services.volume_changes import mount_warnings
 from orchestrator.store import Change, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.tables import node_name
 
@@ -45,6 +46,15 @@ def change_service(
 ) -> Admitted:
     """The changes for an UpdateService request. It asks for a rollback, a promotion, a new spec, or only other replicas."""
     service = find(snapshot, kinds.SERVICE, request.reference)
+    changes, warnings = _change(snapshot, service, request, now, ids)
+    written = (each.object for each in changes if isinstance(each, Update) and each.object.id == service.id)
+    changed = next((each for each in written if isinstance(each, types_pb2.Service)), service)
+    return Admitted(changes, [*warnings, *mount_warnings(service.spec, changed.spec)])
+
+
+def _change(
+    snapshot: Snapshot, service: types_pb2.Service, request: control_pb2.UpdateServiceRequest, now: float, ids: IdSource
+) -> Admitted:
     if request.rollback:
         return roll_back_service(snapshot, service, request.version, now, request.revision)
     if request.promote:

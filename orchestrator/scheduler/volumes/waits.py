@@ -10,12 +10,15 @@ from enum import StrEnum
 
 from swarm.advice import swarmctl
 from swarm.task_causes import cause_of
-from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, Remedy, Task
+from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, TASK_CAUSE_AWAITS_PATH, Remedy, Task
 
 from orchestrator.scheduler.volumes.placement import MISSING
 from orchestrator.store.decisions import Waiting
 
 _LEAD = "no suitable node: "
+_FOR_PATH = (
+    "mount its disk, or bring the files back. Or start empty, on that host: mkdir -p DIRECTORY && touch DIRECTORY"
+)
 
 
 class Way(StrEnum):
@@ -45,6 +48,8 @@ def awaits_data(problem: str, way: Way, commands: str, *, lacks_files: bool = Fa
 
 def remedy_of(task: Task) -> Remedy | None:
     """None unless the task waits for its data."""
+    if cause_of(task.status) == TASK_CAUSE_AWAITS_PATH:
+        return Remedy(problem=task.status.message, advice=_FOR_PATH)
     if cause_of(task.status) != TASK_CAUSE_AWAITS_DATA:
         return None
     return task.status.remedy if task.status.HasField("remedy") else _before_level_9(task)

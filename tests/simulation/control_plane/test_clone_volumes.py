@@ -195,3 +195,14 @@ def test_an_expired_stack_knows_its_volumes_without_their_labels() -> None:
     marked = world.snapshot.with_changes(next_changes(world.snapshot, stack_named(world.snapshot, "pr"), 0, str))
     names = ["pr_data", "pr_data.before-2026-01-02T030405", "pr_data.old", "pr_other_data"]
     assert [name for name in names if owns_volume(stack_named(marked, "pr"), VolumeSpec(name=name))] == names[:2]
+
+
+@pytest.mark.parametrize("source", ["pr_db-{{.Task.Slot}}", "{{.Service.Name}}-{{.Task.Slot}}"])
+def test_an_expired_stack_knows_the_volumes_of_its_replicas(source: str) -> None:
+    world, stack = CloneWorld(1), stack_of_text(MEMBERS % ("pr", 1, "pr_data"))
+    stack.services[0].task.container.mounts[0].source = source.replace("pr_db", stack.services[0].name)
+    world.submit(stack, "pr", expires=duration(60))
+    world.run(10)
+    marked = world.snapshot.with_changes(next_changes(world.snapshot, stack_named(world.snapshot, "pr"), 0, str))
+    names = [f"{stack.services[0].name}-{end}" for end in ("12", "1.before-2026-01-02T030405", "x", "1-other")]
+    assert [name for name in names if owns_volume(stack_named(marked, "pr"), VolumeSpec(name=name))] == names[:2]

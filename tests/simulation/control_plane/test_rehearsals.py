@@ -203,6 +203,7 @@ def with_backups(world: World, restore: list[str] | None) -> Stack:
     stack = with_database("A")
     stack.volumes.append(types.VolumeSpec(name="shop_up", backups=types.BackupPlan(target="/b", secret="restic")))
     stack.services[2].task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="shop_up", target="/up")
+    stack.services[-1].task.pre_start.add(image=stack.services[-1].task.container.image, args=["prepare"])
     if restore is not None:
         stack.services[-1].clone.restore.CopyFrom(types.CloneForm.Restore(args=restore))
     world.submit(stack)
@@ -226,10 +227,15 @@ def test_a_database_that_is_not_restored_is_not_proved(
 def test_a_proof_restores_then_migrates_and_only_the_restore_has_a_way_out(seed: int) -> None:
     world = World(seed)
     stack, world.loss_rate = with_backups(world, ["restore"]), 0.15
+    steps: dict[str, int] = {}
+    world.fails = lambda spec: steps.update(
+        {each.id: len(each.spec.task.pre_start) for each in world.snapshot.revisions}
+    )
     report = world.rehearse(stack, PROOF)
     assert has_served(report) and "  db has restored its data" in report.steps, report
     assert report.rehearsal.stage == Rehearsal.STAGE_PREVIOUS
     restore, *others = world.started
     assert [restore] == world.tasks_of("db-restore") and not restore.team_limits.egress.denied
     assert all(task.team_limits.egress.denied == ["0.0.0.0/0"] for task in others)
+    assert not steps[restore.revision_id] and steps[world.tasks_of("db")[0].revision_id]
     assert world.tasks_of("db")[0].node_id == restore.node_id and len(world.tasks_of("migrate")) == 1

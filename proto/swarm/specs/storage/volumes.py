@@ -11,7 +11,7 @@ import re
 
 from swarm.clock import seconds_of
 from swarm.leases import TAKEOVER_DELAY
-from swarm.names import FRESH_LABEL, OWNER_LABEL, SINGLE_WRITER_LABEL, is_volume_name
+from swarm.names import FRESH_LABEL, OWNER_LABEL, SINGLE_WRITER_LABEL, STACK_LABEL, is_volume_name
 from swarm.specs.scheduling.modes import most_replicas, replicas_of
 from swarm.specs.storage.backups import check_plan
 from swarm.specs.syntax.checks import check_labels, check_name, check_text, refuse
@@ -43,6 +43,23 @@ def driver_name(plugin: str) -> str:
 def plugin_of(spec: types.VolumeSpec) -> str:
     """The `driver_name` of the volume's plugin. Empty for a local volume."""
     return "" if spec.driver == DRIVER else driver_name(spec.driver)
+
+
+def differences(wanted: types.VolumeSpec, existing: types.VolumeSpec) -> str:
+    """Why an existing volume is not the one that a mount asks for. Empty if it is. Values may be passwords, so it has none.
+
+    A mount without a driver or without options accepts any, unless it is of the stack that made the volume."""
+    is_complete = STACK_LABEL in wanted.labels and wanted.labels[STACK_LABEL] == existing.labels.get(STACK_LABEL)
+    if (plugin_of(wanted) or is_complete) and plugin_of(wanted) != plugin_of(existing):
+        return f"the driver {plugin_of(existing) or DRIVER}, not {plugin_of(wanted) or DRIVER}"
+    keys = {key for key, _ in set(wanted.options.items()) ^ set(existing.options.items())}
+    return f"other options ({', '.join(sorted(keys))})" if keys and (wanted.options or is_complete) else ""
+
+
+def bound_path(spec: types.VolumeSpec) -> str:
+    """The directory of the host that a volume with `o=bind` mounts. Empty for other volumes."""
+    is_bound = not plugin_of(spec) and not {"bind", "rbind"}.isdisjoint(spec.options.get("o", "").split(","))
+    return spec.options.get("device", "") if is_bound else ""
 
 
 def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:

@@ -24,7 +24,11 @@ def written_paths(spec: ServiceSpec) -> set[str]:
 
 def data_paths(spec: ServiceSpec) -> set[str]:
     """The paths on the host that may hold data. Users rarely mark the others as read-only."""
-    return {path for path in written_paths(spec) if not _NO_DATA.fullmatch(path)}
+    return set(filter(may_hold_data, written_paths(spec)))
+
+
+def may_hold_data(path: str) -> bool:
+    return not _NO_DATA.fullmatch(path)
 
 
 def written_data(spec: ServiceSpec) -> set[str]:

@@ -217,6 +217,14 @@ def test_the_advice_for_a_task_that_never_started_is_not_to_read_its_logs(image:
     assert found.severity == "critical" and found.advice.startswith(advice)
 
 
+def test_a_task_that_waits_for_a_directory_of_its_host_says_how_to_start_empty() -> None:
+    waiting = task("t1", types.TASK_STATE_PREPARING, ended=1)
+    waiting.status.message, waiting.status.cause = "the directory /pg is missing on m1", types.TASK_CAUSE_AWAITS_PATH
+    (found,) = of_service(service(), waiting)
+    assert (found.kind, found.severity) == ("waits-for-data", "critical")
+    assert found.problem.endswith("/pg is missing on m1") and "mkdir -p" in found.advice
+
+
 def test_a_task_that_never_gets_ready_is_no_longer_just_starting() -> None:
     pulling = task("t1", types.TASK_STATE_PREPARING, ended=30)
     pulling.status.message = "pulling image"

@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from swarm.names import STACK_LABEL
 from swarm.specs.syntax.fields import mount
 from swarm.v1 import types_pb2 as types
 
@@ -15,7 +14,7 @@ from tests.unit.orchestrator.api.support import ServedApi
 
 
 def redis(*mounts: str) -> types.ServiceSpec:
-    spec = types.ServiceSpec(name="s_redis", labels={STACK_LABEL: "s"})
+    spec = types.ServiceSpec(name="s_redis")
     spec.task.container.image_digest = "sha256:1"
     spec.task.container.mounts.extend(map(mount, mounts))
     return spec
@@ -51,3 +50,9 @@ def test_deploy_prints_the_warning(tmp_path: Path, capsys: pytest.CaptureFixture
     with ServedApi(tmp_path / "s") as api:
         assert run(["-H", api.host, "stack", "deploy", "-d", "-c", str(tmp_path / "compose.yaml"), "s"]) == 0
     assert "s_redis loses the data in /data" in capsys.readouterr().err
+
+
+def test_service_create_prints_it_too(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with ServedApi(tmp_path / "s") as api:
+        assert run(["-H", api.host, "service", "create", "-d", "--name", "redis", "stateful"]) == 0
+    assert "redis loses the data in /data" in capsys.readouterr().err

@@ -1,0 +1,94 @@
+"""Remembers which directories of the host containers have used, so that no container starts without their data.
+
+Each directory has a marker with the mount point of its disk. The directory is lost if it is gone, or if that disk is no
+longer mounted and only an older directory is left in its place. Creating or touching the directory ends the loss.
+All methods block, and hang if the directory is on a file server that is gone.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import shlex
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from swarm.host import durable
+from swarm.specs.storage.writers import may_hold_data
+
+from agent.host.boot import kernel_boot_id
+
+EXPECTED = "paths-expected"  # the markers, in STATE
+MAX_REMEMBERED = 1000  # directories; the least recently used ones are forgotten
+
+
+@dataclass(frozen=True)
+class Loss:
+    path: Path
+    disk: str = ""  # the mount point of its disk, if that is not mounted
+
+    def problem(self, host: str) -> str:
+        cause = f", because nothing is mounted at {self.disk}" if self.disk else ""
+        return f"the directory {self.path} is missing on {host}{cause}"
+
+    @property
+    def advice(self) -> str:
+        path = shlex.quote(str(self.path))
+        return f"bring its files back, or start empty: mkdir -p {path} && touch {path}"
+
+
+@dataclass(frozen=True)
+class ExpectedPaths:
+    """The markers in one directory."""
+
+    directory: Path
+    boot_id: Callable[[], str] = kernel_boot_id
+
+    def add(self, path: Path) -> None:
+        if not may_hold_data(str(path)):
+            return
+        with suppress(OSError):  # a full disk must not keep a container from starting
+            if not path.is_dir():
+                return
+            real, marker = path.resolve(), self._marker(path)
+            disk = next(each for each in (real, *real.parents) if each.is_mount())
+            noted = json.dumps([str(disk), self.boot_id() if _is_emptied_at_boot(real) else ""]).encode()
+            if marker.exists() and marker.read_bytes() == noted:
+                marker.touch()
+                return
+            durable.make_directory(self.directory)
+            durable.write_atomically(marker, noted)
+            for old in sorted(self.directory.iterdir(), key=os.path.getmtime)[:-MAX_REMEMBERED]:
+                old.unlink()
+
+    def loss(self, path: Path) -> Loss | None:
+        """Also of a missing parent, because creating `path` would create that too. Raises OSError."""
+        missing = (parent for parent in path.parents if not parent.exists())
+        return next(filter(None, map(self._loss, (path, *missing))), None)
+
+    def _loss(self, path: Path) -> Loss | None:
+        marker = self._marker(path)
+        try:
+            used_at, (disk, boot_id) = marker.stat().st_mtime_ns, json.loads(marker.read_bytes())
+        except (OSError, ValueError):
+            return None
+        if boot_id and boot_id != self.boot_id():
+            return None
+        changed_at = path.stat().st_ctime_ns if path.exists() else 0  # first, because it may trigger an automount
+        if not Path(disk).is_mount() and changed_at <= used_at:
+            return Loss(path.resolve(), disk)
+        return None if changed_at else Loss(path.resolve())
+
+    def _marker(self, path: Path) -> Path:
+        return self.directory / hashlib.sha256(bytes(path)).hexdigest()
+
+
+def _is_emptied_at_boot(path: Path) -> bool:
+    device = path.stat().st_dev
+    in_memory = rf"^\d+ \d+ {os.major(device)}:{os.minor(device)} .* - (tmpfs|ramfs) "
+    mounts = Path("/proc/self/mountinfo").read_text(errors="replace")
+    return path.is_relative_to("/tmp") or re.search(in_memory, mounts, re.MULTILINE) is not None
