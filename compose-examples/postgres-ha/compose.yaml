@@ -39,6 +39,10 @@ services:
       PGBACKREST_STANZA: db
       PGBACKREST_PG1_PATH: /var/lib/postgresql/data
       PGBACKREST_LOG_LEVEL_FILE: "off"
+      # Each request to S3 may take 100 ms, so several segments of the log go at once, in both directions.
+      PGBACKREST_ARCHIVE_ASYNC: "y"
+      PGBACKREST_PROCESS_MAX: "8"
+      PGBACKREST_SPOOL_PATH: /tmp/pgbackrest-spool  # losing it costs only some requests
     secrets: [db_archive]
     volumes:
       - postgres:/var/lib/postgresql

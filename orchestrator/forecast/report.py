@@ -61,9 +61,15 @@ def summary(forecasts: Sequence[Forecast]) -> str:
     found = [each for each in forecasts if each.effects]
     if not found:
         return ""
-    worst = min(found, key=lambda each: (rank(each.effects[0]), each.effects[0].type))
+    worst = min(found, key=lambda each: (rank(each.effects[0]), not _gone_back_alone(each), each.effects[0].type))
     first = worst.effects[0]
     if first.outcome not in _SUMMARIES:
         return f"without {'any one node' if len(found) > 1 else some_of(worst.nodes, 3)}, all services keep serving"
     names = [each.name for each in worst.effects if (each.type, each.outcome) == (first.type, first.outcome)]
-    return f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(some_of(names, 1))}"
+    text = f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(some_of(names, 1))}"
+    alone = _gone_back_alone(worst) if first.outcome == LOSES_DATA else None
+    return f"{text}, and {alone.name} would no longer match {some_of(alone.ahead, 1)}" if alone else text
+
+
+def _gone_back_alone(found: Forecast) -> Effect | None:
+    return next((each for each in found.effects if each.ahead), None)

@@ -50,6 +50,7 @@ def _effect(play: Play, name: str, node_id: str) -> Effect:
         effect.reason = f"its copy on {after.nodes.name_of(volume.home.node_id)} takes over"
         effect.data_since.CopyFrom(volume.home.contents_at)
         if ahead := list(ahead_of(after, name, volume.rewind)):
+            effect.ahead.extend(ahead)
             effect.reason += f", but later writes remain in {some_of(ahead)}, so their data may not match"
             effect.advice = _to_go_back_together(
                 play, volume_named(play.before, name), volume_named(play.before, ahead[0])

@@ -179,6 +179,15 @@ def test_the_archive_job_outlasts_a_hand_over(shop: Shop) -> None:
         assert shop.members()["leader"] != primary
 
 
+def test_the_archive_keeps_up_with_an_import_at_the_latency_of_a_cloud(shop: Shop) -> None:
+    """One at a time, these segments would take longer than the minute for which the check waits."""
+    segments = "SELECT pg_logical_emit_message(false, '', ''), pg_switch_wal() FROM generate_series(1, 300)"
+    with shop.archive("http-request lua.delay"):
+        assert shop.archives()
+        shop.sql(segments)
+        shop.lab.swarmctl("exec", shop.members()["leader"].id, "pgbackrest", "check")
+
+
 def test_the_proof_of_backups_only_reads_the_archive(shop: Shop) -> None:
     proof = ("--rehearse-only", "--from-backups", "--rehearse-check", CHECK)
     with shop.archive("http-request deny unless METH_GET"):

@@ -43,6 +43,7 @@ TLS_PORT = 9443
 TLS_PROXY = """
 global
     maxconn 100
+    lua-load delay.lua
 listen s3
     mode http
     timeout connect 10s
@@ -52,6 +53,8 @@ listen s3
     {rule}
     server s3 {address}:{port}
 """
+# The rule `http-request lua.delay` adds the latency of a cloud.
+DELAY = 'core.register_action("delay", {"http-req"}, function() core.msleep(100) end)'
 # It knows only what the README puts into its environment.
 APPLICATION = """
 import contextlib, http.server, psycopg2
@@ -129,6 +132,7 @@ class Shop:
         """Makes the S3 server reachable, behind this rule of HAProxy."""
         settings = TLS_PROXY.format(address=self._s3, tls_port=TLS_PORT, port=s3.PORT, rule=rule)
         (self.directory / "tls.cfg").write_text(settings)
+        (self.directory / "delay.lua").write_text(DELAY)
         with subprocess.Popen([*beside_registry(self.lab), "haproxy", "-f", "tls.cfg"], cwd=self.directory) as proxy:
             try:
                 eventually(lambda: socket.create_connection((self._s3, TLS_PORT), 3)).close()

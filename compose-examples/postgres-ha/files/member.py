@@ -169,10 +169,11 @@ def archive():
     backups = stanza["backup"]  # the oldest first
     last_full = max((backup["timestamp"]["start"] for backup in backups if backup["type"] == "full"), default=0)
     timeline = output("psql", "-Atc", "SELECT pg_walfile_name(pg_current_wal_lsn())")[:8]
+    backup = ["pgbackrest", "backup", "--start-fast", "--process-max=1"]  # more would take the database's CPUs
     if last_full < time.time() - BACKUP_PERIOD:
-        subprocess.run(["pgbackrest", "backup", "--type=full", "--start-fast"], check=True)
+        subprocess.run([*backup, "--type=full"], check=True)
     elif not backups[-1]["archive"]["stop"].startswith(timeline):
-        subprocess.run(["pgbackrest", "backup", "--type=incr", "--start-fast"], check=True)
+        subprocess.run([*backup, "--type=incr"], check=True)
 
 
 def timeline_of(moment):

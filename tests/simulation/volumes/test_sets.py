@@ -9,13 +9,16 @@ from swarm.clock import duration, seconds_of
 from swarm.names import STACK_LABEL
 from swarm.specs.scheduling.schedules import show_time
 from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest
+from swarm.v1.overview_pb2 import ForecastRequest
 from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Volume, VolumeCopy
 
+from orchestrator.api.forecasts import scenarios
 from orchestrator.api.volumes import moves
 from orchestrator.findings.volumes import MENTIONED_FOR, volume_findings
+from orchestrator.forecast.report import forecast, summary
 from orchestrator.scheduler.volumes.remedies import volume_named
 from orchestrator.store import Update, copy_of
-from tests.simulation.control_plane.test_forecast import predicted
+from tests.simulation.control_plane.test_forecast import managers, predicted
 from tests.simulation.control_plane.world import service_spec
 from tests.simulation.volumes.world import COPY_EVERY, VolumeWorld
 
@@ -156,6 +159,9 @@ def test_a_promotion_takes_the_set_along_unless_the_lost_node_may_still_write(
 def test_status_names_the_volume_that_is_ahead_with_both_times_for_a_day() -> None:
     world = Shop(rows_on="n4")
     assert "later writes remain in rows" in predicted(world, without=["n3"])["files"].reason
+    each = scenarios(world.snapshot, ForecastRequest(without=["n3"]), managers(), world.now)
+    found = [forecast(world.snapshot, one, list(world.snapshot.services), world.now) for one in each]
+    assert summary(found) == "without n3, app would lose data, and files would no longer match rows"
     world.run(7)
     world.crash("n3")
     world.run(60)

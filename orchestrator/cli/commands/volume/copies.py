@@ -153,7 +153,7 @@ def promote(
     """Choose the contents of a volume whose node is lost, or whose contents conflict.
 
     `swarmctl status` lists the candidates. Writes that only the others have are missing, but their nodes keep them.
-    The other volumes of its services continue with their copies on the same node.
+    The other volumes of its services and its copy set continue with their copies on the same node.
 
     Without --failover, a node that is only cut off keeps writing. So you must confirm that it is off.
     """
