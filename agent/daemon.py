@@ -194,9 +194,9 @@ class Daemon:
         self.membership = Membership(parts, self._add_services)
         self._standalone = StandaloneContainers(self._engine, networks, Records(directories), parts.new_rng())
 
-        def image_event(action: str, subject: str, name: str) -> None:
+        async def image_event(action: str, subject: str, name: str) -> None:
             if action in _NAMING or action in _WITH_REGISTRY:
-                images.note_name(name, clock.wall() if action in _NAMING else 0.0)
+                await images.note_name(name, clock.wall() if action in _NAMING else 0.0)
             if action == "delete" and self.membership.member is not None:
                 self.membership.member.kept_images.changed()
             events.emit("image", action, subject, {"name": name})

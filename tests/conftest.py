@@ -6,9 +6,12 @@ import gc
 import os
 import signal
 from collections import Counter
+from collections.abc import Iterator
 
 import pytest
 from _pytest.terminal import TerminalReporter
+
+from tests.support import syncs
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -20,11 +23,20 @@ def pytest_configure() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     os.environ["SWARM_CONTEXT"] = "default"  # no test may reach the swarm that the developer uses
     os.environ["SWARM_IN_LAB"] = "1"  # nor a public ACME authority
+    os.fsync, os.fdatasync = syncs.watched(os.fsync), syncs.watched(os.fdatasync)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if item.get_closest_marker("root") and os.geteuid() != 0:
         pytest.skip("needs root")
+
+
+@pytest.fixture(autouse=True)
+def no_sync_on_a_loop() -> Iterator[None]:
+    yield
+    found, syncs.found[:] = dict.fromkeys(syncs.found), []
+    if found:
+        pytest.fail("a daemon synced a file on its event loop; use a thread:\n" + "\n".join(found), pytrace=False)
 
 
 @pytest.fixture

@@ -254,7 +254,7 @@ class ImageStore(Protocol):
         """
         ...
 
-    def note_name(self, reference: str, at: float) -> None:
+    async def note_name(self, reference: str, at: float) -> None:
         """Remembers that a user gave an image this name at the wall-clock time `at`. 0: it was pulled or pushed under it."""
         ...
 

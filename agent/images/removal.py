@@ -74,7 +74,7 @@ class Removal:
             await self._buildah.run(layers.driver, ["rmi", *known], f"image {known[0]}")
         if len(known) < len(names):
             try:
-                layers.set_pins(record.id, [name for name in record.pins if name not in names])
+                await layers.set_pins(record.id, [name for name in record.pins if name not in names])
             except OSError as error:
                 raise disk_error(error, self._storage.directory) from error
 

@@ -458,8 +458,8 @@ class BuildahImages:
             await self._buildah.run(layers.driver, ["tag", record.id, wanted.pullable], f"image {source}")
         return f"sha256:{record.id}", str(wanted)
 
-    def note_name(self, reference: str, at: float) -> None:
-        self.storage.note_name(reference, at)
+    async def note_name(self, reference: str, at: float) -> None:
+        await self.storage.note_name(reference, at)
 
     def named_at(self, reference: str, image_id: str) -> float:
         return self.storage.named_at(reference, image_id)

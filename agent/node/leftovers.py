@@ -60,7 +60,7 @@ async def wipe(parts: NodeParts) -> None:
     if not guard.read(parts.options.run):
         for name in (guard.FILE, guard.LOCK):
             (parts.options.run / name).unlink(missing_ok=True)
-    parts.images.verifier.use(TrustRules())
+    await parts.images.verifier.use(TrustRules())
     parts.use_registry("")
     parts.images.logins.use(())
     directories = Directories(parts.options.state, parts.options.run)
@@ -69,4 +69,4 @@ async def wipe(parts: NodeParts) -> None:
         if path.is_dir():
             await asyncio.to_thread(shutil.rmtree, path, True)
         else:
-            durable.remove(path)
+            await asyncio.to_thread(durable.remove, path)

@@ -453,16 +453,16 @@ class Member:
                 found += certificate_problems(self.tls.read().peer, self.clock.wall())
         return found
 
-    def settings(self, settings: dispatcher.SessionSettings) -> None:
+    async def settings(self, settings: dispatcher.SessionSettings) -> None:
         before = self.record
         self.record = before.with_settings(settings)
         if self.record != before:
+            self._parts.use_registry(self.record.default_registry)
             try:
-                self._file.write(self.record)
+                await carried_through(asyncio.to_thread(self._file.write, self.record))
             except ResourceExhausted as error:  # the settings apply anyway, and the next session sends them again
                 log.error("%s; continuing without saving the settings", error)
-            self._parts.use_registry(self.record.default_registry)
-        self._parts.images.verifier.use(settings.trust)
+        await self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
         self.plugins.use(settings.plugins)
         self.role.settings(settings)

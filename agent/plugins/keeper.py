@@ -15,7 +15,7 @@ from functools import partial
 
 from swarm.host import durable
 from swarm.pulse import Pulse
-from swarm.rpc.cancellation import cancelled
+from swarm.rpc.cancellation import cancelled, carried_through
 from swarm.specs.storage.volumes import driver_name
 from swarm.v1.dispatcher_pb2 import SessionSettings
 from swarm.v1.plugins_pb2 import Plugin
@@ -48,12 +48,13 @@ class PluginKeeper:
         followed: set[str] = set()
         async with asyncio.TaskGroup() as group:
             while True:
+                changed = self._changed.upcoming
                 if self._wanted is not None:
-                    self._save(self._wanted)
+                    await carried_through(asyncio.to_thread(self._save, self._wanted))
                     for id_ in {*self._wanted, *self._present()} - followed:
                         followed.add(id_)
                         group.create_task(self._follow(id_))
-                await self._changed.wait()
+                await changed.wait()
 
     async def stop_all(self) -> None:
         """The host shuts down. Call this after `run` has ended."""

@@ -88,7 +88,7 @@ class ManagedPlugin:
         found, version = await self._runtime.state(self.id), f"{plugin.id} {plugin.meta.version}"
         if found and found.phase is ContainerPhase.RUNNING and text_or_empty(self._directory / "version") == version:
             return
-        durable.make_directory(propagated)
+        await asyncio.to_thread(durable.make_directory, propagated)
         image = await self._provide_rootfs(spec)
         await self.stop()
         self._paths.sockets.mkdir(parents=True, mode=0o700)

@@ -81,7 +81,7 @@ async def kill_the_rest(options: Options) -> None:
             f"processes survive SIGKILL, probably because a disk or file server hangs; `systemd-cgls {parent}` lists them"
         ) from error
     cgroups.remove_parent(host, parent)
-    apparmor.unload_profile()
+    await asyncio.to_thread(apparmor.unload_profile)
 
 
 def _own_groups(parent: str) -> set[str]:

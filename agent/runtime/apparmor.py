@@ -7,6 +7,7 @@ trace or signal processes outside.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import re
@@ -86,7 +87,7 @@ async def load_profile(enabled: Path = _ENABLED, profiles: Path = _PROFILES) -> 
         await _add_crun_rule(profiles)
     except (SwarmError, OSError) as error:
         log.warning("containers with no-new-privileges may have no network; crun's profile is unchanged: %s", error)
-        remove_crun_rule(profiles)  # so that the next start tries again
+        await asyncio.to_thread(remove_crun_rule, profiles)  # so that the next start tries again
     return PROFILE_NAME
 
 
@@ -97,7 +98,7 @@ async def _add_crun_rule(profiles: Path) -> None:
     rules = local.read_bytes() if local.exists() else b""
     if _CRUN_RULE not in rules and crun.exists() and _ALLOWS_ALL.search(crun.read_bytes()):
         local.parent.mkdir(exist_ok=True)
-        write_atomically(local, _CRUN_RULE + rules, 0o644)
+        await asyncio.to_thread(write_atomically, local, _CRUN_RULE + rules, 0o644)
         await run([program("apparmor_parser"), "--replace", "--skip-cache", str(crun)])
 
 

@@ -94,6 +94,5 @@ def _script(crun: Path, unified: Path, path: Path) -> Path:
     )
     if not path.exists() or path.read_text() != text:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        write_atomically(path, text.encode())
-        path.chmod(0o755)
+        write_atomically(path, text.encode(), 0o755, synced=False)
     return path

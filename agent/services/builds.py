@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
@@ -40,7 +40,7 @@ class Builds:
 
     images: BuildingStore
     uploads: Path
-    emit: Callable[[str, str, str], None]
+    emit: Callable[[str, str, str], Awaitable[None]]
     network: Callable[[str], AbstractAsyncContextManager[Path | None]]
     push: Callable[[str, str], AsyncIterator[ImageProgress]]
 
@@ -90,7 +90,7 @@ class Builds:
                     await self.images.teams.note_sender(options.limits.images, output.result.image_id)
                 if output.result.image_id:
                     for tag in options.tags:
-                        self.emit("tag", output.result.image_id, tag)
+                        await self.emit("tag", output.result.image_id, tag)
                 yield output
 
     async def _push(self, tag: str, number: int, client: BuildClient, conversation: Conversation) -> str:

@@ -61,7 +61,7 @@ class NodeContainersService(NodeContainersServicer):
 
     async def Remove(self, request: containers.RemoveContainerRequest, context: Any) -> LocalContainer:
         if request.link:
-            return self._standalone.unlink(request.reference)
+            return await self._standalone.unlink(request.reference)
         container, controller = self._find(request.reference)
         await controller.remove(force=request.force, volumes=request.volumes)
         return container.view

@@ -6,7 +6,7 @@ import asyncio
 import json
 import math
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
 from functools import cached_property
 from pathlib import Path
@@ -47,7 +47,7 @@ class ImagesService(ImagesServicer):
         images: BuildingStore,
         state: Path,
         containers_of: Callable[[StoredImage], int],
-        emit: Callable[[str, str, str], None] = lambda _action, _subject, _name: None,
+        emit: Callable[[str, str, str], Awaitable[None]] = lambda _action, _subject, _name: asyncio.sleep(0),
         network: Callable[[str], AbstractAsyncContextManager[Path | None]] = lambda _: nullcontext(),
         *,
         node_id: Callable[[], str] = lambda: "",
@@ -116,7 +116,7 @@ class ImagesService(ImagesServicer):
             else:
                 yield node.ImageProgress(line=line)
         image = await self._images.require(reference)
-        self._emit("push", reference, reference)
+        await self._emit("push", reference, reference)
         yield node.ImageProgress(
             line=f"pushed {image.reference}@{digest}", image_id=image.id, digest=digest, reference=image.reference
         )
@@ -130,7 +130,7 @@ class ImagesService(ImagesServicer):
     async def Pull(self, request: node.ImageRequest, context: Any) -> AsyncIterator[node.ImageProgress]:
         async for line in self._images.pull(request.reference, request.registry_auth):
             yield node.ImageProgress(line=line)
-        self._emit("pull", request.reference, request.reference)
+        await self._emit("pull", request.reference, request.reference)
         yield await self._named(request.reference)
 
     async def Push(self, request: node.ImageRequest, context: Any) -> AsyncIterator[node.ImageProgress]:
@@ -139,7 +139,7 @@ class ImagesService(ImagesServicer):
 
     async def PushIndex(self, request: PushIndexRequest, context: Any) -> node.ImageProgress:
         digest = await self._images.push_index(request.reference, request.digests, request.registry_auth)
-        self._emit("push", request.reference, request.reference)
+        await self._emit("push", request.reference, request.reference)
         return node.ImageProgress(reference=request.reference, digest=digest)
 
     async def List(self, request: node.ListImagesRequest, context: Any) -> node.ListImagesResponse:
@@ -174,16 +174,16 @@ class ImagesService(ImagesServicer):
         if request.HasField("rights"):
             await self._images.teams.require_image(request.rights, request.source)
         image_id, reference = await self._images.tag(request.source, request.target)
-        self._emit("tag", image_id, request.target)
+        await self._emit("tag", image_id, request.target)
         return node.TagImageResponse(image_id=image_id, reference=reference)
 
     async def Remove(self, request: node.RemoveImageRequest, context: Any) -> node.RemoveImageResponse:
         image_id = await self._images.remove(request.reference, force=request.force)
-        self._emit("untag", image_id, request.reference)
+        await self._emit("untag", image_id, request.reference)
         try:
             await self._images.inspect(image_id)
         except NotFound:
-            self._emit("delete", image_id, image_id)
+            await self._emit("delete", image_id, image_id)
         return node.RemoveImageResponse(image_id=image_id)
 
     async def Prune(self, request: node.PruneImagesRequest, context: Any) -> node.PruneImagesResponse:
@@ -228,7 +228,7 @@ class ImagesService(ImagesServicer):
             yield node.ImageProgress(line=f"importing {options.reference}")
             async with self._images.holding():
                 image_id = await self._images.import_archive(archive, options.reference, list(options.changes))
-                self._emit("import", image_id, options.reference)
+                await self._emit("import", image_id, options.reference)
                 async for message in self._pushed_and_named(
                     [options.reference or image_id], options.push, {options.reference: options.registry_auth}
                 ):
@@ -239,7 +239,7 @@ class ImagesService(ImagesServicer):
             archive = directory / "images.tar"
             await archives.receive(_pieces(requests, "data"), archive, archives.MAX_ARCHIVE_BYTES)
             for reference in await self._images.load(archive):
-                self._emit("load", reference, reference)
+                await self._emit("load", reference, reference)
                 yield node.ImageProgress(line=f"loaded {reference}", reference=reference)
 
     async def FindLayers(self, request: FindLayersRequest, context: Any) -> FindLayersResponse:
@@ -253,7 +253,7 @@ class ImagesService(ImagesServicer):
         from agent.services.image_uploads import receive_image  # loads zstd, which few nodes need
 
         image_id = await receive_image(requests, self._images, self._uploads)
-        self._emit("load", image_id, image_id)
+        await self._emit("load", image_id, image_id)
         yield node.ImageProgress(image_id=image_id)
 
     async def Save(self, request: node.SaveImageRequest, context: Any) -> AsyncIterator[node.ImageChunk]:

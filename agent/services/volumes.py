@@ -155,7 +155,7 @@ class NodeVolumesService(NodeVolumesServicer):
         volumes = self.volumes
         async with volumes.at_rest(_checked(start.name)), volumes.scratch() as directory:
             size = await _fetch(start, requests, directory)
-            kept = self._replace(start.name, directory / CONTENT, ())
+            kept = await volumes.change(self._replace, start.name, directory / CONTENT, ())
         yield control.VolumeTransfer(end=size, aside=kept)
 
     async def _restore_staged(
@@ -179,7 +179,7 @@ class NodeVolumesService(NodeVolumesServicer):
             if volume.spec.name == name:
                 await activate(volumes, volume, volume.home.node_id, self.clock)
             async with volumes.at_rest(name):
-                kept = self._replace(name, content, restored)
+                kept = await volumes.change(self._replace, name, content, restored)
         yield control.VolumeTransfer(end=size, aside=kept)
 
     def _replace(self, name: str, content: Path, backups: Sequence[control.Backup]) -> str:

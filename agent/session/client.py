@@ -74,7 +74,7 @@ class SessionHandler(Protocol):
         """The node's description, as in the hello."""
         ...
 
-    def settings(self, settings: dispatcher.SessionSettings) -> None: ...
+    async def settings(self, settings: dispatcher.SessionSettings) -> None: ...
 
     async def assignments(self, message: dispatcher.Assignments) -> None:
         """Raises StaleAssignments if they are older than what this node has seen."""
@@ -364,7 +364,7 @@ class SessionClient:
             raise Unavailable(f"manager {address} did not begin with the start of a session")
         if first.start.HasField("now"):  # older managers do not send it
             self.clocks = ClockComparison.of(sent_at, seconds_of(first.start.now), self.clock)
-        self._take_settings(first.start.settings)
+        await self._take_settings(first.start.settings)
         self.connected_to, self.problem = address, ""
         self._unknown_to.clear()
         self._busy_timeout = BUSY_TIMEOUT_RANGE[0]
@@ -395,7 +395,7 @@ class SessionClient:
                     self._renewal.answered(self.clock.monotonic())
                     await self.handler.leases(message.leases)
                 case "settings":
-                    self._take_settings(message.settings)
+                    await self._take_settings(message.settings)
                 case "read":
                     self._reads.take(message.read)
                 case "end":
@@ -412,12 +412,12 @@ class SessionClient:
         except StaleAssignments as error:
             raise Unavailable(str(error)) from error
 
-    def _take_settings(self, settings: dispatcher.SessionSettings) -> None:
+    async def _take_settings(self, settings: dispatcher.SessionSettings) -> None:
         self._heartbeat = seconds_of(settings.heartbeat_period) or DEFAULT_HEARTBEAT
         self._longest_silence = MISSED_KEEPALIVES * seconds_of(settings.keepalive_period) or None
         self._outbox.large_swarm = self._heartbeat > LARGE_SWARM_PERIOD
         self._wake.set()  # a shorter period counts at once
-        self.handler.settings(settings)
+        await self.handler.settings(settings)
 
     def _check_current(self, *, sent_leaving: bool) -> None:
         """Raises Unavailable if only a new session can tell the manager what has changed."""

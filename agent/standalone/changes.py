@@ -66,6 +66,7 @@ async def update(controller: StandaloneController, spec: containers.LocalContain
         raise
     controller.save(spec=changed)
     container.emit("update")
+    await controller.sync()
     return tuple(notice for notice in notices if notice not in known)
 
 
@@ -103,7 +104,7 @@ async def commit(controller: StandaloneController, request: containers.CommitReq
         with suppress(FailedPrecondition):
             if pauses:
                 await controller.unpause()
-    controller.backends.images.note_name(request.image, controller.backends.clock.wall())
+    await controller.backends.images.note_name(request.image, controller.backends.clock.wall())
     controller.container.emit("commit", {"comment": request.message, "imageID": made, "imageRef": request.image})
     return made
 
@@ -156,6 +157,7 @@ async def connect(controller: StandaloneController, endpoint: containers.LocalEn
         await _write_hosts(controller)
     _save_networks(controller, [*(one for one in wanted if one.network != NONE), endpoint])
     controller.backends.events.emit("network", "connect", network_id, {"container": record.id, "name": name})
+    await controller.sync()
 
 
 async def disconnect(controller: StandaloneController, reference: str) -> None:
@@ -180,6 +182,7 @@ async def disconnect(controller: StandaloneController, reference: str) -> None:
         await _write_hosts(controller)
     _save_networks(controller, kept)
     controller.backends.events.emit("network", "disconnect", network_id, {"container": record.id, "name": name})
+    await controller.sync()
 
 
 async def _write_hosts(controller: StandaloneController) -> None:

@@ -19,6 +19,7 @@ from swarm.audit.calls import note_name
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.names import is_volume_name
+from swarm.rpc.cancellation import carried_through
 from swarm.specs.containers.restart_rules import check_restart_rule
 from swarm.specs.images.platforms import check_image_platform
 from swarm.specs.storage.volumes import check_volume_spec, plugin_of
@@ -159,9 +160,10 @@ class StandaloneContainers:
         controller.save(name=name)
         await self._networks.rename(controller.id, name)
         controller.container.emit("rename", {"oldName": f"/{before}"})
+        await controller.sync()
         return controller.record
 
-    def unlink(self, reference: str) -> LocalContainer:
+    async def unlink(self, reference: str) -> LocalContainer:
         """Removes the link CONTAINER/ALIAS, from the container's next start on. Raises NotFound, InvalidArgument."""
         name, _, alias = reference.removeprefix("/").partition("/")
         if not alias:
@@ -169,6 +171,7 @@ class StandaloneContainers:
         controller = self.find(name)
         changed = links.without(controller.record, alias)
         controller.save(spec=changed.spec, environment=list(changed.environment))
+        await controller.sync()
         return controller.record
 
     # ------------------------------------------------------------------------------------------------------- creating
@@ -190,7 +193,8 @@ class StandaloneContainers:
                 self._records.reserve(record.id)  # first, so that the next process finds what a killed one leaves
                 try:
                     record.rootfs = str((await self._launch(record).provide_files()).rootfs)
-                    await asyncio.to_thread(self._records.write, record, safely=True)
+                    self._records.write(record)
+                    await carried_through(asyncio.to_thread(self._records.sync, record))
                 except BaseException:
                     await asyncio.shield(self._remove_leftover(record.id))
                     raise

@@ -68,6 +68,7 @@ class StandaloneController:
         self._lock = asyncio.Lock()  # held while the container is started, cleaned up or removed
         self._health: asyncio.Task[None] | None = None
         self._saving: asyncio.Task[None] | None = None
+        self._synced, self._syncing = record, asyncio.Lock()
         self._restarts = 0  # calls of `restart` in progress
         networks.remember(record)
 
@@ -90,19 +91,37 @@ class StandaloneController:
                 setattr(record, name, value)
         self.networks.remember(record)
         try:
-            self._records.write(record, safely=must_sync(self.record, record))
+            self._records.write(record)
         except ResourceExhausted as error:
-            if self._saving is None or self._saving.done():
-                log.warning("%s; trying again", error)
-                saving = self.backends.loops.supervise(f"record of {self.container}", self._save_later)
-                self._saving = asyncio.create_task(saving)
+            self._failed_to_save(error)
         self.container.publish(record)
 
+    async def sync(self) -> None:
+        """Waits until the saved changes that matter after a boot are on the disk. Call it before answering a user."""
+        try:
+            await self._sync()
+        except ResourceExhausted as error:
+            self._failed_to_save(error)
+
+    async def _sync(self) -> None:
+        async with self._syncing:
+            if must_sync(self._synced, record := self.record):
+                await carried_through(asyncio.to_thread(self._records.sync, record))
+                self._synced = record
+
+    def _failed_to_save(self, error: ResourceExhausted) -> None:
+        if self._saving is None or self._saving.done():
+            log.warning("%s; trying again", error)
+            saving = self.backends.loops.supervise(f"record of {self.container}", self._save_later)
+            self._saving = asyncio.create_task(saving)
+
     async def _save_later(self) -> None:
-        while self.record.state != REMOVING:
+        while (record := self.record).state != REMOVING:
             with suppress(ResourceExhausted):
-                self._records.write(self.record, safely=True)
-                return
+                self._records.write(record)
+                await self._sync()
+                if record is self.record:
+                    return
             await self.backends.sleep(SAVE_PERIOD)
 
     def launch(self, record: LocalContainer | None = None) -> StandaloneLaunch:
@@ -133,6 +152,7 @@ class StandaloneController:
                     raise InvalidArgument(str(error)) from error
                 raise
             self._in_background(self._supervise)
+        await self.sync()
 
     async def _run(self) -> None:
         """Begins a run. After a failure the record says why."""
@@ -300,12 +320,15 @@ class StandaloneController:
             if self.record.state == RESTARTING:
                 self._cancel_restart()
                 self.save(state=EXITED, stopped=True)
-            if not self.container.is_running:
+            if self.container.is_running:
+                self.save(stopped=True)
+                await self._unpause()
+            else:
+                await self.sync()
                 return
-            self.save(stopped=True)
-            await self._unpause()
         grace_period = settings.grace_period(self.record.spec.task.container)
         await self.container.stop(signal_number or self._stop_signal, grace_period if timeout is None else timeout)
+        await self.sync()
 
     async def stop_with_host(self) -> None:
         """Stops the container because the host shuts down. No user stopped it, so its policy applies after the boot."""
@@ -345,6 +368,7 @@ class StandaloneController:
         if signal_number in (signal.SIGKILL, self._stop_signal):
             self.save(stopped=True)
         await self.container.kill(signal_number)
+        await self.sync()
 
     async def pause(self) -> None:
         async with self._lock:
@@ -384,6 +408,7 @@ class StandaloneController:
         jobs = (None if self._attempt is asyncio.current_task() else self.supervising, self._health)
         await cancelled(*(job for job in jobs if job is not None))
         self.save(state=REMOVING)
+        await self.sync()
         await self.container.clean_up()
         await self.container.release()
         if volumes:

@@ -7,6 +7,8 @@ Exits, restarts and health checks are too frequent to wait for the disk. So a po
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
@@ -32,6 +34,14 @@ def must_sync(old: LocalContainer, new: LocalContainer) -> bool:
     return not new.spec.auto_remove and lasting(old) != lasting(new)
 
 
+@contextmanager
+def _writing(container: LocalContainer) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise ResourceExhausted(f"the record of container {container.name} cannot be written: {error}") from error
+
+
 class Records:
     def __init__(self, directories: Directories) -> None:
         self._directory = directories.containers(Owner.STANDALONE)
@@ -43,21 +53,17 @@ class Records:
         except OSError as error:
             raise disk_error(error, self._directory) from error
 
-    def write(self, container: LocalContainer, *, safely: bool = False) -> None:
-        """Replaces the record in one step. With `safely` it also survives a power failure. Raises ResourceExhausted."""
+    def write(self, container: LocalContainer) -> None:
+        """Replaces the record in one step. Raises ResourceExhausted."""
+        with _writing(container):
+            durable.write_atomically(self._path(container.id), container.SerializeToString(), synced=False)
+
+    def sync(self, container: LocalContainer) -> None:
+        """Lets a written record survive a power failure. `write` may run meanwhile. Blocks. Raises ResourceExhausted."""
         path = self._path(container.id)
-        temporary, synced = path.with_suffix(".new"), path.with_suffix(_SYNCED)
-        try:
-            if safely:
-                durable.write_atomically(path, container.SerializeToString())
-                synced.unlink(missing_ok=True)
-                synced.hardlink_to(path)
-                durable.sync(path.parent, self._directory)
-            else:
-                temporary.write_bytes(container.SerializeToString())
-                temporary.replace(path)
-        except OSError as error:
-            raise ResourceExhausted(f"the record of container {container.name} cannot be written: {error}") from error
+        with _writing(container):
+            durable.write_atomically(path.with_suffix(_SYNCED), container.SerializeToString())
+            durable.sync(path, self._directory)
 
     def remove(self, container_id: str) -> None:
         """Call it before the container's directory is removed."""

@@ -190,7 +190,7 @@ class TaskLaunch(Launch):
         if (known := objects.volume_named(volume.name)) is not None:  # it may have been declared after the service
             await activate(volumes, known, self._task.node_id, self.backends.clock)
         if not binds(volume.options.spec):  # the mount may say that a declared volume is a cache
-            volumes.expected.discard(volume.name)
+            await volumes.expected.discard(volume.name)
         await super().provide_volume(volume, spec, content)
         if self._task.team_id and volumes.is_directory(volume.name):
             await asyncio.to_thread(limit_size, volumes.path(volume.name), self._task.team_limits.volume_bytes)

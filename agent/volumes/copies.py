@@ -25,6 +25,7 @@ from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
 from swarm.host import durable
 from swarm.host.process import CommandFailed, run
+from swarm.rpc.cancellation import carried_through
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.node_pb2 import StoredCopy
@@ -154,7 +155,7 @@ class CopyStore:
             if not (incoming / _ABOUT).exists():
                 if complete.exists():  # not rsync's --link-dest, which follows symbolic links out of the volume
                     await run(["cp", "-alT", complete, incoming / _CONTENT], timeout=SYNC_TIMEOUT)
-                write_about(incoming / _ABOUT, About(volume=volume))
+                await carried_through(asyncio.to_thread(write_about, incoming / _ABOUT, About(volume=volume)))
             with new.open("wb") as listing:
                 async for chunk in chunks:
                     listing.write(file_lists.unpacked(chunk))
@@ -176,7 +177,7 @@ class CopyStore:
         try:
             if partial:
                 await file_lists.match_list(place / "versions", incoming / _CONTENT)
-            write_about(incoming / _ABOUT, start)
+            await carried_through(asyncio.to_thread(write_about, incoming / _ABOUT, start))
             size = await _size(incoming)
             await durable.sync_file_system(incoming)
             if complete.exists():

@@ -6,12 +6,14 @@ empty file for each volume. A volume is missing if it has a marker but no direct
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition
 from swarm.host import durable
+from swarm.rpc.cancellation import carried_through
 
 
 class ExpectedVolumes:
@@ -28,10 +30,10 @@ class ExpectedVolumes:
     def __contains__(self, name: str) -> bool:
         return (self._directory / name).exists()
 
-    def discard(self, name: str) -> bool:
+    async def discard(self, name: str) -> bool:
         """Allows the volume to be created empty. Returns whether it was expected. Raises OSError."""
-        found = name in self
-        durable.remove(self._directory / name)
+        if found := name in self:
+            await carried_through(asyncio.to_thread(durable.remove, self._directory / name))
         return found
 
     def missing(self, present: Collection[str]) -> list[str]:

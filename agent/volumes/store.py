@@ -15,11 +15,12 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Container, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from itertools import chain, islice
 from pathlib import Path
+from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
@@ -56,6 +57,8 @@ _REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that u
 _USED = "volumes"  # the file in a container's directory
 _WRITES = "volumes-written"  # the same while a standalone container runs: those that are not read-only
 _NOT_A_VOLUME = "lost+found"  # if the volumes have a separate disk
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -130,7 +133,7 @@ class VolumeStore:
                     )
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
-                    self._write_spec(stored)
+                    await carried_through(asyncio.to_thread(self._write_spec, stored))
                 self._check_driver(spec)
                 await self._mount(container_id, spec.name, image)
                 if writes and self._has_version(spec.name):
@@ -304,7 +307,7 @@ class VolumeStore:
         async with self.unused(name) as path:
             await self._remove_from_plugin(name, force=force)
             had_copy = not keep_copy and name in self.copies.names()
-            was_expected = self.expected.discard(name)
+            was_expected = await self.expected.discard(name)
             if not path.exists():
                 self.history.forget(name)
             size = 0 if keep_copy else await self.copies.remove(name)
@@ -366,6 +369,21 @@ class VolumeStore:
                 f"the volume {name} only mounts {device}, which is stored elsewhere; copy that itself"
             )
 
+    @asynccontextmanager
+    async def locked(self, names: Iterable[str]) -> AsyncIterator[None]:
+        """No container gets these volumes meanwhile."""
+        async with AsyncExitStack() as stack:
+            for name in sorted(names):
+                await stack.enter_async_context(self._lock(name))
+            yield
+
+    async def change(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Runs `replace`, `rename`, `keep` or a function that calls them, on a thread and to its end."""
+        try:
+            return await carried_through(asyncio.to_thread(work, *args, **kwargs))
+        finally:
+            self.swarm.changed()
+
     def replace(self, name: str, content: Path, spec: types.VolumeSpec | None = None) -> None:
         """Replaces a volume with the synced directory `content`, in one step. The caller holds the volume with `at_rest`.
         Afterwards, the old content is in `content`. `spec` is for a new volume."""
@@ -377,7 +395,6 @@ class VolumeStore:
             durable.rename(content, self.path(name))
         self._touch(name)
         self._expect(name)
-        self.swarm.changed()
 
     def rename(self, name: str, new: str) -> None:
         """The caller holds the volume with `unused`. Raises OSError."""
@@ -387,13 +404,11 @@ class VolumeStore:
         durable.rename(self.path(name), self.path(new))
         self._spec_file(name).unlink(missing_ok=True)
         self.history.forget(name)
-        self.swarm.changed()
 
     def keep(self, name: str, content: Path, labels: dict[str, str] | None = None) -> None:
         """Creates a volume from the directory `content`. Raises OSError, also if a volume of this name has files."""
         durable.rename(content, self.path(name))
         self._write_spec(types.VolumeSpec(name=name, labels=labels))
-        self.swarm.changed()
 
     def scratch(self) -> AbstractAsyncContextManager[Path]:
         """A directory for new content, on the disk of the volumes."""

@@ -58,7 +58,7 @@ async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quies
         await _prune(store, name, SNAPSHOT)
     async with _copied(store, snapshots, quiesce, clock) as contents:
         for name, content in contents.items():
-            store.keep(snapshots[name], content, {SNAPSHOT: await fingerprint(content)})
+            await store.change(store.keep, snapshots[name], content, {SNAPSHOT: await fingerprint(content)})
 
 
 async def keep_for_release(store: VolumeStore, volume: str, name: str, content: Path) -> None:
@@ -69,7 +69,7 @@ async def keep_for_release(store: VolumeStore, volume: str, name: str, content: 
             raise AlreadyExists(f"the volume {name} exists already")
         await store.remove(name)
     await _prune(store, volume, RELEASE)
-    store.keep(name, content, {RELEASE: await fingerprint(content)})
+    await store.change(store.keep, name, content, {RELEASE: await fingerprint(content)})
 
 
 async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Callable[[], bool], clock: Clock) -> None:
@@ -80,13 +80,19 @@ async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Ca
         await _prune(store, name, FAILED)
     async with _copied(store, snapshots.values(), nullcontext, clock) as contents:
         touched = {name: await fingerprint(store.path(name)) for name in snapshots}
-        if not all([await _is_as_kept(store, each, SNAPSHOT) for each in snapshots.values()]) or not is_alone():
-            raise InUse("another container has used the volumes or their snapshots")
-        for name, snapshot in snapshots.items():  # without `await`, so that no container gets a volume meanwhile
-            aside = superseded_name(store, name, clock.wall())
-            store.history.restored(name, None, None)  # so the copies on other nodes follow
-            store.keep(aside, contents[snapshot], {FAILED: touched[name]})
-            store.replace(name, store.path(aside))  # the touched files are never in a scratch directory
+        are_as_kept = all([await _is_as_kept(store, each, SNAPSHOT) for each in snapshots.values()])
+
+        def put_back() -> None:
+            for name, snapshot in snapshots.items():
+                aside = superseded_name(store, name, clock.wall())
+                store.history.restored(name, None, None)  # so the copies on other nodes follow
+                store.keep(aside, contents[snapshot], {FAILED: touched[name]})
+                store.replace(name, store.path(aside))  # the touched files are never in a scratch directory
+
+        async with store.locked(snapshots):
+            if not are_as_kept or not is_alone():
+                raise InUse("another container has used the volumes or their snapshots")
+            await store.change(put_back)
 
 
 @asynccontextmanager

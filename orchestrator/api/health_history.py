@@ -111,7 +111,7 @@ class HealthHistory:
                 self._earlier.clear()  # by now, the store has all services that still exist
                 await carried_through(asyncio.to_thread(self._write, self._saved()))
         finally:
-            self._write(self._saved())
+            await carried_through(asyncio.to_thread(self._write, self._saved()))
 
     def _saved(self) -> dict[str, list[tuple[int, Health]]]:
         return {id_: series.saved() for id_, series in (self._earlier | self._series).items()}

@@ -237,8 +237,7 @@ class Manager:
 
     def _make_consensus(self) -> RaftNode:
         paths = self._options.paths
-        durable.make_directory(paths.raft, 0o700)
-        if not is_bootstrapping(paths) and not any(paths.raft.iterdir()) and not self._options.join:
+        if not is_bootstrapping(paths) and not any(paths.raft.glob("*")) and not self._options.join:
             raise FailedPrecondition(
                 f"{paths.raft} is empty, so this manager needs the address of another one to become a member (--join)"
             )
@@ -493,13 +492,17 @@ class Manager:
     def _fail(self, failure: SwarmError) -> None:
         self._failure = failure
         self._stop.set()
-        if isinstance(failure, HistoryCut):  # permanent, so that the managers left behind cannot form a majority again
+
+    def _record_cut(self) -> None:
+        """The mark is permanent, so that the managers left behind cannot form a majority again. Blocks."""
+        if isinstance(self._failure, HistoryCut):
             try:
-                durable.write_atomically(self._options.paths.superseded, f"{failure}\n".encode())
+                durable.write_atomically(self._options.paths.superseded, f"{self._failure}\n".encode())
             except OSError as error:  # after its next start, the other managers refuse it again
                 log.error("cannot record that this manager was superseded: %s", error)
 
     async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
+        await asyncio.to_thread(self._record_cut)
         await self._audit.flush(LAST_SEND_TIMEOUT)
         self._dispatcher.shut_down()
         await self.consensus.stop(transfer=self._failure is None)

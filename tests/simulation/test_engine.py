@@ -77,9 +77,9 @@ class MortalRecords(Records):
         super().__init__(host.directories)
         self._process = process
 
-    def write(self, container: LocalContainer, *, safely: bool = False) -> None:
+    def write(self, container: LocalContainer) -> None:
         if not self._process.died.is_set():
-            super().write(container, safely=safely)
+            super().write(container)
 
     def remove(self, container_id: str) -> None:
         if not self._process.died.is_set():

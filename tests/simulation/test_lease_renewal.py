@@ -75,7 +75,7 @@ class Swarm:
     def hello(self):
         return dispatcher.SessionHello()
 
-    def settings(self, settings):
+    async def settings(self, settings):
         pass
 
     def session_over(self):

@@ -15,6 +15,7 @@ from pathlib import Path
 _ENTRY = re.compile(r"^(?=\d{4}-\d\d-\d\d[ T]\d\d:)", re.MULTILINE)
 _ERROR = re.compile(
     r"Traceback \(most recent call last\)|(?:ERROR  |\]:) asyncio: |Exception ignored |was never awaited|Fatal Python error"
+    r"|a file is synced on the event loop"
 )
 
 

@@ -106,12 +106,14 @@ class BuildCache:
         return self._locks.setdefault(key, asyncio.Lock())
 
     def take(self, key: str, *, unused: bool = False) -> Entry | None:
-        """Returns the newest entry with this key. It is not removed before `release`."""
+        """Returns the newest entry with this key. It is not removed before `release`.
+
+        Sync the directory of a cache mount before a step changes it."""
         for entry in reversed(self._entries.values()):
             # The files are gone if the store has dropped them as damaged.
             if entry.key == key and not (unused and entry.users) and entry.files.is_dir():
                 if entry.type == CACHE_MOUNT:  # the step will change it
-                    durable.remove(entry.directory / "synced")
+                    (entry.directory / "synced").unlink(missing_ok=True)
                     entry.synced = False
                     self._write(entry)
                 return self.hold(entry)

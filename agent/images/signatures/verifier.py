@@ -12,6 +12,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 from swarm.errors import NotFound, SwarmError
 from swarm.host import durable, operations
+from swarm.rpc.cancellation import carried_through
 from swarm.specs.images.trust import EVERY_IMAGE, enforce, is_signed, rule_for
 from swarm.v1.trust_pb2 import TrustRules, TrustRuleSpec, Verification
 
@@ -41,15 +42,17 @@ class Verifier:
         except (OSError, DecodeError) as error:
             log.error("no trust rules hold until a manager sends them: %s: %s", self._file, error)
 
-    def use(self, rules: TrustRules) -> None:
+    async def use(self, rules: TrustRules) -> None:
         if rules == self._rules:
             return
         self._rules.CopyFrom(rules)
         try:
             if rules.rules:
-                durable.write_atomically(self._file, rules.SerializeToString())
+                await carried_through(
+                    asyncio.to_thread(durable.write_atomically, self._file, rules.SerializeToString())
+                )
             else:
-                durable.remove(self._file)
+                await carried_through(asyncio.to_thread(durable.remove, self._file))
         except OSError as error:
             log.error("the trust rules cannot be saved for the next start: %s", error)
 

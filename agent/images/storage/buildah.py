@@ -134,7 +134,7 @@ class Buildah:
         path = self._configuration / f"auth-{secrets.token_hex(16)}.json"
         with _as_swarm_error(path):
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            durable.write_atomically(path, json.dumps(logins).encode())
+            durable.write_atomically(path, json.dumps(logins).encode(), synced=False)
         try:
             yield ["--authfile", str(path)]
         finally:
@@ -306,7 +306,7 @@ def _write_once(path: Path, text: str) -> None:
     with _as_swarm_error(path):
         if not path.exists() or path.read_text() != text:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            durable.write_atomically(path, text.encode())
+            durable.write_atomically(path, text.encode(), synced=False)
 
 
 @contextlib.contextmanager

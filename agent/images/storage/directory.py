@@ -73,12 +73,12 @@ class Storage:
         self.buildah.default_registry = chosen if isinstance(chosen, str) else chosen()
         return parse(text, self.buildah.default_registry)
 
-    def note_name(self, text: str, at: float) -> None:
+    async def note_name(self, text: str, at: float) -> None:
         """See `ImageStore`."""
         with suppress(SwarmError):  # `text` may be an id, or empty
             if self._store is not None and (record := self._store[0].by_name(name := self.reference(text).pullable)):
                 existing = {each for stored in self._store[0].records() for each in stored.names}
-                self._given_names.note(name, record.id, at, existing)
+                await self._given_names.note(name, record.id, at, existing)
 
     def named_at(self, text: str, image_id: str) -> float:
         """See `ImageStore`."""
@@ -97,9 +97,9 @@ class Storage:
         async with self._opening:
             if self._store is None:
                 try:
-                    durable.make_directory(self.directory, 0o700)
+                    await asyncio.to_thread(durable.make_directory, self.directory, 0o700)
                     for directory in (self._rootfs_directory, self._standalone_directory):
-                        durable.make_directory(directory, 0o711)
+                        await asyncio.to_thread(durable.make_directory, directory, 0o711)
                 except OSError as error:
                     raise disk_error(error, self.directory) from error
                 self.buildah.forget_logins()

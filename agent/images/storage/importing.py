@@ -103,7 +103,7 @@ async def _name(
     if tags:
         await carried_through(asyncio.to_thread(add_names, layers, image_id, tags))
     if pins and (record := layers.by_id(image_id)) is not None:
-        layers.set_pins(image_id, list(dict.fromkeys((*record.pins, *pins))), documents)
+        await layers.set_pins(image_id, list(dict.fromkeys((*record.pins, *pins))), documents)
 
 
 def _write_archive(layer: UnpackedLayer, archive: Path) -> None:

@@ -13,6 +13,7 @@ read them at any time without a lock. Running buildah instead would take 40 ms p
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import json
 import os
@@ -24,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import InternalError
+from swarm.rpc.cancellation import carried_through
 
 from agent.images.interface import Image, ImageConfig, ImageDetails, StoredImage
 from agent.images.storage import pins
@@ -117,10 +119,12 @@ class Layers:
         """The file with one of the image's documents."""
         return self.directory_of(image_id) / (key if key.isalpha() else f"={base64.b64encode(key.encode()).decode()}")
 
-    def set_pins(self, image_id: str, names: Sequence[str], documents: Iterable[bytes] = ()) -> None:
+    async def set_pins(self, image_id: str, names: Sequence[str], documents: Iterable[bytes] = ()) -> None:
         """Replaces the image's pins, and adds documents. Raises OSError."""
-        pins.write(self.directory_of(image_id), names, documents)
-        self._images = None
+        try:
+            await carried_through(asyncio.to_thread(pins.write, self.directory_of(image_id), names, documents))
+        finally:
+            self._images = None
 
     def last_used(self, record: Record) -> float:
         """Returns when a container last started or stopped using the image, or else when the image was stored.

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 from swarm.errors import SwarmError
 from swarm.host import durable
+from swarm.rpc.cancellation import carried_through
 
 from agent.host.disk import disk_error, text_or_empty
 
@@ -55,11 +57,13 @@ class GivenNames:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self._writing = asyncio.Lock()
 
-    def note(self, name: str, image_id: str, at: float, existing: Collection[str]) -> None:
+    async def note(self, name: str, image_id: str, at: float, existing: Collection[str]) -> None:
         """`at` is a wall-clock time, or 0 if the name means a registry's image. Forgets names that are not `existing`."""
-        known = {each: entry for each, entry in _read(self._path).items() if each in existing}
-        _write(self._path, known | {name: [image_id, at]})
+        async with self._writing:
+            known = {each: entry for each, entry in _read(self._path).items() if each in existing}
+            await carried_through(asyncio.to_thread(_write, self._path, known | {name: [image_id, at]}))
 
     def given_at(self, name: str, image_id: str) -> float:
         """The `at` of `note`, or 0 if no user gave this name to this image."""
@@ -76,36 +80,40 @@ class PrivateRepositories:
         self._path = path
         self._teams: dict[str, list[str]] = _read(path)
         self._arriving = Counter[str]()
+        self._writing = asyncio.Lock()
 
     def admits(self, repository: str, team: str) -> bool:
         return not {"", team}.isdisjoint(self._teams.get(repository, [""]))
 
-    @contextmanager
-    def getting(self, repository: str, team: str, is_stored: Callable[[str], bool]) -> Iterator[None]:
+    @asynccontextmanager
+    async def getting(self, repository: str, team: str, is_stored: Callable[[str], bool]) -> AsyncIterator[None]:
         """Surrounds a pull or a transfer. `team` is "" if it brings no credentials. A stored, open repository stays open.
 
         The mark is on the disk before the image, so a crash opens nothing. Raises SwarmError if it cannot be written."""
-        teams = self._current(is_stored)
-        if team and not is_stored(repository):
-            teams.setdefault(repository, [])
-        self._save(teams)
-        self._arriving[repository] += 1
+        async with self._writing:
+            teams = self._current(is_stored)
+            if team and not is_stored(repository):
+                teams.setdefault(repository, [])
+            await carried_through(self._save(teams))
+            self._arriving[repository] += 1
         try:
             yield
-            if not self.admits(repository, team):
-                self._save(self._teams | {repository: [*self._teams[repository], team]})
+            async with self._writing:
+                if not self.admits(repository, team):
+                    await carried_through(self._save(self._teams | {repository: [*self._teams[repository], team]}))
         finally:
             self._arriving -= Counter([repository])
             with suppress(SwarmError):  # a mark without an image is harmless
-                self._save(self._current(is_stored))
+                async with self._writing:
+                    await carried_through(self._save(self._current(is_stored)))
 
     def _current(self, is_stored: Callable[[str], bool]) -> dict[str, list[str]]:
         return {name: ids for name, ids in self._teams.items() if self._arriving[name] or is_stored(name)}
 
-    def _save(self, teams: dict[str, list[str]]) -> None:
+    async def _save(self, teams: dict[str, list[str]]) -> None:
         if teams != self._teams:
             try:
-                durable.write_atomically(self._path, json.dumps(teams).encode())
+                await asyncio.to_thread(durable.write_atomically, self._path, json.dumps(teams).encode())
             except OSError as error:
                 raise disk_error(error, self._path) from error
             self._teams = teams

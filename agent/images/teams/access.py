@@ -37,7 +37,7 @@ class TeamAccess:
         def is_stored(repository: str) -> bool:
             return any(record.is_of(repository) for record in layers.records())
 
-        with self._storage.private.getting(wanted.name, team if auth else "", is_stored):
+        async with self._storage.private.getting(wanted.name, team if auth else "", is_stored):
             yield
 
     async def require_image(self, rights: ImageRights, reference: str) -> None:

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -38,16 +39,20 @@ class NetworkStore:
         """In the order of their creation."""
         return iter(sorted(self._networks.values(), key=lambda one: (one.created_at.ToNanoseconds(), one.id)))
 
-    def put(self, network: containers.LocalNetwork) -> None:
+    async def put(self, network: containers.LocalNetwork) -> None:
         """Raises OSError."""
-        durable.make_directory(self._directory)
-        durable.write_atomically(self._directory / network.id, network.SerializeToString())
+        await asyncio.to_thread(durable.make_directory, self._directory)
+        await asyncio.to_thread(durable.write_atomically, self._directory / network.id, network.SerializeToString())
         self._networks[network.id] = network
 
-    def drop(self, network_id: str) -> None:
-        """Raises OSError."""
-        durable.remove(self._directory / network_id)
-        self._networks.pop(network_id, None)
+    async def drop(self, network_id: str) -> None:
+        """No container finds the network meanwhile. Raises OSError, and keeps it then."""
+        network = self._networks.pop(network_id)
+        try:
+            await asyncio.to_thread(durable.remove, self._directory / network_id)
+        except OSError:
+            self._networks[network_id] = network
+            raise
 
     def by_name(self, name: str) -> containers.LocalNetwork | None:
         return next((network for network in self._networks.values() if network.spec.name == name), None)

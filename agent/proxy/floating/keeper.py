@@ -155,13 +155,13 @@ class FloatingAddresses:
             raise FailedPrecondition("its proxy has no directory")
         self._path.mkdir(mode=0o700, exist_ok=True)
         for name, data in files.items():
-            write_atomically(self._path / name, data)
+            write_atomically(self._path / name, data, synced=False)
         if process is None:
             await self._start()
         else:
             await self._end_claiming()
             process.send(signal.SIGHUP)
-        write_atomically(self._path / _APPLIED, _digest(files).encode())
+        write_atomically(self._path / _APPLIED, _digest(files).encode(), synced=False)
 
     async def _start(self) -> None:
         program = shutil.which("keepalived") or shutil.which("keepalived", path=_ENVIRONMENT["PATH"])

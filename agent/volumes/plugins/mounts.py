@@ -87,8 +87,8 @@ class PluginVolumes:
             except FailedPrecondition as error:
                 if not force:
                     raise FailedPrecondition(f"{error}; with --force, the node only forgets the volume") from error
-            self._forget(spec.name)
-            durable.remove(self._filesystem_mark(spec.name))
+            await self._forget(spec.name)
+            await carried_through(asyncio.to_thread(durable.remove, self._filesystem_mark(spec.name)))
 
     async def hold(self, container_id: str, spec: VolumeSpec, image: Path | None) -> None:
         """Mounts the volume until `let_go`. An empty one is filled with the directory `image`."""
@@ -182,8 +182,8 @@ class PluginVolumes:
         if known.source and await is_dead(Path(known.source)):
             await asyncio.to_thread(unmount, Path(known.source))
         elif is_clean:
-            durable.remove(self._filesystem_mark(name))
-        self._forget(name)
+            await carried_through(asyncio.to_thread(durable.remove, self._filesystem_mark(name)))
+        await self._forget(name)
 
     async def _plugin(self, spec: VolumeSpec) -> Endpoint:
         found = await self.drivers.require(plugin_of(spec))
@@ -197,15 +197,15 @@ class PluginVolumes:
         return {path.stem: _Mount(**json.loads(path.read_bytes())) for path in self._records.glob("[!.]*.json")}
 
     async def _save(self, name: str) -> None:
-        durable.make_directory(self._records)
+        await asyncio.to_thread(durable.make_directory, self._records)
         text = json.dumps(asdict(self._mounts[name])).encode()
         await carried_through(asyncio.to_thread(durable.write_atomically, self._records / f"{name}.json", text))
 
     def _filesystem_mark(self, name: str) -> Path:
         return self._records / f"{name}.fs"
 
-    def _forget(self, name: str) -> None:
-        durable.remove(self._records / f"{name}.json")
+    async def _forget(self, name: str) -> None:
+        await carried_through(asyncio.to_thread(durable.remove, self._records / f"{name}.json"))
         self._mounts.pop(name, None)
 
 

@@ -117,9 +117,12 @@ async def _restore(repository: BackupRepository, place: Path) -> Backup:
 
 
 async def _install(store: VolumeStore, spec: VolumeSpec, content: Path) -> None:
+    def put_in_place() -> None:
+        store.replace(spec.name, content, spec)
+        store.history.restored(spec.name, None, None)
+
     await durable.sync_trees(content)
     async with store.at_rest(spec.name) as path:
         if path.exists() and store.labels(spec.name) != dict(spec.labels):
             raise AlreadyExists(f"the volume {spec.name} exists already; choose another name for the stack")
-        store.replace(spec.name, content, spec)
-        store.history.restored(spec.name, None, None)
+        await store.change(put_in_place)

@@ -59,16 +59,16 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
         await protect_copy(store, volume, on_primary(About(), volume, store.swarm.epoch()), clock)
     duplicate = ""
     async with store.unused(name), store.copies.hold(name):
-        store.expected.discard(name)
+        await store.expected.discard(name)
         copy = store.copies.complete(name) if source is Source.COPY else None
         if copy is None or store.copies.content(name).exists():  # else an earlier attempt has moved it
             if place.exists():
                 aside = superseded_name(store, name, clock.wall())
                 if _has_all_writes(copy, store.history.read(name)):
                     duplicate = aside
-                store.rename(name, aside)
+                await store.change(store.rename, name, aside)
             if copy is not None:
-                store.replace(name, store.copies.content(name))
+                await store.change(store.replace, name, store.copies.content(name))
         store.history.fork(name)
         await asyncio.to_thread(_record, store, volume, copy or About(), is_copy=copy is not None)
         await store.copies.forget(name)
@@ -149,7 +149,7 @@ async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About
             return
         try:
             if store.copies.content(name).exists():  # else an earlier attempt has moved it
-                store.keep(superseded_name(store, name, clock.wall()), store.copies.content(name))
+                await store.change(store.keep, superseded_name(store, name, clock.wall()), store.copies.content(name))
         except OSError as error:
             raise disk_error(error, store.path(name)) from error
         await store.copies.forget(name)

@@ -110,11 +110,9 @@ class PrimaryVolumes:
         self._reported_at = -NEVER
         self._reported_contents: Sequence[types.Contents] = ()
         self.used, self.missing = self.store.used(), self.store.missing()  # as last reported
-        for used in self.used:  # earlier releases wrote no metadata
+        for used in self.used:  # earlier releases wrote no markers
             if not used.by_hand:
                 self.store.expected.add(used.name)
-            with suppress(OSError):  # the next container tries again
-                self.store.history.ensure(used.name)
 
     def assigned(self) -> None:
         """Call this after new assignments. It costs nothing on a node without volumes."""
@@ -164,6 +162,9 @@ class PrimaryVolumes:
 
     async def run(self) -> None:
         """Runs until cancelled."""
+        for each in self.used:  # earlier releases wrote no metadata
+            with suppress(OSError):  # the next container tries again
+                await asyncio.to_thread(self.store.history.ensure, each.name)
         sizes, measuring = ReplacedSizes(self.store), None
         async with asyncio.TaskGroup() as group:
             while True:

@@ -4,12 +4,15 @@ Linux keeps writes in memory for about 30 s, and often stores a file's name befo
 then give it its name, and then sync the directory that has the name.
 
 All functions raise OSError, and the plain ones block. The others import asyncio late, because it would slow the CLI's start.
+A busy disk may need a minute for one sync, so a daemon calls the plain ones on a thread.
 """
 
 from __future__ import annotations
 
 import errno
+import logging
 import os
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -19,16 +22,34 @@ from typing import IO
 SYNC_TIMEOUT = 600.0  # seconds for a whole file system
 MAX_SINGLE_SYNCS = 200  # each one waits for the disk, so one sync of the file system is faster for more files
 
+_this_thread = threading.local()
 
-def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Writes, syncs and renames the file. After a crash, the path holds either the old or the new content."""
+
+def warn_on_this_thread() -> None:
+    """Call this on a daemon's event loop. The first sync on it is then logged with its stack."""
+    _this_thread.warns = True
+
+
+def _warn_if_on_loop() -> None:
+    if getattr(_this_thread, "warns", False):
+        _this_thread.warns = False
+        logging.getLogger(__name__).warning("a file is synced on the event loop; this is a bug", stack_info=True)
+
+
+def write_atomically(path: Path, data: bytes, mode: int = 0o600, *, synced: bool = True) -> None:
+    """Writes, syncs and renames the file. After a crash, the path holds either the old or the new content.
+
+    Without `synced` it does not wait for the disk. That is for files that are written again after a boot."""
     temporary = path.with_name(f".{path.name}.new")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     try:
         with os.fdopen(descriptor, "wb", closefd=True) as stream:
             stream.write(data)
-            sync_stream(stream)
-        rename(temporary, path)
+            if synced:
+                sync_stream(stream)
+        temporary.replace(path)
+        if synced:
+            sync(path.parent)
     except OSError:
         temporary.unlink(missing_ok=True)
         raise
@@ -46,6 +67,7 @@ def link_atomically(path: Path, target: Path) -> None:
 
 def append(path: Path, data: bytes) -> None:
     """Extends an existing file. After a crash or an error, it may end with a part of `data`."""
+    _warn_if_on_loop()
     descriptor = os.open(path, os.O_WRONLY | os.O_APPEND)
     try:
         if os.write(descriptor, data) < len(data):  # the disk filled up during the write
@@ -77,6 +99,7 @@ def make_directory(path: Path, mode: int = 0o777) -> None:
 
 def sync_stream(stream: IO[bytes]) -> None:
     """Syncs the content of an open file, but not its name."""
+    _warn_if_on_loop()
     stream.flush()
     os.fsync(stream.fileno())
 
@@ -84,6 +107,7 @@ def sync_stream(stream: IO[bytes]) -> None:
 def sync(*paths: Path) -> None:
     """Syncs the content of files, and the names in directories. Skips a path that is gone."""
     for path in dict.fromkeys(paths):
+        _warn_if_on_loop()
         with suppress(FileNotFoundError):
             descriptor = os.open(path, os.O_RDONLY)
             try:

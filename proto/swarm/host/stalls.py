@@ -20,6 +20,8 @@ import traceback
 from collections.abc import Iterator
 from typing import Any
 
+from swarm.host import durable
+
 STALL_THRESHOLD = 5.0  # seconds; a manager that stalls for a whole election timeout is useless
 _BEATS = 5  # time stamps within the threshold
 
@@ -56,6 +58,7 @@ def reported(loop: asyncio.AbstractEventLoop, threshold: float = STALL_THRESHOLD
         timer = loop.call_later(watchdog.period, beat)
 
     beat()
+    durable.warn_on_this_thread()
     watchdog.start()
     loop.add_signal_handler(signal.SIGUSR1, lambda: print(waiting_tasks(loop), file=sys.stderr, flush=True))  # noqa: T201
     try:

@@ -262,7 +262,7 @@ class FakeImages:
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
         return []
 
-    def note_name(self, reference: str, at: float) -> None:
+    async def note_name(self, reference: str, at: float) -> None:
         self.named[reference] = at
 
     def named_at(self, reference: str, image_id: str) -> float:

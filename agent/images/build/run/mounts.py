@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from swarm.errors import InvalidArgument, NotFound
+from swarm.host import durable
 
 from agent.images.build import graph
 from agent.images.build.cache import BuildCache, Entry
@@ -90,6 +91,7 @@ class RunMounts:
             if key not in entries:
                 entries[key] = await self._cache_entry(mount, key)
                 stack.callback(self._cache.release, [entries[key]])
+                await asyncio.to_thread(durable.sync, entries[key].directory)
         return [_bind(entries[key].files, mount.target, read_only=mount.read_only) for mount, key in keys.items()]
 
     async def _cache_entry(self, mount: graph.CacheMount, key: str) -> Entry:

@@ -41,6 +41,7 @@ from orchestrator.client.session import Session
 from orchestrator.store import collector
 from tests.simulation.swarm.machines import network
 from tests.simulation.swarm.machines.processes import BlockingProgram, block
+from tests.support import syncs
 from tests.support.virtual_time import PROCESS
 
 PRODUCT = ("agent.", "orchestrator.", "swarm.")
@@ -135,7 +136,7 @@ def _connections(net):
 
 def _machine(loop):
     touch = VolumeStore._touch
-    yield os, "fsync", lambda descriptor: None
+    yield os, "fsync", syncs.watched(lambda descriptor: None)
     yield os, "chown", lambda *arguments, **options: None
     yield os, "sched_getaffinity", lambda pid: {0, 1, 2, 3}
     yield os, "statvfs", lambda path: os.statvfs_result((4096, 4096, *[10**7] * 6, 0, 255))

@@ -132,10 +132,10 @@ def test_holds_survive_a_restart_and_a_failed_write_is_repeated(tmp_path: Path) 
     assert not Holds(path).published
 
 
-def test_a_name_counts_as_given_only_for_the_image_that_got_it(tmp_path: Path) -> None:
+async def test_a_name_counts_as_given_only_for_the_image_that_got_it(tmp_path: Path) -> None:
     names = GivenNames(tmp_path / "named")
-    names.note("old", "a", 4.0, {"old"})
-    names.note("web", "a", 5.0, {"web"})
+    await names.note("old", "a", 4.0, {"old"})
+    await names.note("web", "a", 5.0, {"web"})
     assert [names.given_at(*each) for each in (("web", "a"), ("web", "b"), ("old", "a"))] == [5.0, 0.0, 0.0]
 
 

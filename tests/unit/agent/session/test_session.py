@@ -81,7 +81,7 @@ class Handler:
     def hello(self) -> dispatcher.SessionHello:
         return dispatcher.SessionHello(boot_id="boot", boot_counter=4, seen_epoch=1, seen_index=9)
 
-    def settings(self, settings: dispatcher.SessionSettings) -> None:
+    async def settings(self, settings: dispatcher.SessionSettings) -> None:
         self.last_settings = settings
 
     async def assignments(self, message: dispatcher.Assignments) -> None:

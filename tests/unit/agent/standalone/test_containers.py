@@ -384,13 +384,13 @@ async def test_a_link_is_removed_with_its_variables(host: Host) -> None:
     agent = await host.agent()
     await started(agent, "db")
     await started(agent, endpoints=[containers.LocalEndpointSpec(network="bridge", links=["db:one", "/db:/web/two"])])
-    record = agent.unlink("/web/two")
+    record = await agent.unlink("/web/two")
     assert record.spec.endpoints[0].links == ["db:one"]
     assert [text for text in record.spec.task.container.env if "_NAME=" in text] == ["ONE_NAME=/web/one"]
     with pytest.raises(NotFound, match="has no link two"):
-        agent.unlink("web/two")
+        await agent.unlink("web/two")
     with pytest.raises(InvalidArgument, match="write CONTAINER/ALIAS"):
-        agent.unlink("web")
+        await agent.unlink("web")
 
 
 async def test_publishing_all_ports_takes_the_ranges_of_an_image(host: Host) -> None:

@@ -63,11 +63,11 @@ async def test_each_change_withdraws_the_report(node: Node, tmp_path: Path) -> N
     await node.check(anonymous, "data")
     await store.release("t1")
     await node.check("data")
-    store.rename("data", "old")
+    await store.change(store.rename, "data", "old")
     await node.check("old")
     for change, names in ((store.replace, ("old", "restored")), (store.keep, ("old", "restored", "saved"))):
         (tmp_path / "content").mkdir()
-        change(names[-1], tmp_path / "content")
+        await store.change(change, names[-1], tmp_path / "content")
         await node.check(*names)
     await store.remove("old")
     await node.check("restored", "saved")

@@ -176,6 +176,7 @@ def test_a_manager_that_history_went_on_without_stops_also_on_a_full_disk(tmp_pa
     manager: Any = SimpleNamespace(_options=SimpleNamespace(paths=paths), _stop=stop, _failure=None)
     failure = HistoryCut("the swarm was recovered without this manager")
     process.Manager._fail(manager, failure)
+    process.Manager._record_cut(manager)
     assert stop.is_set() and manager._failure is failure
 
 

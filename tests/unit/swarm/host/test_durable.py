@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from pathlib import Path
+from typing import Any
 
 import pytest
 from swarm.host import durable
 from swarm.host.process import run
+
+from tests.support import daemon_logs, syncs
 
 EVERYTHING = "the file system"
 
@@ -46,3 +50,27 @@ async def test_a_tree_may_be_deeper_than_a_path_can_reach(tmp_path: Path, synced
     await run(["mkdir", "-p", "/".join(["long" * 50] * 25)], cwd=tmp_path)
     await durable.sync_trees(tmp_path)
     assert synced == {EVERYTHING}
+
+
+def test_a_daemon_logs_the_first_sync_on_its_loop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async def daemon() -> None:
+        durable.warn_on_this_thread()
+        durable.write_atomically(tmp_path / "file", b"", synced=False)
+        await asyncio.to_thread(durable.write_atomically, tmp_path / "file", b"")
+        assert not caplog.records
+        durable.write_atomically(tmp_path / "file", b"")
+
+    asyncio.run(daemon())
+    assert len(caplog.records) == 1 and daemon_logs.errors_in(caplog.text)
+
+
+async def test_the_suite_notices_a_sync_in_a_coroutine_or_a_callback(tmp_path: Path) -> None:
+    product: dict[str, Any] = {"durable": durable}
+    exec(compile("async def save(path): durable.sync(path)", "agent/new.py", "exec"), product)
+    durable.sync(tmp_path)
+    await asyncio.to_thread(durable.sync, tmp_path)
+    assert not syncs.found
+    asyncio.get_running_loop().call_soon(durable.sync, tmp_path)
+    await asyncio.create_task(product["save"](tmp_path))
+    assert len(syncs.found) == 2
+    syncs.found.clear()

@@ -158,7 +158,7 @@ async def test_signatures_in_tags_count_if_the_referrers_api_is_broken() -> None
 
 async def test_the_rules_for_standalone_containers_survive_a_restart(tmp_path: Path) -> None:
     fetch = AsyncMock(side_effect=Unavailable("down"))
-    Verifier(tmp_path, fetch, str).use(TrustRules(rules=[{"name": "*"}, {"name": "free", "warn": True}]))
+    await Verifier(tmp_path, fetch, str).use(TrustRules(rules=[{"name": "*"}, {"name": "free", "warn": True}]))
     verifier = Verifier(tmp_path, fetch, str)
     for reference, names, problem in (
         ("app", [], "unreachable"),
@@ -168,5 +168,5 @@ async def test_the_rules_for_standalone_containers_survive_a_restart(tmp_path: P
         with pytest.raises(PermissionDenied, match=problem):
             await verifier.admit(reference, OTHER, names, [DIGEST])
     assert len(await verifier.admit("free:1", OTHER, [], [DIGEST])) == 1
-    verifier.use(TrustRules())
+    await verifier.use(TrustRules())
     assert await Verifier(tmp_path, fetch, str).admit("app", OTHER, [], [DIGEST]) == []

@@ -19,8 +19,8 @@ class Node:
     def getting(self, team: str, repository: str = APP):
         return self.private.getting(repository, team, self.stored.__contains__)
 
-    def pull(self, team: str, repository: str = APP) -> None:
-        with self.getting(team, repository):
+    async def pull(self, team: str, repository: str = APP) -> None:
+        async with self.getting(team, repository):
             self.stored.add(repository)
 
     def admitted(self) -> set[str]:
@@ -37,41 +37,45 @@ def node(tmp_path: Path) -> Node:
     return Node(tmp_path / "images-private")
 
 
-def test_a_repository_is_closed_before_its_image_arrives(node: Node) -> None:
-    with node.getting("blog"):
+async def test_a_repository_is_closed_before_its_image_arrives(node: Node) -> None:
+    async with node.getting("blog"):
         assert not node.admitted()
-        node.pull("shop", "registry.example/other")
-        with pytest.raises(Unavailable), node.getting("shop"):
-            raise Unavailable("no route")
+        await node.pull("shop", "registry.example/other")
+        with pytest.raises(Unavailable):
+            async with node.getting("shop"):
+                raise Unavailable("no route")
         assert not node.admitted()
         node.stored.add(APP)
     assert node.admitted() == {"blog"}
 
 
 @pytest.mark.parametrize(("stored", "admitted"), [([], {"blog", "shop"}), ([APP], set())])
-def test_a_failed_pull_closes_only_what_it_stored(node: Node, stored: list[str], admitted: set[str]) -> None:
-    with pytest.raises(Unavailable), node.getting("blog"):
-        node.stored.update(stored)
-        raise Unavailable("no route")
+async def test_a_failed_pull_closes_only_what_it_stored(node: Node, stored: list[str], admitted: set[str]) -> None:
+    with pytest.raises(Unavailable):
+        async with node.getting("blog"):
+            node.stored.update(stored)
+            raise Unavailable("no route")
     assert node.admitted() == admitted
 
 
 @pytest.mark.parametrize("teams", [("", "blog"), ("blog", "")])
-def test_a_pull_without_credentials_opens_a_repository_while_it_is_stored(node: Node, teams: tuple[str, str]) -> None:
+async def test_a_pull_without_credentials_opens_a_repository_while_it_is_stored(
+    node: Node, teams: tuple[str, str]
+) -> None:
     for team in teams:
-        node.pull(team)
+        await node.pull(team)
     assert node.admitted() == {"blog", "shop"}
     node.stored.clear()
-    node.pull("blog")
+    await node.pull("blog")
     assert node.admitted() == {"blog"}
 
 
-def test_no_pull_begins_until_the_mark_is_saved(node: Node) -> None:
+async def test_no_pull_begins_until_the_mark_is_saved(node: Node) -> None:
     node.path.mkdir()
     for _ in range(2):
         with pytest.raises(SwarmError, match="images-private cannot be written"):
-            node.pull("blog")
+            await node.pull("blog")
     assert not node.stored
     node.path.rmdir()
-    node.pull("blog")
+    await node.pull("blog")
     assert node.admitted() == {"blog"}

@@ -255,7 +255,7 @@ async def test_contents_that_the_volume_has_left_take_no_writes_until_they_are_c
 async def test_new_files_do_not_inherit_the_version_of_deleted_ones(node: Node) -> None:
     copy = await in_use(node)
     shutil.rmtree(node.place)
-    node.store.expected.discard("data")
+    await node.store.expected.discard("data")
     await node.store.provide("t2", DATA, None)
     assert volume_versions.conflicts_with(node.store.contents()[0], copy)
 

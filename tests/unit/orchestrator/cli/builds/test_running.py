@@ -83,7 +83,7 @@ class Builder:
 def builder(script: Script, tmp_path: Path) -> Builder:
     fake: Any = Builder(tmp_path / "kept")
 
-    def emit(action: str, image_id: str, name: str) -> None:
+    async def emit(action: str, image_id: str, name: str) -> None:
         fake.calls.append(f"{action} {name}")
 
     script.answers["Solve"] = Builds(fake, tmp_path / "uploads", emit, lambda _: nullcontext(), fake.push)
