@@ -66,7 +66,7 @@ async def test_a_demoted_manager_is_stopped_once_there_are_descriptors(
     monkeypatch.setattr(ManagerProcess, "stop", refused)
     member, _ = node.begin()
     await manager_of(member)
-    member.settings(wanted(WORKER))
+    await member.settings(wanted(WORKER))
     await until(lambda: member.role.manager is None)
     assert not failures and "the manager cannot be stopped" in caplog.text
     assert member.role.current is Role.WORKER and node.membership.state != "error"
@@ -81,7 +81,7 @@ async def test_a_new_session_reports_that_the_host_knows_its_new_role(
     await session.begun.wait()
     assert member.hello().description.role == MANAGER
     reopened = session.reopened
-    member.settings(wanted(WORKER))
+    await member.settings(wanted(WORKER))
     await until(lambda: session.reopened != reopened)
     assert member.hello().description.role == WORKER
 
@@ -96,10 +96,10 @@ async def test_a_demoted_manager_asks_for_no_certificate_before_it_has_left_the_
     await manager_of(member)
     leaves = wanted(WORKER)
     leaves.node.role = MANAGER
-    member.settings(leaves)
+    await member.settings(leaves)
     await asyncio.sleep(0.05)
     assert not made.asked and member.role.manager is not None
-    member.settings(wanted(WORKER))
+    await member.settings(wanted(WORKER))
     await until(lambda: member.role.manager is None)
     assert made.asked == 1
 
@@ -132,7 +132,7 @@ async def test_a_certificate_that_one_manager_refused_to_renew_is_asked_for_agai
     made = renewals(monkeypatch, node, MANAGER)
     made.failures = [NodeRemoved("'n1' is not, or no longer, a member of this swarm")]
     member, _ = node.begin()
-    member.settings(wanted(MANAGER))
+    await member.settings(wanted(MANAGER))
     await manager_of(member)
     assert made.asked == 2
 
@@ -143,7 +143,7 @@ async def test_a_node_that_leaves_becomes_no_manager_meanwhile(node: Node, monke
     made = renewals(monkeypatch, node, MANAGER)
     made.allowed.clear()
     member, _ = await node.running("t1")
-    member.settings(wanted(MANAGER))
+    await member.settings(wanted(MANAGER))
     async with asyncio.timeout(20):
         await made.began.wait()
     leaving = asyncio.create_task(node.membership.leave(False))
@@ -163,7 +163,7 @@ async def test_a_node_that_leaves_asks_for_no_managers_certificate(node: Node, m
     member, session = await node.running("t1")
     leaving = asyncio.create_task(node.membership.leave(False))
     await until(lambda: session.said)
-    member.settings(wanted(MANAGER))
+    await member.settings(wanted(MANAGER))
     await asyncio.wait({leaving}, timeout=0.1)
     assert not made.asked
     leaving.cancel()
@@ -175,5 +175,5 @@ async def test_a_session_ends_the_backoff_of_a_failed_renewal(node: Node, monkey
     member, session = node.begin()
     await session.begun.wait()
     member.role.renewal.failed = Unavailable("no leader")
-    member.settings(wanted(WORKER))
+    await member.settings(wanted(WORKER))
     await until(lambda: member.role.renewal.failed is None)

@@ -35,9 +35,9 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     await node.close()
 
 
-def confirm(member: Member) -> None:
+async def confirm(member: Member) -> None:
     stored = types.Node(description=types.NodeDescription(shutting_down=True))
-    member.settings(dispatcher.SessionSettings(node=stored))
+    await member.settings(dispatcher.SessionSettings(node=stored))
 
 
 async def test_containers_run_until_the_managers_have_replaced_the_tasks(node: Node) -> None:
@@ -46,7 +46,7 @@ async def test_containers_run_until_the_managers_have_replaced_the_tasks(node: N
     assert not member.described().shutting_down
     stopping = asyncio.create_task(stop_containers(member, standalone, PATIENT))
     await until(lambda: member.described().shutting_down)
-    confirm(member)
+    await confirm(member)
     replaced = make_task("t1", types.TASK_STATE_SHUTDOWN)
     member.tasks.apply(mirror_of(make_revision(), replaced, make_task("t2")))
     await member.tasks.workers["t1"].finished.wait()
@@ -64,7 +64,7 @@ async def test_tasks_stop_without_the_managers_and_do_not_count_as_failed(node: 
     member, session = await node.running("t1")
     session.connected_to = "manager" if managers in ("older", "slow") else ""
     if managers in ("lost", "slow"):
-        confirm(member)
+        await confirm(member)
     timeouts = replace(PATIENT, replacement=0) if managers == "slow" else replace(PATIENT, manager=0, leaving=0)
     stopping = asyncio.create_task(stop_containers(member, Standalone(), timeouts))
     await until(lambda: node.host.runtime.held["t1"].signals == [signal.SIGTERM])
