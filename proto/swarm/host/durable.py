@@ -14,7 +14,7 @@ import logging
 import os
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import IO
@@ -25,9 +25,14 @@ MAX_SINGLE_SYNCS = 200  # each one waits for the disk, so one sync of the file s
 _this_thread = threading.local()
 
 
-def warn_on_this_thread() -> None:
-    """Call this on a daemon's event loop. The first sync on it is then logged with its stack."""
+@contextmanager
+def forbidden_on_this_thread() -> Iterator[None]:
+    """For a daemon's event loop. The first sync on it is logged with its stack, and still done."""
     _this_thread.warns = True
+    try:
+        yield
+    finally:
+        _this_thread.warns = False
 
 
 def _warn_if_on_loop() -> None:

@@ -58,11 +58,11 @@ def reported(loop: asyncio.AbstractEventLoop, threshold: float = STALL_THRESHOLD
         timer = loop.call_later(watchdog.period, beat)
 
     beat()
-    durable.warn_on_this_thread()
     watchdog.start()
     loop.add_signal_handler(signal.SIGUSR1, lambda: print(waiting_tasks(loop), file=sys.stderr, flush=True))  # noqa: T201
     try:
-        yield
+        with durable.forbidden_on_this_thread():
+            yield
     finally:
         loop.remove_signal_handler(signal.SIGUSR1)
         timer.cancel()

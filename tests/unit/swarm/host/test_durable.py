@@ -54,13 +54,13 @@ async def test_a_tree_may_be_deeper_than_a_path_can_reach(tmp_path: Path, synced
 
 def test_a_daemon_logs_the_first_sync_on_its_loop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def daemon() -> None:
-        durable.warn_on_this_thread()
         durable.write_atomically(tmp_path / "file", b"", synced=False)
         await asyncio.to_thread(durable.write_atomically, tmp_path / "file", b"")
         assert not caplog.records
         durable.write_atomically(tmp_path / "file", b"")
 
-    asyncio.run(daemon())
+    with durable.forbidden_on_this_thread():
+        asyncio.run(daemon())
     assert len(caplog.records) == 1 and daemon_logs.errors_in(caplog.text)
 
 
