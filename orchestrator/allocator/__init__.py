@@ -4,6 +4,6 @@ Pure functions of a snapshot; `step` is the entry point. It imports only `orches
 """
 
 from orchestrator.allocator.rotation import Rotation
-from orchestrator.allocator.step import step, waits
+from orchestrator.allocator.step import STEP, step, waits
 
-__all__ = ["Rotation", "step", "waits"]
+__all__ = ["STEP", "Rotation", "step", "waits"]

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import cached_property
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from swarm.clock import timestamp
 from swarm.specs.networking.ports import PortKey
@@ -39,34 +39,43 @@ from orchestrator.allocator.ports import host_mode_ports, publish
 from orchestrator.allocator.rotation import Rotation
 from orchestrator.queries.task_networks import needs_ingress, networks_of
 from orchestrator.queries.team_rules import limits_for, set_limits
-from orchestrator.store import Change, Decision, Snapshot, Update, copy_of
+from orchestrator.store import Change, Decision, Kind, Snapshot, Update, copy_of, kinds
 from orchestrator.store.decisions import Waiting, waiting_because
+from orchestrator.store.faults import STRICT, Faults
 from orchestrator.store.states import is_confirmed_stopped, needs_old_address
 from orchestrator.store.task_table import slot_key
 
 TAKES_OLD_ADDRESS = "; it gets that of the old task"  # ends the status message
+STEP = "the allocator"
 
 
-def step(snapshot: Snapshot, services: Iterable[str] | None, now: float, rotation: Rotation) -> Decision:
+def step(
+    snapshot: Snapshot, services: Iterable[str] | None, now: float, rotation: Rotation, faults: Faults = STRICT
+) -> Decision:
     """Allocates for all networks, the given services (None means all) and all new tasks. `now` is the wall-clock time."""
-    changes: list[Change] = _networks(snapshot, rotation)
+    changes: list[Change] = _networks(snapshot, rotation, faults)
     if changes:
         snapshot = snapshot.with_changes(changes)
     allocation = _Allocation(snapshot, now, rotation)
     new = [task for task in snapshot.tasks.unplaced() if task.status.state == TASK_STATE_NEW]
     new.sort(key=lambda task: (task.service_id, task.slot, task.id))
     successors = {task.id: task for task in new if needs_old_address(task) and not _predecessors(snapshot, task)}
+
+    def allocate(kind: Kind[Any] | None, id_: str, steps: Iterable[Change]) -> None:
+        with faults.guard(STEP, kind, id_):
+            changes.extend(list(steps))  # all or none
+
     for task in successors.values():
-        changes += allocation.task(task)
+        allocate(kinds.SERVICE, task.service_id, allocation.task(task))
     ids = sorted(snapshot.services.ids() if services is None else services)
     for service_id in ids:
         service = snapshot.services.get(service_id)
         if service is not None and not service.removing:
-            changes += allocation.service(service)
-    changes += attach_containers(snapshot, allocation.pool)
+            allocate(kinds.SERVICE, service_id, allocation.service(service))
+    allocate(None, "", attach_containers(snapshot, allocation.pool))
     for task in new:
         if task.id not in successors:
-            changes += allocation.task(task)
+            allocate(kinds.SERVICE, task.service_id, allocation.task(task))
     return Decision(tuple(changes))
 
 
@@ -110,7 +119,7 @@ def _why_incomplete(service: Service) -> str:
     return f"the address {min(lacking.values())} of its service is in use" if lacking else ""
 
 
-def _networks(snapshot: Snapshot, rotation: Rotation) -> list[Change]:
+def _networks(snapshot: Snapshot, rotation: Rotation, faults: Faults) -> list[Change]:
     waiting = sorted(
         (network for network in snapshot.networks if needs_allocation(snapshot, network)), key=lambda n: n.id
     )
@@ -118,12 +127,11 @@ def _networks(snapshot: Snapshot, rotation: Rotation) -> list[Change]:
     changes: list[Change] = []
     # Handle networks with a requested subnet first, so that chosen subnets do not overlap with these.
     for network in sorted(waiting, key=lambda network: not network.spec.subnet):
-        made = allocate_network(
-            snapshot, network, [other for other in known.values() if other.id != network.id], rotation
-        )
-        if made is not None:
-            known[network.id] = made
-            changes.append(Update(made))
+        with faults.guard(STEP, kinds.NETWORK, network.id):
+            others = [other for other in known.values() if other.id != network.id]
+            if (made := allocate_network(snapshot, network, others, rotation)) is not None:
+                known[network.id] = made
+                changes.append(Update(made))
     return changes
 
 

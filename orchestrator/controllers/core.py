@@ -6,11 +6,14 @@ can create a service's first tasks, give them addresses and assign them to nodes
 
 The core remembers which slots (`agenda`) and nodes (`NodeCache`) changed, and when to look at each service again. So it
 must be notified of every change (`touch`) before it decides on a snapshot that contains it.
+
+An exception sets aside only the service, node or step that raised it (`Faults`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from swarm.specs.https.routes import route_secrets
@@ -37,7 +40,7 @@ from orchestrator.controllers.mesh import keep_mesh, mesh_traits
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.moves import SETTLE_DELAY, rebalance, rebalances_automatically
 from orchestrator.controllers.nodes import orphan_tasks
-from orchestrator.controllers.reaper import reap_versions
+from orchestrator.controllers.reaper import reap_service, reap_versions
 from orchestrator.controllers.services import reconcile_service
 from orchestrator.controllers.team_limits import renew_limits
 from orchestrator.controllers.volumes.primaries import VolumePrimaries
@@ -46,11 +49,16 @@ from orchestrator.queries.pods import Pod, pods_of
 from orchestrator.scheduler.volumes.contents import may_conflict
 from orchestrator.store import Change, Create, Decision, ObjectChange, Snapshot, Update, earliest, kinds, merge_changes
 from orchestrator.store.changes import key_of_change
+from orchestrator.store.faults import STRICT, Faults, Guard
 from orchestrator.store.snapshot import apply_changes
 from orchestrator.store.states import is_serving
 from orchestrator.store.task_table import SlotKey, slot_key
 
 MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
+RETRY_DELAY = 1.0  # seconds between two rounds without events, while something is set aside
+STEP = "the controller"
+
+_Parts = dict[Guard, Sequence[Change]]  # changes, by the guard under which they were decided
 
 
 @dataclass
@@ -63,6 +71,8 @@ class ControlCore:
     volume_primaries: VolumePrimaries = field(default_factory=VolumePrimaries)
     image_holders: ImageHolders = field(default_factory=ImageHolders)
     node_cache: scheduler.NodeCache = field(default_factory=scheduler.NodeCache)
+    faults: Faults = STRICT
+    _retry_at: float | None = None  # replaces the other times, because what is set aside is always due
     _agendas: dict[str, Agenda] = field(default_factory=dict)  # by service
     _services: set[str] = field(default_factory=set)  # the next round looks at these
     _nodes: set[str] = field(default_factory=set)
@@ -97,6 +107,12 @@ class ControlCore:
 
     def touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:
         """Records which services and nodes the next round has to look at."""
+        with self.faults.guard(STEP):
+            self._touch(snapshot, changes)
+            return
+        self.touch_all(snapshot)  # the round will find the cause
+
+    def _touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:
         nodes: set[str] = set()
         for change in changes:
             obj = change.old if change.new is None else change.new
@@ -170,6 +186,12 @@ class ControlCore:
 
     def effort(self, snapshot: Snapshot, now: float) -> int:
         """Roughly how many objects the next round will look at."""
+        if not self.faults.found:
+            with self.faults.guard(STEP):
+                return self._effort(snapshot, now)
+        return snapshot.size()
+
+    def _effort(self, snapshot: Snapshot, now: float) -> int:
         unusual = earliest([self._rebalance_at, self._volumes_at])
         if self._dependent or self._networks or (unusual is not None and unusual <= now):
             return snapshot.size()
@@ -184,55 +206,102 @@ class ControlCore:
 
         Commit the changes in one transaction, or in several in the same order if one would be too large. Call `again` if the
         commit fails."""
-        if self._team_limits:
-            if renewed := tuple(renew_limits(snapshot)):  # alone, because the other steps change the same tasks
-                return Decision(renewed, now)
-            self._team_limits = False
+        if renewed := self._renew_limits(snapshot):  # alone, because the other steps change the same tasks
+            return Decision(renewed, now)
         services = self._with_pods(snapshot, self._services | self._dependent | _due(self._service_wakes, now))
         nodes = self._nodes | _due(self._node_wakes, now)
         networks, versions = self._networks, self._versions
         self._undecided = (services | self._waiting, nodes, networks, versions)
-        self._services, self._nodes, self._networks, self._versions = set(), set(), False, False
+        self._services, self._nodes, self._networks = set(), set(), False
 
-        moved: Sequence[Change] = ()
-        if self._volumes_at is not None and self._volumes_at <= now:
-            primaries = self.volume_primaries.step(snapshot, now, steady)
-            self._volumes_at, moved = primaries.wake_at, primaries.changes
-            if moved:
-                snapshot, effects = apply_changes(snapshot, moved, None)
-                self.touch(snapshot, effects)
-                services |= self._with_pods(snapshot, self._services)
-        changes = self._keep_mesh(snapshot, now) + self._control(snapshot, services, nodes, now)
-        if versions:
-            changes += reap_versions(snapshot)
-        provisional = snapshot.with_changes(changes) if changes else snapshot
-        if nodes and any(map(rebalances_automatically, snapshot.services)):
-            self._rebalance_at = now + SETTLE_DELAY
-        elif self._rebalance_at is not None and self._rebalance_at <= now:
-            moves = rebalance(provisional, now, self.new_id)
-            self._rebalance_at = moves.wake_at
-            changes += moves.changes
-            provisional = provisional.with_changes(moves.changes)
+        moved = self._move_volumes(snapshot, now, steady)
+        if moved:
+            snapshot, effects = apply_changes(snapshot, moved, None)
+            self.touch(snapshot, effects)
+            services |= self._with_pods(snapshot, self._services)
+        parts = {**self._keep_mesh(snapshot, now), **self._control(snapshot, services, nodes, now)}
+        provisional, controlled = _applied(snapshot, parts | self._reap_versions(snapshot))
+        provisional, moves = _applied(provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes)))
+        changes = [*controlled, *moves]
         pending: list[Task] = []
         if services or networks or self._attachments or self._waiting or provisional.tasks.unplaced_count():
-            self._attachments = False
             looked_at = set(provisional.services.ids()) if networks else services | self._waiting
-            allocated = allocator.step(provisional, looked_at, now, self.rotation).changes
+            provisional, allocated, pending = self._allocate(provisional, looked_at, now)
             changes += allocated
-            # The scheduler takes the tasks as they are. Indexing them once more would cost a fifth of the round.
-            updates = [each for each in allocated if isinstance(each, Update)]
-            pending = [each.object for each in updates if isinstance(each.object, Task)]
-            if others := [each for each in updates if not isinstance(each.object, Task)]:
-                provisional = provisional.with_changes(others)
-            self._waiting = {service_id for service_id in looked_at if allocator.waits(provisional, service_id)}
         if provisional.tasks.unplaced_count():
             for kind, id_ in map(key_of_change, [each for each in changes if not isinstance(each, Create | Update)]):
                 if kind is kinds.TASK and id_ in snapshot.tasks:  # a task that this round stops counts less on its node
                     self.node_cache.touch(snapshot.tasks[id_].node_id)
-            changes += scheduler.step(provisional, now, self.node_cache, pending).changes
-        changes += self.image_holders.step(snapshot, now)
+            changes += scheduler.step(provisional, now, self.node_cache, pending, self.faults).changes
+        with self.faults.guard("the keeper of images"):
+            changes += self.image_holders.step(snapshot, now)
+        self._retry_faults(now)
         merged = sorted(merge_changes([*moved, *changes]), key=_commit_order)
         return Decision(tuple(merged), self.wake_at())
+
+    def _retry_faults(self, now: float) -> None:
+        """Makes the next round try again what was set aside. A whole step that fails stays due by itself."""
+        self.faults.end_round()
+        self._retry_at = now + RETRY_DELAY if self.faults.found else None
+        for fault in self.faults.found:
+            self._attachments = True
+            if fault.kind is kinds.SERVICE:
+                self._service_wakes[fault.id] = now
+            elif fault.kind is kinds.NODE:
+                self._node_wakes[fault.id] = now
+                self.node_cache.touch(fault.id)
+            elif fault.kind is None:
+                self.image_holders.touch_all()
+
+    def _renew_limits(self, snapshot: Snapshot) -> tuple[Change, ...]:
+        if self._team_limits:
+            with self.faults.guard("the controller of teams' limits"):
+                if renewed := tuple(renew_limits(snapshot)):
+                    return renewed
+                self._team_limits = False
+        return ()
+
+    def _move_volumes(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
+        if self._volumes_at is not None and self._volumes_at <= now:
+            with self.faults.guard("the controller of volumes"):
+                primaries = self.volume_primaries.step(snapshot, now, steady)
+                self._volumes_at = primaries.wake_at
+                return primaries.changes
+        return ()
+
+    def _reap_versions(self, snapshot: Snapshot) -> _Parts:
+        parts: _Parts = {}
+        if self._versions:
+            with (guard := self.faults.guard("the reaper of secrets and configs")):
+                parts[guard], self._versions = reap_versions(snapshot), False
+        return parts
+
+    def _rebalance(self, snapshot: Snapshot, now: float, *, nodes_changed: bool) -> _Parts:
+        parts: _Parts = {}
+        with (guard := self.faults.guard("rebalancing")):
+            if nodes_changed and any(map(rebalances_automatically, snapshot.services)):
+                self._rebalance_at = now + SETTLE_DELAY
+            elif self._rebalance_at is not None and self._rebalance_at <= now:
+                moves = rebalance(snapshot, now, self.new_id)
+                parts[guard], self._rebalance_at = moves.changes, moves.wake_at
+        return parts
+
+    def _allocate(
+        self, snapshot: Snapshot, services: set[str], now: float
+    ) -> tuple[Snapshot, Sequence[Change], list[Task]]:
+        """Returns the next state, the changes, and the tasks that are PENDING now. That state still has them as NEW."""
+        self._attachments = False
+        changes = allocator.step(snapshot, services, now, self.rotation, self.faults).changes
+        # The scheduler takes the tasks as they are. Indexing them once more would cost a fifth of the round.
+        updates = [each for each in changes if isinstance(each, Update)]
+        if others := [each for each in updates if not isinstance(each.object, Task)]:
+            snapshot = snapshot.with_changes(others)
+        self._waiting = set()
+        for service_id in services:
+            with self.faults.guard(allocator.STEP, kinds.SERVICE, service_id):
+                if allocator.waits(snapshot, service_id):
+                    self._waiting.add(service_id)
+        return snapshot, changes, [each.object for each in updates if isinstance(each.object, Task)]
 
     def _with_pods(self, snapshot: Snapshot, services: set[str]) -> set[str]:
         """Adds the other services of their pods, and those that have joined or left a pod."""
@@ -258,38 +327,54 @@ class ControlCore:
     def wake_at(self) -> float | None:
         """The wall-clock time at which the next round is due even if nothing changes."""
         others = self._rebalance_at, self._volumes_at, self._mesh_at, self.image_holders.wake_at()
-        return earliest([*self._service_wakes.values(), *self._node_wakes.values(), *others])
+        at = earliest([*self._service_wakes.values(), *self._node_wakes.values(), *others])
+        return at if self._retry_at is None else self._retry_at
 
-    def _keep_mesh(self, snapshot: Snapshot, now: float) -> list[Change]:
-        if self._mesh_at is None or self._mesh_at > now:
-            return []
-        decision = keep_mesh(snapshot, now)
-        self._mesh_at = decision.wake_at
-        return list(decision.changes)
+    def _keep_mesh(self, snapshot: Snapshot, now: float) -> _Parts:
+        parts: _Parts = {}
+        if self._mesh_at is not None and self._mesh_at <= now:
+            with (guard := self.faults.guard("the controller of encryption keys")):
+                decision = keep_mesh(snapshot, now)
+                parts[guard], self._mesh_at = decision.changes, decision.wake_at
+        return parts
 
-    def _control(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> list[Change]:
+    def _control(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> _Parts:
         self.budget.observe(snapshot, now)
-        changes: list[Change] = []
+        parts: _Parts = {}
         for node_id in sorted(nodes):
-            decision = orphan_tasks(snapshot, node_id, now)
-            changes += decision.changes
-            _remember(self._node_wakes, node_id, decision.wake_at)
+            with (guard := self.faults.guard(STEP, kinds.NODE, node_id)):
+                decision = orphan_tasks(snapshot, node_id, now)
+                parts[guard] = decision.changes
+                _remember(self._node_wakes, node_id, decision.wake_at)
         room = MAX_ADDED
-        for service_id in sorted(services, key=lambda id_: (_is_large(snapshot, id_), id_)):
+        for service_id in sorted(services, key=lambda id_: (self._is_large(snapshot, id_), id_)):
             if not room:
                 self._services.add(service_id)  # it may lack replicas, and no event would trigger another round
-            agenda = self._agendas.pop(service_id, None) or Agenda()
+            with (guard := self.faults.guard(STEP, kinds.SERVICE, service_id)):
+                parts[guard] = self._control_service(snapshot, service_id, now, room)
+                room = max(0, room - sum(isinstance(change, Create) for change in parts[guard]))
+        return parts
+
+    def _control_service(self, snapshot: Snapshot, service_id: str, now: float, room: int) -> Sequence[Change]:
+        agenda, service = self._agendas.pop(service_id, None) or Agenda(), snapshot.services.get(service_id)
+        if service is None or service.removing:  # this reads no spec, so a service that is set aside can be removed
+            decision = reap_service(snapshot, service_id, agenda.take(snapshot, service_id))
+        else:
             decision = reconcile_service(
                 snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget, room=room
             )
-            room = max(0, room - sum(isinstance(change, Create) for change in decision.changes))
-            changes += decision.changes
-            _remember(self._service_wakes, service_id, decision.wake_at)
+        _remember(self._service_wakes, service_id, decision.wake_at)
+        if service is not None and (service.removing or self._skips_idle_slots(service)):
+            self._agendas[service_id] = agenda
+        (self._dependent.add if service is not None and service.waiting else self._dependent.discard)(service_id)
+        return decision.changes
+
+    def _is_large(self, snapshot: Snapshot, service_id: str) -> bool:
+        """Large services come last in a round, so that small ones do not wait for them."""
+        with self.faults.guard(STEP, kinds.SERVICE, service_id):
             service = snapshot.services.get(service_id)
-            if service is not None and (service.removing or self._skips_idle_slots(service)):
-                self._agendas[service_id] = agenda
-            (self._dependent.add if service is not None and service.waiting else self._dependent.discard)(service_id)
-        return changes
+            return service is not None and current_replicas(service) > MAX_ADDED
+        return False
 
     def _skips_idle_slots(self, service: Service) -> bool:
         """The slots of pods and of ordered services depend on other slots."""
@@ -315,10 +400,17 @@ def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
     )
 
 
-def _is_large(snapshot: Snapshot, service_id: str) -> bool:
-    """Large services come last in a round, so that small ones do not wait for them."""
-    service = snapshot.services.get(service_id)
-    return service is not None and current_replicas(service) > MAX_ADDED
+def _applied(snapshot: Snapshot, parts: _Parts) -> tuple[Snapshot, list[Change]]:
+    """The state after the changes, and the changes. A part that the store would refuse is a fault, and is left out."""
+    changes = [change for part in parts.values() for change in part]
+    with suppress(Exception):  # the slow way finds its cause
+        return snapshot.with_changes(changes) if changes else snapshot, changes
+    changes = []
+    for guard, part in parts.items():
+        with guard:
+            snapshot = snapshot.with_changes(part)
+            changes += part
+    return snapshot, changes
 
 
 def _commit_order(change: Change) -> int:

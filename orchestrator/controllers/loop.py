@@ -31,6 +31,7 @@ from swarm.ids import IdSource
 
 from orchestrator.controllers.core import ControlCore
 from orchestrator.store import Decision, Events, Store, Transactions, Watch
+from orchestrator.store.faults import STRICT, Faults
 from orchestrator.store.threads import LARGE
 from orchestrator.store.transactions import MANY_CHANGES
 
@@ -55,6 +56,7 @@ class ControlLoop:
     new_id: IdSource
     observer: RoundObserver = lambda changes, seconds: None
     retry_delay: float = RETRY_DELAY
+    faults: Faults = STRICT
 
     def __post_init__(self) -> None:
         self._pause_until = 0.0
@@ -62,7 +64,7 @@ class ControlLoop:
 
     async def run(self) -> None:
         """Runs until this manager no longer leads. Start it after leadership is `ready`."""
-        core = ControlCore(self.new_id)
+        core = ControlCore(self.new_id, faults=self.faults)
         self._snapshot, watch = self.store.watch()
         with watch:
             core.touch_all(self._snapshot)

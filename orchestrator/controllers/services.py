@@ -34,12 +34,14 @@ def reconcile_service(
     budget: ReplacementBudget,
     room: int,
 ) -> Decision:
-    """Decides the changes for one service, and when to look at it again. `now` is the wall-clock time."""
+    """Decides the changes for one service, and when to look at it again. `now` is the wall-clock time.
+
+    A service that is being removed needs only `reap_service`."""
     keys = agenda.take(snapshot, service_id)
-    service = snapshot.services.get(service_id)
-    revision = None if service is None else snapshot.revisions.get(service.revision_id)
+    service = snapshot.services[service_id]
+    revision = snapshot.revisions.get(service.revision_id)
     reaped = reap_service(snapshot, service_id, keys)
-    if service is None or service.removing or revision is None:
+    if revision is None:
         return reaped
     if (remove_at := abandoned_at(snapshot, service)) is not None and remove_at <= now:
         removed = copy_of(service)

@@ -39,6 +39,7 @@ from orchestrator.dispatcher.sessions.settings import SETTINGS_KINDS, SettingsSo
 from orchestrator.dispatcher.sessions.statuses import StatusQueue
 from orchestrator.dispatcher.sessions.uplink import Uplink, for_leadership
 from orchestrator.store import Events, Snapshot, Store, Watch, kinds
+from orchestrator.store.faults import STRICT, Faults
 
 LARGE_DEPLOYMENT = 30  # sessions that get tasks from one batch of store events
 IMPLICIT_ACK_INTERVAL = 0.1  # seconds between two acknowledgements for all sessions
@@ -56,7 +57,7 @@ class Dispatcher:
     def __init__(
         self, store: Store, *, node_id: str, leadership: Callable[[], Leadership], make_uplink: MakeUplink,
         election_timeout: Callable[[], float], is_current: Callable[[], bool],
-        call_priority: CallPriority, clock: Clock, ids: IdSource,
+        call_priority: CallPriority, clock: Clock, ids: IdSource, faults: Faults = STRICT,
     ) -> None:  # fmt: skip
         self.node_id = node_id
         self.clock = clock
@@ -71,7 +72,7 @@ class Dispatcher:
         self.election_timeout = election_timeout
         self._is_current = is_current
         self._make_uplink = make_uplink
-        self.mirrors = Mirrors(store.snapshot(), Threshold.configured(), seed=node_id)
+        self.mirrors = Mirrors(store.snapshot(), Threshold.configured(), seed=node_id, faults=faults)
         self._samples_changed = False
         self._implicit_acks_due = asyncio.Event()
         self._sessions: dict[str, Session] = {}

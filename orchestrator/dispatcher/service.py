@@ -25,6 +25,7 @@ from orchestrator.dispatcher.relay.server import RelayServicer
 from orchestrator.dispatcher.session_service import NodeRates, SessionServicer
 from orchestrator.dispatcher.sessions.uplink import Uplink
 from orchestrator.store import Store, Transactions
+from orchestrator.store.faults import STRICT, Faults
 
 
 class DispatcherService:
@@ -43,6 +44,7 @@ class DispatcherService:
         rng: random.Random,
         probe: Callable[[types.Node], Probe],
         rates: NodeRates | None = None,
+        faults: Faults = STRICT,
     ) -> None:
         """`probe` returns the probe of a node's agent."""
         self._consensus = consensus
@@ -62,6 +64,7 @@ class DispatcherService:
             call_priority=transactions.call_priority,
             clock=clock,
             ids=ids,
+            faults=faults,
         )
         self._sessions = SessionServicer(self.hub, rates or NodeRates())
         self.shut_down = self._sessions.shut_down

@@ -13,6 +13,7 @@ from swarm.v1.system_pb2 import Running
 from swarm.v1.types_pb2 import HostProblem
 
 from orchestrator.consensus import ConsensusStatus
+from orchestrator.store.faults import Fault
 
 # Severities, the most urgent first. A note is not a problem: the state is intended or temporary.
 CRITICAL = "critical"  # a service, data or the control of the swarm is lost, or will be after the next failure
@@ -35,6 +36,7 @@ Kind = Literal[
     "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
     "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
+    "set-aside",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
@@ -66,6 +68,7 @@ class Observed:
     answers: Answers = field(default_factory=dict)  # only without a leader
     # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
     problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)
+    faults: Sequence[Fault] = ()
 
 
 def most_urgent_first(findings: Iterable[Finding]) -> list[Finding]:

@@ -20,6 +20,7 @@ from orchestrator.findings.finding import Failing
 from orchestrator.findings.nodes import losses
 from orchestrator.findings.traffic import SHORT_WINDOW, failing_services, has_errors, newest_sufficient
 from orchestrator.store import Snapshot, Store
+from orchestrator.store.faults import Faults
 from orchestrator.store.threads import in_thread
 
 TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
@@ -45,6 +46,7 @@ class Observer:
         self._clock = clock
         self.undelivered: Mapping[str, str] = {}
         self.stale_records: dict[str, SiteProblem] = {}
+        self.control_faults, self.assignment_faults = Faults(), Faults()
         self._failing: dict[str, Failing] = {}
         self._reached_at: dict[str, float] = {}
 
@@ -59,6 +61,7 @@ class Observer:
             failing=self._failing,
             reached_at=self._reached_at,
             problems=self._problems(),
+            faults=(*self.control_faults.found, *self.assignment_faults.found),
         )
 
     async def watch_traffic(self, read: Callable[[Snapshot, float], Awaitable[Traffic]]) -> None:

@@ -101,6 +101,7 @@ from orchestrator.sources.follower import SourceFollower
 from orchestrator.sources.workers import ConfinedWorkers
 from orchestrator.store import Store, Transactions, collector, features
 from orchestrator.store.events import leader_event
+from orchestrator.store.faults import Faults
 from orchestrator.teams.sight import hides
 from orchestrator.web.monitoring_port import MonitoringPort
 from orchestrator.web.server import ManagerMetrics
@@ -157,6 +158,7 @@ class Manager:
             ids=id_source(),
             rng=self._rng,
             probe=lambda node: Probe(agent_address(node), self._clock.monotonic),
+            faults=self._observer.assignment_faults,
         )
         self._reads = SessionReads(self._dispatcher.hub, self._other_managers, self._is_barred)
         agents = AgentReader(self.store, self._channels.to_agent, self._reads.ask)
@@ -412,8 +414,11 @@ class Manager:
         await self._events.record(leader_event(self.store.snapshot(), self._node_id, self.consensus.leadership().term))
 
     async def _control_loop(self) -> None:
-        loop = ControlLoop(self.store, self._transactions, clock=self._clock, new_id=stocked_id_source())
-        await loop.run()
+        faults = self._observer.control_faults
+        try:
+            await ControlLoop(self.store, self._transactions, self._clock, stocked_id_source(), faults=faults).run()
+        finally:
+            self._observer.control_faults = Faults()
 
     def _log_leadership(self, leadership: Leadership) -> None:
         log.info("term %d: the leader is %s", leadership.term, leadership.leader_id or "not known")

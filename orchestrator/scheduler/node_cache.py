@@ -8,15 +8,18 @@ Small services with the same placement share a tree. Their rankings differ only 
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
 
 from orchestrator.scheduler.filters import Demand, Refusals
 from orchestrator.scheduler.nodes import NodeTally, tally
 from orchestrator.scheduler.spread import PlacementRequest, SpreadTree
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, kinds
+from orchestrator.store.faults import STRICT, Faults
 
 MAX_TREES = 32  # a tree of 3,000 nodes takes 1 MiB
 SMALL = 1 / 8  # of all nodes; a service with tasks on more has a tree of its own
+STEP = "the scheduler"
 
 
 class NodeCache:
@@ -34,11 +37,13 @@ class NodeCache:
         """The node or one of its tasks has changed."""
         self._touched.add(node_id)
 
-    def count(self, snapshot: Snapshot) -> None:
-        """Brings the tallies up to date."""
+    def count(self, snapshot: Snapshot, faults: Faults = STRICT) -> None:
+        """Brings the tallies up to date. A node that cannot be counted gets no tasks."""
         for node_id in self._touched if self.tallies else snapshot.nodes.ids():
             node, old = snapshot.nodes.get(node_id), self.tallies.get(node_id)
-            new = None if node is None else tally(snapshot, node)
+            new = None
+            with faults.guard(STEP, kinds.NODE, node_id):
+                new = None if node is None else tally(snapshot, node)
             if new == old:
                 continue
             if old is not None:
@@ -50,6 +55,16 @@ class NodeCache:
                 self.tallies[node_id] = new
             self.changed(node_id, *(new.by_service if new is not None else ()))
         self._touched = set()
+
+    @contextmanager
+    def undone_on_error(self) -> Iterator[None]:
+        """After an exception, the next step counts all nodes again. Until then they may count tasks that they did not get."""
+        try:
+            yield
+        except Exception:
+            self._trees.clear()
+            self._touched.update(self.tallies)
+            raise
 
     def changed(self, node_id: str, *service_ids: str) -> None:
         """The tally of the node has changed, and now has tasks of these services."""

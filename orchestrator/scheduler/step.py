@@ -18,9 +18,10 @@ next step. A loose sidecar goes to a node with a task of its partner. These are 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
+from operator import itemgetter
 
 from swarm.clock import timestamp
 from swarm.specs.networking.networks import partner_of
@@ -46,7 +47,7 @@ from orchestrator.queries.clones import clone_owning
 from orchestrator.queries.pods import listed_sidecars, pod_of_task, sidecar_task, sidecars_of, whole_pod
 from orchestrator.scheduler.avoidance import break_deadlock
 from orchestrator.scheduler.filters import Refusals, explain, explain_one, whole_demand
-from orchestrator.scheduler.node_cache import NodeCache
+from orchestrator.scheduler.node_cache import STEP, NodeCache
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.spread import PlacementRequest, avoided_nodes, failing_node
 from orchestrator.scheduler.volumes.admission import admit
@@ -64,14 +65,21 @@ from orchestrator.scheduler.volumes.primaries import (
 from orchestrator.scheduler.volumes.remedies import waits_for_primary, why_not_on_primary, why_undecided
 from orchestrator.scheduler.volumes.writers import OldWriters
 from orchestrator.scheduler.yielding import displaced_by
-from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
+from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, kinds
 from orchestrator.store.decisions import Waiting, waiting_because
+from orchestrator.store.faults import STRICT, Faults
 from orchestrator.store.states import is_live
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import slot_key
 
 
-def step(snapshot: Snapshot, now: float, cache: NodeCache | None = None, allocated: Iterable[Task] = ()) -> Decision:
+def step(
+    snapshot: Snapshot,
+    now: float,
+    cache: NodeCache | None = None,
+    allocated: Iterable[Task] = (),
+    faults: Faults = STRICT,
+) -> Decision:
     """Assigns all PENDING tasks. If no node is suitable, the task's status says why. `now` is the wall-clock time.
 
     `allocated` are further PENDING tasks, which the snapshot still has as NEW."""
@@ -79,24 +87,42 @@ def step(snapshot: Snapshot, now: float, cache: NodeCache | None = None, allocat
     waiting += allocated
     if not waiting:
         return Decision()
+    groups = _groups(snapshot, waiting, faults)
+    cache = cache or NodeCache()
+    cache.count(snapshot, faults)
+    changes: list[Change] = []
+    sharing: Mapping[str, Companions] = {}
+    with faults.guard(STEP):  # otherwise each group looks for its own
+        sharing = companions(snapshot, (revision for revision, _ in groups))
+    new_primaries: dict[str, Volume] = {}
+    displaced: set[str] = set()
+    tried: set[str] = set()  # no task may stop for one that was set aside
+    for revision, tasks in groups:
+        with faults.guard(STEP, kinds.SERVICE, revision.service_id), cache.undone_on_error():
+            shared = (sharing or companions(snapshot, [revision]))[revision.id]
+            group = _Group(snapshot, revision, cache, now, shared, dict(new_primaries))
+            changes += list(group.place(tasks))
+            displaced |= group.displaced
+            new_primaries = group.new_primaries
+            tried.update(task.id for task in tasks)
+    changes += (SetDesiredState(id_, TASK_STATE_SHUTDOWN) for id_ in sorted(displaced))
+    changes += map(Update, new_primaries.values())
+    with faults.guard(STEP):
+        changes += list(break_deadlock(snapshot, [task for task in waiting if task.id in tried], changes, cache))
+    return Decision(tuple(changes))
+
+
+def _groups(snapshot: Snapshot, waiting: Iterable[Task], faults: Faults) -> list[tuple[ServiceRevision, list[Task]]]:
+    """The tasks that are alike, with their revision, in the order in which they are placed."""
     by_pod: dict[tuple[str, ...], list[Task]] = {}
     for task in sorted(waiting, key=_order):
         by_pod.setdefault((task.revision_id, *task.sidecars), []).append(task)
-    groups = [(whole, tasks) for tasks in by_pod.values() if (whole := _whole(snapshot, tasks[0])) is not None]
-    cache = cache or NodeCache()
-    cache.count(snapshot)
-    changes: list[Change] = []
-    sharing = companions(snapshot, (revision for revision, _ in groups))
-    new_primaries: dict[str, Volume] = {}
-    displaced: set[str] = set()
-    for revision, tasks in sorted(groups, key=lambda group: _turn(snapshot, group[0], group[1][0])):
-        group = _Group(snapshot, revision, cache, now, sharing[revision.id], new_primaries)
-        changes += group.place(tasks)
-        displaced |= group.displaced
-    changes += (SetDesiredState(id_, TASK_STATE_SHUTDOWN) for id_ in sorted(displaced))
-    changes += map(Update, new_primaries.values())
-    changes += break_deadlock(snapshot, waiting, changes, cache)
-    return Decision(tuple(changes))
+    groups = []
+    for tasks in by_pod.values():
+        with faults.guard(STEP, kinds.SERVICE, tasks[0].service_id):
+            if (whole := _whole(snapshot, tasks[0])) is not None:
+                groups.append((_turn(snapshot, whole, tasks[0]), whole, tasks))
+    return [(whole, tasks) for _, whole, tasks in sorted(groups, key=itemgetter(0))]
 
 
 def _whole(snapshot: Snapshot, task: Task) -> ServiceRevision | None:

@@ -6,6 +6,8 @@ from collections.abc import Collection, Iterable, Iterator
 
 from orchestrator.store import Key
 
+STEP = "the dispatcher"  # for faults
+
 
 class Needs:
     def __init__(self) -> None:

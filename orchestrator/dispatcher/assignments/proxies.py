@@ -7,6 +7,7 @@ may use them as well. A drained node stays a proxy node, because DNS still names
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from functools import partial
 from typing import Any
 
 from swarm.feature_levels import level_of_node
@@ -21,7 +22,7 @@ from swarm.v1.routes_pb2 import ProxySpec
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 
 from orchestrator.dispatcher.assignments import wire
-from orchestrator.dispatcher.assignments.needs import Needs
+from orchestrator.dispatcher.assignments.needs import STEP, Needs
 from orchestrator.dispatcher.assignments.sections import Section
 from orchestrator.dispatcher.assignments.wire import Fragments
 from orchestrator.identity.users.site_cookies import proxy_login
@@ -29,6 +30,7 @@ from orchestrator.queries.clones import clone_owning, original_domains
 from orchestrator.queries.floating import election_of
 from orchestrator.queries.routes import console_service
 from orchestrator.store import Key, Kind, Snapshot, features, kinds
+from orchestrator.store.faults import Faults
 
 SETTINGS_ID = "proxy"
 
@@ -36,7 +38,8 @@ SETTINGS_ID = "proxy"
 class Proxies:
     """Writes the secrets that proxy nodes need to `needs`."""
 
-    def __init__(self, needs: Needs) -> None:
+    def __init__(self, needs: Needs, faults: Faults) -> None:
+        self._guard = partial(faults.guard, STEP)
         self._needs = needs
         self._spec: ProxySpec | None = None
         self._election: Election | None = None
@@ -55,17 +58,22 @@ class Proxies:
     def apply(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> dict[str, Fragments]:
         """Takes the objects that may have changed. Returns what each node must get."""
         for service_id in self._touched_services(snapshot, touched):
-            self._follow_service(snapshot, service_id)
+            with self._guard(kinds.SERVICE, service_id):
+                self._follow_service(snapshot, service_id)
         for key, _, _ in self._used.take():
             self._follow_secret(key)
         for id_ in touched.get(kinds.SITE_CERTIFICATE, ()):
             stored = snapshot.table(kinds.SITE_CERTIFICATE).get(id_)
             self._put(SiteCertificate, id_, _for_proxies(stored) if stored is not None and stored.in_use else None)
         for id_ in _touched_sessions(snapshot, touched):
-            self._put(ProxyLogin, id_, proxy_login(snapshot, id_))
+            login = None  # an outdated one could keep rights that its user has lost
+            with self._guard(kinds.CREDENTIAL, id_):
+                login = proxy_login(snapshot, id_)
+            self._put(ProxyLogin, id_, login)
         cluster = snapshot.cluster or types.Cluster()
         if kinds.CLUSTER in touched or kinds.NODE in touched or kinds.SECRET in touched:
-            self._election = election_of(snapshot)
+            with self._guard(kinds.CLUSTER, cluster.id):
+                self._election = election_of(snapshot)
         self._put(ProxySettings, SETTINGS_ID, _settings(cluster, self._election) if self._routed else None)
 
         changes, self._changes = self._changes, {}
@@ -102,20 +110,19 @@ class Proxies:
 
     def _follow_service(self, snapshot: Snapshot, service_id: str) -> None:
         service = console_service(snapshot) if service_id == CONSOLE_ID else snapshot.services.get(service_id)
-        routed = None
-        self._used.remove(service_id, list(self._used.of(service_id)))
-        self._routed.discard(service_id)
-        self._clones.discard(service_id)
+        routed, clone, secrets = None, None, set()
         if service is not None and service.spec.routes and not service.removing:  # its domains are free already
             revisions = snapshot.revisions.of_service(service_id)
             routed = with_logins_closed(routed_service(service, revisions))
-            self._routed.add(service_id)
             if clone := clone_owning(snapshot, service.spec.name):
-                self._clones.add(service_id)
                 routed.original_domains.extend(sorted(original_domains(snapshot, clone)))
             self._service_of.update({revision.id: service_id for revision in revisions})
-            self._used.add(service_id, {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)})
+            secrets = {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)}
         self._put(RoutedService, service_id, routed)
+        self._used.remove(service_id, list(self._used.of(service_id)))
+        self._used.add(service_id, secrets)
+        (self._routed.discard if routed is None else self._routed.add)(service_id)
+        (self._clones.add if clone else self._clones.discard)(service_id)
 
     def _follow_secret(self, key: Key) -> None:
         is_used = bool(self._used.holders(key))

@@ -21,10 +21,11 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.endpoints import Phase, awaits_health, endpoints_of, phase_of
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
-from orchestrator.dispatcher.assignments.needs import Needs
+from orchestrator.dispatcher.assignments.needs import STEP, Needs
 from orchestrator.dispatcher.assignments.networks import Contents
 from orchestrator.store import Key, Snapshot, copy_of, kinds
 from orchestrator.store.collector import acyclic
+from orchestrator.store.faults import Faults
 from orchestrator.store.task_table import TaskTable
 
 
@@ -55,7 +56,9 @@ class _Tally:
 class TaskRecords:
     """Writes the needs and endpoints of tasks to `needs` and `contents`."""
 
-    def __init__(self, needs: Needs, contents: Contents, ingress_id: str) -> None:
+    def __init__(self, needs: Needs, contents: Contents, ingress_id: str, faults: Faults) -> None:
+        self._faults = faults
+        self._again: set[str] = set()  # the tasks that the last batch set aside
         self._needs = needs
         self._contents = contents
         self._ingress_id = ingress_id
@@ -77,6 +80,7 @@ class TaskRecords:
     ) -> None:
         """Takes the tasks and nodes that may have changed. Adds the updates for their agents to `diff`."""
         tasks = snapshot.tasks
+        self._again = {fault.id for fault in self._faults.found if fault.kind is kinds.TASK}
         for node_id in node_ids:
             node = snapshot.nodes.get(node_id)
             is_live = node is not None and node.status.state != types.NODE_STATE_DOWN
@@ -87,10 +91,12 @@ class TaskRecords:
                 continue
             for task in tasks.on_node(node_id):
                 if task.id in self._records:
-                    self._apply(snapshot, task.id, task, diff)
+                    with self._faults.guard(STEP, kinds.TASK, task.id):
+                        self._apply(snapshot, task.id, task, diff)
                     self._put_endpoints(snapshot, task)  # a hostname may contain the node's
         for task_id in task_ids:
-            self._apply(snapshot, task_id, tasks.get(task_id), diff)
+            with self._faults.guard(STEP, kinds.TASK, task_id):
+                self._apply(snapshot, task_id, tasks.get(task_id), diff)
         self._settle(snapshot)
         self._before = tasks
         if diff is not None:
@@ -119,7 +125,7 @@ class TaskRecords:
             old = None
         if task is None or phase is None:
             return
-        if old is None or _concerns_agent(self._before[task_id], task, phase):
+        if old is None or task_id in self._again or _concerns_agent(self._before[task_id], task, phase):
             new = _Record(sys.intern(node_id), phase, self._uses_of(snapshot, task, phase))
             if diff is not None:
                 diff.nodes.setdefault(node_id, {})[wire.task_key(task_id)] = wire.changed_task(task)
@@ -183,10 +189,11 @@ class TaskRecords:
         serving = record.phase.serving or (record.phase.leaving and self._tallies[record.uses.service_id].serve_on)
         node, revision = snapshot.nodes.get(record.node_id), snapshot.revisions.get(task.revision_id)
         named = revision is not None and bool(revision.spec.task.container.hostname)
-        starting = record.node_id in self._live_nodes and awaits_health(record.phase, revision)
-        for endpoint in endpoints_of(task, node, revision, self._ingress_id, serving=serving, starting=starting):
-            endpoint.leaving = serving and record.phase.stopping and endpoint.network_id == self._ingress_id
-            self._contents.put_endpoint(endpoint, record.node_id, named=named)
+        with self._faults.guard(STEP, kinds.TASK, task.id):
+            starting = record.node_id in self._live_nodes and awaits_health(record.phase, revision)
+            for endpoint in endpoints_of(task, node, revision, self._ingress_id, serving=serving, starting=starting):
+                endpoint.leaving = serving and record.phase.stopping and endpoint.network_id == self._ingress_id
+                self._contents.put_endpoint(endpoint, record.node_id, named=named)
 
     def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: Phase) -> _Uses:
         """After the task has ended, only its revision stays on the node."""
@@ -197,10 +204,12 @@ class TaskRecords:
         if uses is None:
             needs: list[Key] = [(kinds.REVISION, revision_id)] if revision_id else []
             if phase.placed:
-                revision = snapshot.revisions.get(revision_id)
                 needs += [(kinds.SERVICE_LOGINS, service_id), *((kinds.NETWORK, id_) for id_ in networks)]
+            uses = _Uses(service_id, tuple(needs), networks)  # enough to keep it running
+            with self._faults.guard(STEP, kinds.TASK, task.id):
+                revision = snapshot.revisions.get(revision_id) if phase.placed else None
                 needs += kinds.named_by(revision.spec.task) if revision is not None else ()
-            uses = self._uses[key] = _shared(_Uses(service_id, tuple(needs), networks))
+                uses = self._uses[key] = _shared(uses._replace(needs=tuple(needs)))
         return uses
 
 

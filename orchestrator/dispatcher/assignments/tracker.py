@@ -17,6 +17,8 @@ A node's *mirror* contains:
 share the bytes. `Mirrors.apply` turns a batch of store events into one `MirrorDiff`, and each session picks its parts.
 So a change costs in proportion to the number of nodes that it affects.
 
+If deriving something from an object raises, the nodes keep what they had of it (`Faults`). They always get their tasks.
+
 This module does no I/O. Each manager process has one instance, which the dispatcher updates.
 """
 
@@ -40,7 +42,7 @@ from orchestrator.dispatcher.assignments.endpoints import (
 )
 from orchestrator.dispatcher.assignments.large_services import Threshold
 from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
-from orchestrator.dispatcher.assignments.needs import Needs
+from orchestrator.dispatcher.assignments.needs import STEP, Needs
 from orchestrator.dispatcher.assignments.networks import Contents, Group, GroupChange
 from orchestrator.dispatcher.assignments.objects import fragment_of, wire_key
 from orchestrator.dispatcher.assignments.proxies import Proxies
@@ -50,12 +52,17 @@ from orchestrator.dispatcher.assignments.task_records import TaskRecords
 from orchestrator.dispatcher.assignments.volumes import VolumeLocations
 from orchestrator.dispatcher.assignments.wire import Fragments
 from orchestrator.store import Key, Kind, Snapshot, kinds
+from orchestrator.store.faults import STRICT, Faults
 
 
 class Mirrors:
     """The mirrors of all nodes at one snapshot."""
 
-    def __init__(self, snapshot: Snapshot, threshold: Threshold | None = None, seed: str = "") -> None:
+    def __init__(
+        self, snapshot: Snapshot, threshold: Threshold | None = None, seed: str = "", faults: Faults = STRICT
+    ) -> None:
+        self._faults = faults
+        self._guard = partial(faults.guard, STEP)
         self._threshold = threshold or Threshold()
         self._rng = random.Random(seed)
         self._rebuild(snapshot)
@@ -65,13 +72,13 @@ class Mirrors:
         return self.snapshot.index
 
     def _rebuild(self, snapshot: Snapshot) -> None:
-        self.snapshot = snapshot
+        self.snapshot, self._is_whole = snapshot, False
         self._ingress_id, self._default_id = _special_networks(snapshot)
         self._needs = Needs()
         self._contents = Contents()
         self.samples = Samples(self._contents, self._rng)
-        self._tasks = TaskRecords(self._needs, self._contents, self._ingress_id)
-        self._proxies = Proxies(self._needs)
+        self._tasks = TaskRecords(self._needs, self._contents, self._ingress_id, self._faults)
+        self._proxies = Proxies(self._needs, self._faults)
         self._service_networks: dict[str, tuple[str, ...]] = {}
         self._peers: dict[str, Section] = {}  # by name
         self._mesh = wire.changed_mesh(snapshot.cluster)
@@ -91,7 +98,17 @@ class Mirrors:
         ]
         self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
         self._needs.take()
-        self._contents.take(partial(self._threshold.large_size, snapshot))
+        self._contents.take(self._large_size)
+        self._end_round()
+
+    def _end_round(self) -> None:
+        self._faults.end_round()
+        self._is_whole = True
+
+    def _large_size(self, group: Group) -> int:
+        with self._guard(kinds.SERVICE, group.service_id):
+            return self._threshold.large_size(self.snapshot, group)
+        return group.size
 
     def apply(self, snapshot: Snapshot, keys: Collection[Key] | None) -> MirrorDiff | None:
         """Updates the mirrors to `snapshot`. `keys` names the objects that may have changed, or is None if events were
@@ -100,14 +117,15 @@ class Mirrors:
         Returns None if the mirrors were rebuilt. Every session then needs its complete mirror.
         """
         touched: dict[Kind[Any], list[str]] = {}
-        for kind, id_ in dict.fromkeys(keys or ()):
+        again = [(fault.kind, fault.id) for fault in self._faults.found if fault.kind]
+        for kind, id_ in dict.fromkeys([*(keys or ()), *again]):
             touched.setdefault(kind, []).append(id_)
         special = self._ingress_id, self._default_id
-        if keys is None or (kinds.NETWORK in touched and _special_networks(snapshot) != special):
-            if snapshot is not self.snapshot:
+        if keys is None or not self._is_whole or (kinds.NETWORK in touched and _special_networks(snapshot) != special):
+            if snapshot is not self.snapshot or not self._is_whole:
                 self._rebuild(snapshot)
             return None
-        self.snapshot = snapshot
+        self.snapshot, self._is_whole = snapshot, False  # an exception outside of the guards leaves them half updated
         diff = MirrorDiff(snapshot.index)
         for kind, ids in touched.items():
             if kind.named_by is not None or kind in (kinds.SERVICE_LOGINS, kinds.IMAGE):
@@ -116,10 +134,11 @@ class Mirrors:
         self._follow(touched, diff)
         if kinds.CLUSTER in touched:
             self._follow_mesh(diff)
-        diff.networks, large = self._contents.take(partial(self._threshold.large_size, snapshot))
+        diff.networks, large = self._contents.take(self._large_size)
         self._send_networks(touched.get(kinds.NETWORK, ()), diff)
         moves = self._send_needs(diff)
         self._send_samples(large, moves, diff)
+        self._end_round()
         return diff
 
     # ----------------------------------------------------------------------------------------- queries of a session
@@ -166,13 +185,16 @@ class Mirrors:
     def _follow(self, touched: Mapping[Kind[Any], list[str]], diff: MirrorDiff | None) -> None:
         node_ids = touched.get(kinds.NODE, ())
         for node_id in node_ids:
-            self._follow_peer(node_id, diff)
-            self._follow_attachments(node_id)
+            with self._guard(kinds.NODE, node_id):
+                self._follow_peer(node_id, diff)
+                self._follow_attachments(node_id)
         self._follow_volumes(touched.get(kinds.VOLUME, ()), node_ids)
         for digest in touched.get(kinds.IMAGE, ()):
-            self._follow_image(digest)
+            with self._guard(kinds.IMAGE, digest):
+                self._follow_image(digest)
         for service_id in touched.get(kinds.SERVICE, ()):
-            self._follow_service(service_id)
+            with self._guard(kinds.SERVICE, service_id):
+                self._follow_service(service_id)
         self._tasks.apply(self.snapshot, touched.get(kinds.TASK, ()), node_ids, diff)
         for node_id, fragments in self._proxies.apply(self.snapshot, touched).items():
             if diff is not None:

@@ -1,0 +1,31 @@
+"""The advice about a service that a bug of ours has set aside."""
+
+from __future__ import annotations
+
+import pytest
+
+from orchestrator.controllers import core
+from tests.simulation.advice.cases import advised, follows, opened, start, swarm
+from tests.simulation.control_plane.test_faults import raising
+from tests.simulation.control_plane.test_scenarios import image
+from tests.simulation.control_plane.world import service_spec
+
+
+@follows("service:set-aside")
+def test_the_update_that_met_the_bug_is_undone(finding: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    world = swarm()
+    web = start(world, service_spec(2))
+    before = {task.id for task in world.serving(web)}
+    raising(
+        monkeypatch,
+        core,
+        "reconcile_service",
+        lambda snapshot, id_, *_: "odd" in snapshot.services[id_].spec.task.container.image,
+    )
+    with opened(world) as terminal:
+        world.core.faults = terminal.api.observer.control_faults
+        world.update_service(web, image("odd"))
+        world.run(5)
+        with advised(terminal, finding) as advice:
+            advice.enter("service rollback")
+    assert {task.id for task in world.serving(web)} == before

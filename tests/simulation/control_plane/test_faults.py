@@ -1,0 +1,145 @@
+"""An exception for one object stops no other. Only these worlds catch it, as a manager does; all others fail on it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.allocator.step import _Allocation
+from orchestrator.controllers import core
+from orchestrator.findings.faults import fault_findings
+from orchestrator.scheduler import node_cache
+from orchestrator.scheduler.step import _Group
+from orchestrator.store import Create, Decision
+from orchestrator.store.faults import Faults
+from tests.simulation.control_plane.world import World, service_spec
+
+Breaks = Callable[[pytest.MonkeyPatch, str], None]
+
+
+def raising(patch: pytest.MonkeyPatch, owner: Any, name: str, if_: Callable[..., bool]) -> None:
+    """The function raises after it has done its work, so it leaves the most behind."""
+    real = getattr(owner, name)
+
+    def broken(*arguments: Any, **options: Any) -> Any:
+        result = real(*arguments, **options)
+        if if_(*arguments):
+            raise KeyError("a bug")
+        return result
+
+    patch.setattr(owner, name, broken)
+
+
+def controller(patch: pytest.MonkeyPatch, bad: str) -> None:
+    raising(patch, core, "reconcile_service", lambda snapshot, service_id, *_: service_id == bad)
+
+
+def mode(patch: pytest.MonkeyPatch, bad: str) -> None:
+    """The core also asks for it between rounds."""
+    raising(patch, core, "mode_of", lambda service: service.id == bad)
+
+
+def refused_change(patch: pytest.MonkeyPatch, bad: str) -> None:
+    real = core.reconcile_service
+
+    def broken(snapshot: Any, service_id: str, *arguments: Any, **options: Any) -> Decision:
+        decision = real(snapshot, service_id, *arguments, **options)
+        return Decision((*decision.changes, Create(snapshot.services[bad]))) if service_id == bad else decision
+
+    patch.setattr(core, "reconcile_service", broken)
+
+
+def allocator(patch: pytest.MonkeyPatch, bad: str) -> None:
+    raising(patch, _Allocation, "_needs_of", lambda _, revision_id, service_id: service_id == bad)
+
+
+def scheduler(patch: pytest.MonkeyPatch, bad: str) -> None:
+    raising(patch, _Group, "_assign", lambda _, task, *rest: task.service_id == bad)
+
+
+def catching(world: World) -> World:
+    world.core.faults = Faults()
+    return world
+
+
+def named(world: World) -> list[str]:
+    return [f"{each.type} {each.name}".strip() for each in fault_findings(world.snapshot, world.core.faults.found)]
+
+
+def two_services(world: World) -> tuple[str, str]:
+    ids = world.create_service("bad", service_spec(3)), world.create_service("good", service_spec(6))
+    world.run(10)
+    return ids
+
+
+@pytest.mark.parametrize("breaks", [controller, mode, refused_change, allocator, scheduler])
+@pytest.mark.parametrize("ends_by", ["removal", "repair"])
+def test_a_lost_node_is_healed_while_one_service_raises(
+    breaks: Breaks, ends_by: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    world = catching(World(1, nodes=3))
+    bad, good = two_services(world)
+    survivors = {task.id for task in world.serving(bad) if task.node_id != "n3"}
+    breaks(monkeypatch, bad)
+    world.crash("n3")
+    world.run(40)
+    assert len([task for task in world.serving(good) if task.node_id != "n3"]) == 6
+    assert {task.id for task in world.serving(bad) if task.node_id != "n3"} == survivors
+    assert named(world) == ["service bad"]
+    assert len(caplog.records) == 1
+
+    if ends_by == "removal":
+        world.remove_service(bad)
+        world.run(30)
+        assert bad not in world.snapshot.services
+    else:
+        monkeypatch.undo()
+        world.run(30)
+        assert len([task for task in world.serving(bad) if task.node_id != "n3"]) == 3
+    assert not named(world) and not world.core.faults.found
+
+
+@pytest.mark.parametrize("breaks", [controller, refused_change, allocator, scheduler])
+def test_other_simulations_fail(breaks: Breaks, monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World(1, nodes=3)
+    bad, _ = two_services(world)
+    breaks(monkeypatch, bad)
+    world.scale(bad, 4)
+    with pytest.raises(Exception, match=r"a bug|exists already"):
+        world.run(10)
+
+
+def test_a_node_that_cannot_be_counted_gets_no_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = catching(World(1, nodes=3))
+    raising(monkeypatch, node_cache, "tally", lambda snapshot, node: node.id == "n2")
+    _, good = two_services(world)
+    assert sorted(task.node_id for task in world.serving(good)) == ["n1"] * 3 + ["n3"] * 3
+    monkeypatch.undo()
+    world.scale(good, 9)
+    world.run(10)
+    assert sum(task.node_id == "n2" for task in world.serving(good)) == 3
+
+
+@pytest.mark.parametrize(
+    ("owner", "name"),
+    [
+        (core, "keep_mesh"),
+        (core, "reap_versions"),
+        (core, "renew_limits"),
+        (core.VolumePrimaries, "step"),
+        (core.ImageHolders, "step"),
+    ],
+)
+def test_a_step_that_fails_as_a_whole_stops_no_other(owner: Any, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    world = catching(World(1, nodes=3))
+    raising(monkeypatch, owner, name, lambda *_: True)
+    world.core.touch_all(world.snapshot)
+    _, good = two_services(world)
+    assert [task.status.state for task in world.tasks(good)] == [types.TASK_STATE_RUNNING] * 6
+    assert named(world) == ["swarm"]
+    monkeypatch.undo()
+    world.run(5)
+    assert not named(world)
