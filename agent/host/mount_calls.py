@@ -13,7 +13,8 @@ CLONE_FS, CLONE_NEWNS = 0x200, 0x20000  # from linux/sched.h
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_PRIVATE = 1, 32, 4096, 16384, 1 << 18  # from sys/mount.h
 MAX_OPTIONS = 4095  # bytes: one page without the terminating zero
 # from asm-generic/unistd.h, linux/fcntl.h and linux/mount.h
-_OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442
+_OPEN_TREE, _MOVE_MOUNT, _FSOPEN, _FSCONFIG, _FSMOUNT, _MOUNT_SETATTR = 428, 429, 430, 431, 432, 442
+_FS_CLOEXEC, _FSCONFIG_CMD_CREATE = 1, 6
 _AT_FDCWD, _AT_EMPTY_PATH, _AT_RECURSIVE = -100, 0x1000, 0x8000
 _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH, _MOUNT_ATTR_RDONLY = 1, 4, 1
 _OPENAT2, _RESOLVE_IN_ROOT = 437, 0x10  # from asm-generic/unistd.h and linux/openat2.h
@@ -67,6 +68,16 @@ def clone_tree(descriptor: int, *, read_only: bool) -> int:
         wanted = (ctypes.c_uint64 * 4)(_MOUNT_ATTR_RDONLY)  # struct mount_attr
         _call(_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH | _AT_RECURSIVE, wanted, ctypes.sizeof(wanted))
     return tree
+
+
+def detached_mount(kind: str) -> int:
+    """Mounts a file system of the kernel nowhere. Only the returned descriptor leads to it. Raises OSError."""
+    context = _call(_FSOPEN, kind.encode(), _FS_CLOEXEC)
+    try:
+        _call(_FSCONFIG, context, _FSCONFIG_CMD_CREATE, None, None, 0)
+        return _call(_FSMOUNT, context, _FS_CLOEXEC, 0)
+    finally:
+        os.close(context)
 
 
 def attach_tree(tree: int, target: str) -> None:

@@ -7,7 +7,7 @@ STATE/volumes/.copies/NAME has these directories, each with the files in `conten
   exchange their names in one step. An interruption leaves one complete copy, and the next pass uses what has arrived.
 * `earlier/*` are some copies that were replaced (`retention` decides which). They share unchanged files in the same way.
 
-Beside them, `versions` is the list of files that came with the last pass.
+Beside them, `versions` is the list of files that came with the last pass, and `spares` has older versions of large files.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
@@ -25,12 +26,16 @@ from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
 from swarm.host import durable
 from swarm.host.process import CommandFailed, run
+from swarm.rpc.cancellation import carried_through
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.node_pb2 import StoredCopy
 
 from agent.host.disk import RESERVE, disk_error, exchange, remove_tree, reserve, tree_sizes
 from agent.volumes.retention import SHRUNK, Earlier, kept
+
+if TYPE_CHECKING:
+    from agent.volumes.blocks.spares import Spares
 
 log = logging.getLogger(__name__)
 
@@ -39,7 +44,7 @@ SYNC_TIMEOUT = 600.0
 LOW_SPACE_RESERVES = 5  # reserves; with less free space, earlier copies are removed
 IN_FLIGHT = 1 << 20  # bytes that rsync may still write after a check of the free space
 MAX_RESERVED_INODES = 10_000
-_CONTENT, _ABOUT, _SIZE, _EARLIER = "content", "about", "size", "earlier"
+_CONTENT, _ABOUT, _SIZE, _EARLIER, _SPARES = "content", "about", "size", "earlier", "spares"
 About = CopyTransfer.Start  # the metadata of a volume's contents or of a copy
 
 
@@ -49,6 +54,7 @@ class CopyStore:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         # Volume → `About.moment` of its last pass. The entry is removed when anything else touches `incoming`.
         self._moments: dict[str, str] = {}
+        self._spares: dict[str, Spares] = {}
 
     def held(self) -> Sequence[About]:
         """The metadata of this node's complete copies, sorted by volume."""
@@ -122,11 +128,18 @@ class CopyStore:
             await remove_tree(incoming.with_name(_EARLIER))
         try:
             incoming.parent.mkdir(parents=True, exist_ok=True)
+            await carried_through(asyncio.to_thread(self.spares(start.volume).tidy))
             await self.free_space(start.volume)
             (incoming / _CONTENT).mkdir(parents=True, exist_ok=True, mode=0o700)
         except OSError as error:
             raise disk_error(error, incoming.parent) from error
         return incoming / _CONTENT
+
+    def spares(self, volume: str) -> Spares:
+        """The caller holds the volume."""
+        from agent.volumes.blocks.spares import Spares
+
+        return self._spares.setdefault(volume, Spares(self._directory / volume / _SPARES))
 
     async def free_space(self, volume: str) -> float:
         """Removes earlier copies if the disk is low on space. The caller holds the volume.
@@ -224,6 +237,7 @@ class CopyStore:
             if lock.locked():
                 continue
             async with lock:
+                await remove_tree(self._directory / volume / _SPARES)  # they also hold the files of earlier copies
                 for _, place in sorted(self._earlier(volume).items()):
                     if not _free_bytes(place, LOW_SPACE_RESERVES):
                         log.warning(
@@ -241,6 +255,7 @@ class CopyStore:
     async def forget(self, volume: str) -> None:
         """Like `remove`, for a caller that holds the volume."""
         self._moments.pop(volume, None)
+        self._spares.pop(volume, None)
         await remove_tree(self._directory / volume)
 
 

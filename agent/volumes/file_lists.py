@@ -11,6 +11,7 @@ The lists are files, because a volume can have millions of entries.
 from __future__ import annotations
 
 import asyncio
+import heapq
 import os
 import stat
 import zlib
@@ -46,6 +47,13 @@ async def write_list(source: Path, settled_at: float, listing: IO[bytes]) -> Non
     done = await run(words, timeout=TIMEOUT, check=False, pass_fds=[listing.fileno()])
     if done.exit_code != 0:
         raise InternalError(f"the files of {source} cannot be listed: {done.complaint}")
+
+
+async def largest_files(source: Path, min_bytes: int, count: int) -> list[bytes]:
+    """The relative paths of large regular files that have one name."""
+    words = "find", source, "-xdev", "-type", "f", "-links", "1", "-size", f"+{min_bytes - 1}c", "-printf", r"%s %P\0"
+    found = (each.split(b" ", 1) for each in (await run(words, timeout=TIMEOUT, check=False)).stdout.split(b"\0")[:-1])
+    return [path for _, path in heapq.nlargest(count, found, key=lambda each: (int(each[0]), each[1]))]
 
 
 @asynccontextmanager

@@ -13,6 +13,7 @@
 `./dev bench --teams` measures a member's list beside an administrator's: see `tests.bench.teams`.
 `./dev bench --webhook` measures what a push adds to a direct deployment: see `tests.bench.webhooks`.
 `./dev bench --rehearsal` measures how long a rehearsal pauses production's writes: see `tests.bench.rehearsal`.
+`./dev bench --protection DIRECTORY` measures what backups and copies cost a database: see `tests.bench.protection`.
 `./dev bench --https` measures the proxy beside HAProxy and Traefik: see `tests.bench.https`.
 `./dev bench --address` and `--autoscaling` measure a floating address and scaling: see `tests.bench.availability`.
 `./dev bench --database [--runs N]` measures how long PostgreSQL's failover pauses writes: see `tests.bench.database`.
@@ -47,6 +48,7 @@ from tests.bench import (
     loop,
     nomad,
     production,
+    protection,
     raft,
     rehearsal,
     stack,
@@ -104,11 +106,14 @@ def main() -> None:
         "--dashboard", type=int, metavar="SERVICES", help="only how smooth the web page is with so many"
     )
     parser.add_argument("--volumes", type=Path, metavar="DIRECTORY", help="only copies of a volume on this disk")
+    parser.add_argument("--protection", type=Path, metavar="DIRECTORY", help="only copies of a PostgreSQL of 5 GB")
     parser.add_argument("--gigabytes", type=int, default=10, help="with --volumes")
     parser.add_argument("--files", type=int, help="with --volumes (300,000) or --loop (30,000)")
     parser.add_argument("--images", action="store_true", help="only a large image, from peers and from a registry")
     parser.add_argument(
-        "--megabytes", type=int, help="with --images (500), --rehearsal (1000), --production (100) or --loop (300)"
+        "--megabytes",
+        type=int,
+        help="with --images (500), --rehearsal (1000), --production (100), --protection (5000) or --loop (300)",
     )
     parser.add_argument("--https", action="store_true", help="only the proxy, beside HAProxy and Traefik")
     parser.add_argument("--uploads", action="store_true", help="only the first part of --https: a distant upload")
@@ -161,6 +166,8 @@ def main() -> None:
         https.main(options.runs)
     elif options.images:
         images.main(options.megabytes or 500, options.runs)
+    elif options.protection:
+        protection.main(options.protection, options.megabytes or 5000, options.runs)
     elif options.volumes:
         volumes.main(options.volumes, options.gigabytes, options.files or 300_000)
     elif options.dashboard:

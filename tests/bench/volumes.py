@@ -63,7 +63,13 @@ async def measure(copying: Copying, title: str, busy: Sequence[Path] = ()) -> No
     writer, began = asyncio.create_task(write()), time.monotonic()
     start = CopyTransfer.Start(volume="data", generation=1)
     made = await copy_round(
-        start, copying.source, {"n2": copying.target()}, lambda: still, SystemClock(), scratch=copying.scratch
+        start,
+        copying.source,
+        {"n2": copying.target()},
+        lambda: still,
+        SystemClock(),
+        scratch=copying.scratch,
+        baseline=copying.baseline,
     )
     await cancelled(writer)
     figures = f"{made.sent / MB:7.1f} MB sent {time.monotonic() - began:5.0f} s, frozen {made.froze:.2f} s"

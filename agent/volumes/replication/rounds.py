@@ -3,8 +3,10 @@
 A round first sends the differences while containers run. Then this node captures the files that have changed since (`capture`),
 and freezes the containers for the end of that. After the thaw, a partial pass sends the captured files.
 
+* Large files that keep changing bypass rsync. The partial pass sends their changed blocks (`blocks.patches`).
 * Without disk space for a capture, passes are repeated until little is left. Then containers are frozen while rsync reads
   the rest. The same happens if a partial pass does not result in the right files.
+* No freeze begins if the pass before it shows that it would be too long.
 * Older agents take no partial pass. If their passes are slow, the whole volume is captured.
 """
 
@@ -15,19 +17,29 @@ import logging
 import math
 import secrets
 import tempfile
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
-from swarm.errors import Conflict, DeadlineExceeded, ResourceExhausted, SwarmError
-from swarm.rpc.cancellation import cancelled
+from swarm.errors import Conflict, DeadlineExceeded, InternalError, ResourceExhausted, SwarmError
+from swarm.rpc.cancellation import cancelled, carried_through
 from swarm.v1.copies_pb2 import CopyTransfer
 
-from agent.volumes.file_lists import write_list
-from agent.volumes.replication.capture import LIMITS, MAX_PASSES, SYNC_TIMEOUT, Capture, Limits, Quiesce, settle
+from agent.volumes.blocks.patches import Baseline, Patches
+from agent.volumes.file_lists import largest_files, write_list
+from agent.volumes.replication.capture import (
+    LIMITS,
+    MAX_PASSES,
+    SYNC_TIMEOUT,
+    Capture,
+    Limits,
+    Quiesce,
+    settle,
+    too_slow,
+)
 from agent.volumes.replication.transfer import CopyTarget, Steps, send
 
 log = logging.getLogger(__name__)
@@ -53,19 +65,23 @@ async def copy_round(
     *,
     changing: bool = False,
     scratch: Callable[[], AbstractAsyncContextManager[Path]] | None = None,
+    baseline: Baseline | None = None,
     limits: Limits = LIMITS,
 ) -> Round:
     """Copies `source` to all targets, which are keyed by node id. In the context `quiesce()` no container changes the files.
 
     `start` names the volume. `changing`: files change even then, because a command prepared the containers instead.
-    `scratch` makes a directory for a capture. Raises SwarmError if the files cannot be quiesced or captured."""
+    `scratch` makes a directory for a capture. Pass the same `baseline` to each round of a volume.
+    Raises SwarmError if the files cannot be quiesced or captured."""
     passes = _Passes(targets)
-    round_steps = _RoundSteps(start, source, passes, quiesce, clock, changing, limits)
+    round_steps = _RoundSteps(start, source, passes, quiesce, clock, changing, limits, baseline or Baseline())
     try:
         if start.HasField("left_at"):
             await round_steps.send_unused()
             ahead = frozenset(passes.waiting())
         else:
+            if scratch is not None and not changing:
+                await round_steps.follow_large_files()
             await round_steps.send_ahead(until_exact=scratch is not None and not changing)
             ahead = frozenset(passes.waiting())
             if scratch is not None and not changing:
@@ -89,11 +105,14 @@ class _RoundSteps:
     clock: Clock
     changing: bool
     limits: Limits
+    baseline: Baseline
     moment: str = field(default_factory=lambda: secrets.token_hex(8))  # joins a partial pass to the one before
     settled_at: float = 0.0
     took: float = math.inf  # seconds of the last pass ahead
+    expected: float = 0.0  # the same without the sync, so about those of a frozen pass
     at: float = 0.0  # when the files were quiesced
     froze: float = 0.0  # seconds
+    obstacle: str = ""  # why there was no capture
 
     async def send_unused(self) -> None:
         """Nothing will write any more, so one pass is enough, however long it takes."""
@@ -102,6 +121,14 @@ class _RoundSteps:
             self.at = self.clock.wall()
             await self.passes.send(self._last(), self.source)
 
+    async def follow_large_files(self) -> None:
+        paths = await largest_files(self.source, self.limits.large_bytes, self.limits.max_followed)
+        try:
+            await carried_through(asyncio.to_thread(self.baseline.follow, self.source, paths))
+        except OSError as error:
+            raise InternalError(f"the volume {self.start.volume} cannot be copied: {error}") from error
+        self.passes.base, self.passes.patched = self.baseline.moment, self.baseline.busy()
+
     async def send_ahead(self, *, until_exact: bool = False) -> None:
         """Sends differences until little is left. `until_exact`: or until a partial pass can follow."""
         start = deepcopy(self.start)
@@ -109,8 +136,9 @@ class _RoundSteps:
         start.ClearField("contents_at")
         for _ in range(MAX_PASSES):
             began = self.clock.monotonic()
-            await self._list()
+            synced = await self._list()
             await self.passes.send(start, self.source, changing=True)
+            self.expected = self.clock.monotonic() - synced
             self.took, before = self.clock.monotonic() - began, self.took
             is_exact = self.passes.take_partial and not self.passes.missed_files
             if (until_exact and is_exact) or self.took <= self.limits.short_pass or self.took > before / 2:
@@ -119,32 +147,49 @@ class _RoundSteps:
     async def send_captured(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
         """Completes the copies if it can. Afterwards, little is left for the targets that still wait."""
         passes = self.passes
-        partial, targets = passes.take_partial, passes.waiting()
-        if not targets or passes.missed_files or (not partial and self.took <= self.limits.short_pass):
+        targets, unsent = passes.waiting(), passes.patched
+        passes.patched = ()
+        is_worthwhile = not passes.missed_files and (passes.take_partial or self.took > self.limits.short_pass)
+        if not targets or not (is_worthwhile or unsent):
             return
         try:
-            async with scratch() as directory:
-                async with Capture(
-                    self.source, directory, self.clock, passes.listing, self.limits, whole=not partial
-                ) as capture:
-                    await capture.prepare()
-                    self.at = self.clock.wall()
-                    async with self._frozen():
-                        await capture.take()
-                    await capture.build(directory / "content")
-                await passes.send(self._last(self.moment if partial else ""), directory / "content", partial=partial)
-            passes.done = set(passes.waiting())
+            if is_worthwhile:
+                async with scratch() as directory:
+                    await self._capture_and_send(directory, unsent)
         except ResourceExhausted as error:
             log.info("the rest of the volume %s is sent while its containers are frozen: %s", self.start.volume, error)
+            self.obstacle = str(error)
         for id_ in targets:
             if isinstance(passes.problems.get(id_), Conflict):
                 log.info("the volume %s is sent again: %s", self.start.volume, passes.problems.pop(id_))
         if passes.waiting():
             await self.send_ahead()
 
+    async def _capture_and_send(self, directory: Path, unsent: Sequence[bytes]) -> None:
+        passes, partial = self.passes, self.passes.take_partial
+        with closing(Patches(self.baseline, directory)) as collected:
+            patches = collected if partial and passes.take_patches else None
+            async with Capture(
+                self.source, directory, self.clock, passes.listing, self.limits, whole=not partial, patches=patches
+            ) as capture:
+                await capture.prepare(unsent)
+                self.at = self.clock.wall()
+                async with self._frozen():
+                    await capture.take()
+                await capture.build(directory / "content")
+            last = self._last(self.moment if partial else "")
+            await passes.send(last, directory / "content", partial=partial, patches=patches)
+        passes.done = set(passes.waiting())
+        if passes.done and patches is not None:
+            self.baseline.advance(self.moment)
+
     async def send_frozen(self) -> None:
         """rsync reads the files while they are quiesced."""
         passes, limit = self.passes, SYNC_TIMEOUT if self.changing else self.limits.max_frozen
+        if self.expected > limit and not self.changing:
+            refusal = await too_slow(self.source, self.limits, self.expected, self.obstacle)
+            passes.problems.update(dict.fromkeys(passes.waiting(), refusal))
+            return
         self.at = self.clock.wall()
         passes.begin(self._last(), self.source, changing=self.changing)
         await passes.ready()
@@ -169,9 +214,12 @@ class _RoundSteps:
             yield
         self.froze += self.clock.monotonic() - began
 
-    async def _list(self) -> None:
+    async def _list(self) -> float:
+        """Returns the monotonic time at which the disk was synced."""
         self.settled_at = await settle(self.source, self.clock, self.limits)
+        synced = self.clock.monotonic()
         await write_list(self.source, self.settled_at, self.passes.listing)
+        return synced
 
     def _last(self, moment: str = "") -> CopyTransfer.Start:
         """Starts a pass that completes the copy."""
@@ -189,7 +237,9 @@ class _Passes:
         self.sent = 0
         self.problems: dict[str, SwarmError] = {}
         self.done: set[str] = set()
-        self.take_partial = self.missed_files = False  # of the last passes; see `Steps`
+        self.take_partial = self.take_patches = self.missed_files = False  # of the last passes; see `Steps`
+        self.base = ""  # for the next passes; see `Steps`
+        self.patched: Sequence[bytes] = ()
         self._targets = targets
         self._running: dict[str, tuple[asyncio.Task[int], Steps]] = {}
 
@@ -198,17 +248,31 @@ class _Passes:
         return [id_ for id_ in self._targets if id_ not in self.problems and id_ not in self.done]
 
     async def send(
-        self, start: CopyTransfer.Start, source: Path, *, changing: bool = False, partial: bool = False
+        self,
+        start: CopyTransfer.Start,
+        source: Path,
+        *,
+        changing: bool = False,
+        partial: bool = False,
+        patches: Patches | None = None,
     ) -> None:
         """A pass that no container waits for."""
-        self.begin(start, source, changing=changing, partial=partial)
+        self.begin(start, source, changing=changing, partial=partial, patches=patches)
         self.go()
         self.confirm()
         await self.finish()
 
-    def begin(self, start: CopyTransfer.Start, source: Path, *, changing: bool, partial: bool = False) -> None:
+    def begin(
+        self,
+        start: CopyTransfer.Start,
+        source: Path,
+        *,
+        changing: bool,
+        partial: bool = False,
+        patches: Patches | None = None,
+    ) -> None:
         for id_ in self.waiting():
-            steps = Steps(self.listing, partial)
+            steps = Steps(self.listing, partial, patches, self.base, self.patched)
             work = send(self._targets[id_], start, source, steps, changing=changing)
             self._running[id_] = asyncio.create_task(work), steps
 
@@ -250,6 +314,7 @@ class _Passes:
                 self.problems[id_] = error
         succeeded = [steps for id_, (_, steps) in self._running.items() if id_ not in self.problems]
         self.take_partial = all(steps.takes_partial for steps in succeeded)
+        self.take_patches = all(steps.takes_patches for steps in succeeded)
         self.missed_files = any(steps.missed_files for steps in succeeded)
         self._running = {}
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import signal
 import socket
 import tempfile
@@ -92,9 +93,19 @@ class End:
             self._writer.write_eof()
 
 
-def sender(source: Path, *, partial: bool = False) -> contextlib.AbstractAsyncContextManager[End]:
-    """Sends the content of a directory to a `receiver`. If both are `partial`, that one keeps its other files."""
-    return _started(*_WITH_CONNECTION, *_SENDER, _deleting(partial), f"{source}/", "other:.")
+def sender(
+    source: Path, *, partial: bool = False, left_out: Collection[bytes] = ()
+) -> contextlib.AbstractAsyncContextManager[End]:
+    """Sends the content of a directory to a `receiver`. If both are `partial`, that one keeps its other files.
+
+    It always keeps the paths that are `left_out`."""
+    excluded = (f"--exclude=/{_pattern(os.fsdecode(path))}" for path in left_out)
+    return _started(*_WITH_CONNECTION, *_SENDER, _deleting(partial), *excluded, f"{source}/", "other:.")
+
+
+def _pattern(path: str) -> str:
+    """A backslash escapes only in a pattern with a wildcard."""
+    return re.sub(r"[*?[\\]", r"\\\g<0>", path) if re.search(r"[*?[]", path) else path
 
 
 def _deleting(partial: bool) -> str:

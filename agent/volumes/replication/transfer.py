@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import zlib
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -21,12 +21,14 @@ from swarm.errors import (
     from_rpc,
 )
 from swarm.rpc.cancellation import cancelled, carried_through, raise_if_cancelled
-from swarm.v1.copies_pb2 import CopyTransfer
+from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
 from agent.volumes import file_lists
+from agent.volumes.blocks.patches import Patches
 from agent.volumes.copies import CopyStore
 from agent.volumes.replication import rsync
+from agent.volumes.replication.patching import apply_patches
 
 START_TIMEOUT = 60.0  # the peer may have to remove an older copy first
 STALL_TIMEOUT = 900.0  # seconds without a byte in either direction, after which a pass fails
@@ -52,6 +54,11 @@ class Steps:
 
     listing: IO[bytes]  # the versions of the files; the caller writes them before `go`
     partial: bool = False  # the source has only what changed since the pass with the same `moment`
+    patches: Patches | None = None  # only in a partial pass
+    base: str = ""  # rsync skips the files `patched` if the other node has completed the round with this `moment`
+    patched: Sequence[bytes] = ()
+    takes_patches: bool = False  # a result
+    left_out: Sequence[bytes] = ()  # a result
     takes_partial: bool = False  # a result: the other node takes partial passes and packed data
     missed_files: bool = False  # a result, only of a pass that does not complete the copy
     ready: asyncio.Event = field(default_factory=asyncio.Event)  # the other node is ready
@@ -70,7 +77,9 @@ async def send(
         async with target.connect() as channel:
             call: Any = NodeCopiesStub(channel).Receive()
             try:
-                steps.takes_partial = await _begin(call, start, target.name)
+                response = await _begin(call, start, target.name)
+                steps.takes_partial, steps.takes_patches = response.partial, response.HasField("patch_base")
+                steps.left_out = steps.patched if steps.base and response.patch_base == steps.base else ()
                 steps.ready.set()
                 await steps.go.wait()
                 async with asyncio.timeout(target.stall_timeout) as deadline:
@@ -113,13 +122,13 @@ class _Watched:
             self._deadline.reschedule(asyncio.get_running_loop().time() + self._timeout)
 
 
-async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> bool:
-    """Returns whether the peer takes partial passes."""
+async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> CopyTransfer:
+    """Returns the peer's first response."""
     try:
         async with asyncio.timeout(START_TIMEOUT):
             await call.write(CopyTransfer(start=start))
             response = await call.read()
-            return response is not grpc.aio.EOF and response.partial
+            return response if isinstance(response, CopyTransfer) else CopyTransfer()
     except TimeoutError as error:
         raise Unavailable(f"{peer} did not begin to take a copy within {START_TIMEOUT:g} s") from error
     except grpc.aio.AioRpcError as error:
@@ -129,7 +138,7 @@ async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> bool:
 async def _send(
     call: _Watched, start: CopyTransfer.Start, source: Path, target: CopyTarget, steps: Steps, *, changing: bool
 ) -> int:
-    async with rsync.sender(source, partial=steps.partial) as end:
+    async with rsync.sender(source, partial=steps.partial, left_out=steps.left_out) as end:
         responses = asyncio.create_task(_forward_responses(call, end, target.name))
         sending = asyncio.create_task(_forward(end, call, steps, target.pace if changing else None))
         try:
@@ -171,13 +180,16 @@ def _accepted(start: CopyTransfer.Start) -> tuple[int, ...]:
 async def _forward(
     end: rsync.End, call: _Watched, steps: Steps, pace: Callable[[int], Awaitable[None]] | None
 ) -> int | None:
-    """Sends the list and then rsync's bytes. Returns their number, or None if the call is closed."""
+    """Sends the list, the patches and then rsync's bytes. Returns their number, or None if the call is closed."""
     size = 0
     with contextlib.suppress(*_CALL_CLOSED):
         for chunk in file_lists.packed(steps.listing):
             await call.write(CopyTransfer(versions=chunk))
             size += len(chunk)
-        await call.write(CopyTransfer(versions=b"", partial=steps.partial))
+        await call.write(CopyTransfer(versions=b"", partial=steps.partial, patches=len(steps.patches or ())))
+        for patch in steps.patches or ():
+            await call.write(CopyTransfer(patch=patch))
+            size += patch.ByteSize()
         while data := await end.read():
             message = _packed(data) if steps.takes_partial else CopyTransfer(data=data)
             await call.write(message)
@@ -228,10 +240,15 @@ async def receive(
         try:
             target = await copies.begin(start)
             huge = await rsync.has_huge_file(target)  # before the response, upon which the sender may freeze containers
-            yield CopyTransfer(start=start, partial=True)
+            spares = copies.spares(start.volume)
+            is_base = (copies.complete(start.volume) or CopyTransfer.Start()).moment == spares.moment
+            yield CopyTransfer(start=start, partial=True, patch_base=spares.moment if is_base else "")
             listing = _Listing(requests)
             try:
                 await copies.compare(start.volume, listing.chunks())
+                async with contextlib.aclosing(apply_patches(copies, start.volume, target, listing.patches())) as signs:
+                    async for sign in signs:
+                        yield sign
             except SwarmError:
                 yield CopyTransfer(end=True)
                 await _wait_for_sender(_skip(requests))
@@ -243,6 +260,8 @@ async def receive(
                 async for response in responses:
                     yield response
             await copies.finish(start, partial=listing.partial)
+            if listing.partial:
+                spares.moment = start.moment
         except ResourceExhausted:
             await carried_through(copies.drop_incoming(start.volume))
             raise
@@ -290,15 +309,22 @@ class _Listing:
 
     def __init__(self, requests: AsyncIterator[CopyTransfer]) -> None:
         self.partial = False  # known after the last chunk
-        self._requests = requests
+        self._requests, self._patches = requests, 0
 
     async def chunks(self) -> AsyncIterator[bytes]:
         async for request in self._requests:
             if not request.versions:
-                self.partial = request.partial
+                self.partial, self._patches = request.partial, request.patches
                 return
             yield request.versions
         raise Unavailable("the sender stopped; the copy is as it was")
+
+    async def patches(self) -> AsyncGenerator[FilePatch, None]:
+        """They follow the last chunk."""
+        for _ in range(self._patches):
+            if (request := await anext(self._requests, None)) is None:
+                raise Unavailable("the sender stopped; the copy is as it was")
+            yield request.patch
 
 
 class _Feed:

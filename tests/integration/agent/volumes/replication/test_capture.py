@@ -109,7 +109,14 @@ class Writer:
 async def copy(copying: Copying, still: capture.Quiesce) -> None:
     start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": copying.target()}
     made = await rounds.copy_round(
-        start, copying.source, targets, still, SystemClock(), scratch=copying.scratch, limits=copying.limits
+        start,
+        copying.source,
+        targets,
+        still,
+        SystemClock(),
+        scratch=copying.scratch,
+        baseline=copying.baseline,
+        limits=copying.limits,
     )
     assert not made.problems, [*map(str, made.problems.values())]
 
@@ -248,6 +255,7 @@ async def test_listing_the_files_counts_towards_the_longest_freeze(
         monkeypatch.setattr(rounds, "write_list", lambda *_: asyncio.Event().wait())
         return nullcontext()
 
+    monkeypatch.setattr(SystemClock, "monotonic", lambda _: 0.0)  # so the passes before it seem short
     copying.limit(max_frozen=0.1)
     copying.scratch = None
     with pytest.raises(DeadlineExceeded, match=r"within 0\.1 s"):

@@ -23,6 +23,7 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.host.disk import scratch
 from agent.runtime.interface import ContainerPhase, ContainerState
+from agent.volumes.blocks.patches import Baseline
 from agent.volumes.copies import CopyStore
 from agent.volumes.file_lists import write_list
 from agent.volumes.replication import transfer
@@ -52,6 +53,7 @@ class Copying:
             copies=[types.VolumeCopy(node_id="n2")],
         )
         self.port = 0
+        self.baseline = Baseline()
         self.limits = Limits()
         self.stall_timeout = transfer.STALL_TIMEOUT
 

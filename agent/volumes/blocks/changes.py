@@ -1,0 +1,212 @@
+"""Finds the blocks of a file that have changed, without reading the file.
+
+After a flush, a file's content follows from its extents and from the sectors that they name. So a block is unchanged if it
+lies in the same sectors as before, and the disk's trace has no write to them. It does not matter which inode has the block.
+
+Nothing is stored. If anything is in doubt, the answer is "unknown", and the caller reads the whole file.
+"""
+
+from __future__ import annotations
+
+import atexit
+import fcntl
+import logging
+import os
+import struct
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from weakref import WeakSet
+
+from agent.volumes.blocks.ranges import Ranges, common, gaps, union
+from agent.volumes.blocks.trace import Trace
+
+log = logging.getLogger(__name__)
+
+BLOCK = 4096
+READ_INTERVAL = 0.5  # seconds between two reads of a trace
+RETRY_DELAY = 60.0  # seconds after a disk could not be traced
+MAX_RANGES = 100_000  # extents of a file, or separate writes to it; more would take too much time and memory
+# from linux/fiemap.h and linux/fs.h
+_FIEMAP, _GET_FLAGS = 0xC020660B, 0x80086601
+_REQUEST, _EXTENT, _BATCH = struct.Struct("=QQIII4x"), struct.Struct("=QQQ16xI12x"), 512
+_FLUSH, _LAST, _UNWRITTEN, _MERGED, _SHARED = 1, 1, 0x800, 0x1000, 0x2000
+_NOT_PLAIN = 0x800 | 0x4000 | 0x100000  # encrypted, with journaled data, or with fs-verity
+
+_lock = threading.RLock()  # for all state of this module
+_disks: dict[tuple[int, int], _Disk] = {}  # by device and file system id
+_refused: dict[tuple[int, int], tuple[float, str]] = {}  # until when, and why
+
+
+@dataclass(frozen=True)
+class Changes:
+    changed: Ranges  # to read after `take`; the last range may end after the file
+    data: Ranges  # all but the holes
+    size: int
+
+    @property
+    def holes(self) -> Ranges:
+        return common(gaps(self.data), [(0, self.size)])
+
+
+class ChangedBlocks:
+    """Follows one file for as long as this object lives."""
+
+    def __init__(self, disk: _Disk) -> None:
+        self.size = 0
+        self._disk = disk
+        self._places: dict[int, Ranges] = {}  # position on the disk minus that in the file → bytes of the disk
+        self._sectors: Ranges = []  # all of those
+        self._written: Ranges | None = []  # those with a write since `take`; None if unknown
+        self.noted = len(disk.recent)
+        disk.files.add(self)
+
+    @property
+    def is_known(self) -> bool:
+        return self._written is not None and not self._disk.is_closed
+
+    def take(self, file: int, size: int) -> Changes | None:
+        """What has changed since the last call; at first, everything. None if that is unknown. Blocks, and raises OSError.
+
+        The caller then makes its copy `size` bytes long. It reads with O_DIRECT, because the cache can lag behind
+        direct writes."""
+        if os.fstat(file).st_dev != self._disk.device:
+            return None
+        if struct.unpack_from("=I", fcntl.ioctl(file, _GET_FLAGS, bytes(8)))[0] & _NOT_PLAIN:
+            return None
+        data, places = _layout(file, size)
+        sectors = union(*places.values())
+        with _lock:
+            self._disk.read()
+            self.note()
+            if self._written is None or self._disk.is_closed or len(sectors) > MAX_RANGES:
+                return None
+            before, untouched = self._places, gaps(self._written)
+            self._places, self._sectors, self._written, self.size = places, sectors, [], size
+        same = union(
+            (start - shift, end - shift)
+            for shift in places.keys() & before.keys()
+            for start, end in common(common(places[shift], before[shift]), untouched)
+        )
+        return Changes(common(data, gaps(same)), data, size)
+
+    def note(self, recent: Ranges | None = None) -> None:
+        """Picks this file's writes from the disk's recent ones. `recent`: their union, if the caller has it."""
+        if recent is None or self.noted:
+            recent = union(self._disk.recent[self.noted :])
+        self.noted = len(self._disk.recent)
+        if self._written is not None and (own := common(recent, self._sectors)):
+            self._written = union(self._written, own) if len(self._written) < MAX_RANGES else None
+
+
+def follow(directory: Path) -> ChangedBlocks | None:
+    """For a file on the file system of `directory`. None if its disk cannot be traced. Blocks, and raises OSError."""
+    key = _key(directory)
+    with _lock:
+        if key not in _disks or _disks[key].is_closed:
+            if time.monotonic() < _refused.get(key, (0.0, ""))[0]:
+                return None
+            try:
+                _disks[key] = _Disk(directory)
+            except OSError as error:
+                if str(error) != why_not_followed(directory):
+                    log.info("the writes to the disk of %s cannot be traced: %s", directory, error)
+                _refused[key] = time.monotonic() + RETRY_DELAY, str(error)
+                return None
+            _refused.pop(key, None)
+        return ChangedBlocks(_disks[key])
+
+
+def why_not_followed(directory: Path) -> str:
+    """Empty unless the last attempt to trace the disk failed. Raises OSError."""
+    return _refused.get(_key(directory), (0.0, ""))[1]
+
+
+def _key(directory: Path) -> tuple[int, int]:
+    return directory.stat().st_dev, os.statvfs(directory).f_fsid
+
+
+class _Disk:
+    """A trace that a thread reads until no file is followed any more."""
+
+    def __init__(self, directory: Path) -> None:
+        self.device, self.is_closed = directory.stat().st_dev, False
+        self.files: WeakSet[ChangedBlocks] = WeakSet()
+        self.recent: Ranges = []  # writes that some files have not noted yet
+        self._trace = Trace(self.device)
+        try:
+            self._probe(directory)
+        except OSError:
+            self.close()
+            raise
+        atexit.register(self.close)
+        threading.Thread(target=self._run, daemon=True).start()
+
+    def _probe(self, directory: Path) -> None:
+        """Raises OSError unless a write shows up where it should."""
+        blocks, size = ChangedBlocks(self), 3 * (block := max(BLOCK, os.statvfs(directory).f_bsize))
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+            file.write(bytes(size))
+            blocks.take(file.fileno(), size)
+            os.pwrite(file.fileno(), b"x" * block, block)
+            found = blocks.take(file.fileno(), size)
+        if found is None or not common(found.changed, [(block, 2 * block)]):
+            raise OSError("a test write did not appear in the kernel's trace")
+
+    def read(self) -> None:
+        try:
+            self.recent += () if self.is_closed else self._trace.read()
+        except OSError as error:
+            log.warning("large files of volumes are read whole once more: %s", error)
+            self.close()
+
+    def close(self) -> None:
+        with _lock:
+            self.is_closed = True
+            self._trace.close()
+        atexit.unregister(self.close)
+
+    def _run(self) -> None:
+        try:
+            while not self.is_closed:
+                time.sleep(READ_INTERVAL)
+                self._hand_out()
+        finally:
+            self.close()
+
+    def _hand_out(self) -> None:
+        with _lock:
+            self.read()
+            recent = union(self.recent)
+            for file in self.files:
+                file.note(recent)
+                file.noted = 0
+            self.recent = []
+            self.is_closed |= not self.files
+
+
+def _layout(file: int, size: int) -> tuple[Ranges, dict[int, Ranges]]:
+    """Flushes a file. Returns its bytes that are not holes, and where those lie that fill a block and have a fixed place."""
+    data, whole = [], size - size % BLOCK
+    places: dict[int, Ranges] = {}
+    for start, on_disk, length, flags in _extents(file):
+        if not flags & _UNWRITTEN:
+            data.append((start, start + length))
+            if not flags & ~(_LAST | _MERGED | _SHARED) and start < whole:
+                places.setdefault(on_disk - start, []).append((on_disk, on_disk + min(length, whole - start)))
+    return common(union(data), [(0, size + -size % BLOCK)]), {shift: union(each) for shift, each in places.items()}
+
+
+def _extents(file: int) -> Iterator[tuple[int, int, int, int]]:
+    start, flags = 0, 0
+    while not flags & _LAST:
+        request = _REQUEST.pack(start, (1 << 63) - start, 0 if start else _FLUSH, 0, _BATCH)
+        fcntl.ioctl(file, _FIEMAP, buffer := bytearray(request + bytes(_BATCH * _EXTENT.size)))
+        if not (count := _REQUEST.unpack_from(buffer)[3]):
+            return
+        for offset, on_disk, length, flags in _EXTENT.iter_unpack(buffer[_REQUEST.size :][: count * _EXTENT.size]):
+            yield offset, on_disk, length, flags
+            start = offset + length

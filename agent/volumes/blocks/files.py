@@ -1,0 +1,87 @@
+"""Reads and writes parts of large files. The functions block, and raise OSError."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import fcntl
+import mmap
+import os
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+
+from agent.host.mount_calls import last_error, libc
+from agent.volumes.blocks.ranges import Ranges, common, pieces
+
+PIECE_BYTES = 1 << 20  # a direct read makes the file's writers wait
+FLUSHED_BYTES = 8 << 20  # a database's commit may have to wait until so much is on the disk
+_FICLONE, _PUNCH_HOLE = 0x40049409, 3  # from linux/fs.h and linux/falloc.h
+
+
+def read(file: int, ranges: Ranges) -> Iterator[tuple[int, bytes]]:
+    """Yields offsets and their data. It also works with O_DIRECT."""
+    with mmap.mmap(-1, PIECE_BYTES) as aligned:
+        for start, end in pieces(ranges, PIECE_BYTES):
+            yield start, aligned[: os.preadv(file, [memoryview(aligned)[: end - start]], start)]
+
+
+def write(file: int, parts: Iterable[tuple[int, bytes]], check: Callable[[int], None]) -> None:
+    """Leaves the host's cache and most of the disk's queue to the containers. `check` gets the size of each part."""
+    unflushed = 0
+    for offset, data in parts:
+        check(len(data))
+        if os.pwrite(file, data, offset) != len(data):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        unflushed += len(data)
+        if unflushed >= FLUSHED_BYTES:
+            os.fdatasync(file)
+            os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
+            unflushed = 0
+
+
+def data_ranges(file: int) -> Ranges:
+    """All but the holes."""
+    found, end = [], 0
+    with ignoring(errno.ENXIO):  # no data follows
+        while True:
+            start = os.lseek(file, end, os.SEEK_DATA)
+            found.append((start, end := os.lseek(file, start, os.SEEK_HOLE)))
+    return found
+
+
+def shape(file: int, size: int, holes: Ranges) -> None:
+    """Gives a file this size and these holes."""
+    os.ftruncate(file, size)
+    for start, end in common(holes, data_ranges(file)) if holes else ():
+        if libc.fallocate64(file, _PUNCH_HOLE, ctypes.c_int64(start), ctypes.c_int64(end - start)):
+            raise last_error("fallocate")
+
+
+def reflink(old: int, new: int) -> bool:
+    """Returns False if the file system cannot share blocks between these files."""
+    with ignoring(errno.ENOTSUP, errno.EXDEV, errno.EINVAL, errno.ENOTTY, errno.EAGAIN):
+        fcntl.ioctl(new, _FICLONE, old)
+        return True
+    return False
+
+
+def path_of(handle: int) -> str:
+    return f"/proc/self/fd/{handle}"
+
+
+@contextmanager
+def opened(name: str | bytes, flags: int, directory: int | None = None) -> Iterator[int]:
+    handle = os.open(name, flags, 0o600, dir_fd=directory)
+    try:
+        yield handle
+    finally:
+        os.close(handle)
+
+
+@contextmanager
+def ignoring(*numbers: int) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in numbers:
+            raise

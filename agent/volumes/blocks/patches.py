@@ -1,0 +1,153 @@
+"""Collects the changed blocks of a volume's large files, on its primary node.
+
+A patch has all blocks that have changed since a file's baseline. So it fits every copy of the file that was read at that
+time or later, even a torn one. rsync makes the first copy. From then on, it leaves the file out for each node that has
+completed the last round. A node that has missed a round gets the file from rsync again, and then the same patch.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+import stat
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from swarm.v1.copies_pb2 import FilePatch
+
+from agent.volumes.blocks import files
+from agent.volumes.blocks.attributes import read_attributes
+from agent.volumes.blocks.changes import ChangedBlocks, follow
+from agent.volumes.blocks.ranges import Ranges, common, union
+from agent.volumes.listing import GONE, Tree, split
+
+IN_MEMORY = 32 << 20  # bytes of a round's patches; more go to the disk
+
+
+@dataclass
+class _File:
+    blocks: ChangedBlocks
+    ctime: int
+    unsent: Ranges = field(default_factory=list)  # changes that rounds have taken, but not delivered
+    is_sent: bool = False  # the last complete round had it
+    is_busy: bool = False  # it has changed at some time
+
+
+class Baseline:
+    """The large files of a volume, as the round `moment` sent them. It lasts from round to round, in memory only."""
+
+    def __init__(self) -> None:
+        self.moment = ""
+        self.files: dict[bytes, _File] = {}
+
+    def follow(self, source: Path, paths: Sequence[bytes]) -> None:
+        """Call this with the large files, before a round reads any. Blocks, and raises OSError."""
+        before, self.files = self.files, {}
+        with Tree(str(source)) as tree:
+            for path in sorted(paths):
+                parent, name = split(path)
+                if (directory := tree.directory(parent)) is not None:
+                    with files.ignoring(*GONE), files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory) as handle:
+                        self._follow(source, path, handle, before.get(path))
+
+    def _follow(self, source: Path, path: bytes, handle: int, known: _File | None) -> None:
+        if not stat.S_ISREG((status := os.fstat(handle)).st_mode):
+            return
+        if known is not None and known.blocks.is_known:
+            known.is_busy |= known.ctime != status.st_ctime_ns
+            self.files[path] = known
+        elif (blocks := follow(source)) is not None:
+            with files.opened(files.path_of(handle), os.O_RDONLY) as file:
+                if blocks.take(file, status.st_size) is not None:
+                    self.files[path] = _File(blocks, status.st_ctime_ns)
+
+    def busy(self) -> list[bytes]:
+        """The files that rsync can leave out, for a node that has completed the round `moment`."""
+        return [path for path, file in self.files.items() if file.is_sent and file.is_busy]
+
+    def advance(self, moment: str) -> None:
+        """Call this when a node has completed a round with `Patches`."""
+        self.moment = moment
+        for file in self.files.values():
+            file.unsent, file.is_sent = [], True
+
+
+class Patches:
+    """The patches of one round. `directory` takes what does not fit into memory."""
+
+    def __init__(self, baseline: Baseline, directory: Path) -> None:
+        self._baseline = baseline
+        self._spool = tempfile.SpooledTemporaryFile(IN_MEMORY, dir=directory)  # noqa: SIM115  see `close`
+        self._parts: dict[bytes, list[tuple[int, int]]] = {}  # path → offsets and sizes of messages in the spool
+        self._ends: dict[bytes, FilePatch] = {}  # the last message of each patch
+        self.close = self._spool.close
+
+    def follows(self, path: bytes) -> bool:
+        return path in self._baseline.files
+
+    def add(self, path: bytes, handle: int, status: os.stat_result, check: Callable[[int], None]) -> bool:
+        """Adds what has changed in a file since the last call. Returns False if the file must be sent in another way.
+
+        Blocks, and raises OSError. `check` gets the size of each part."""
+        known = self._baseline.files.pop(path, None)  # so an error cannot lose changes
+        if known is None or not stat.S_ISREG(status.st_mode) or status.st_nlink != 1:
+            return False
+        with files.opened(files.path_of(handle), os.O_RDONLY | os.O_DIRECT) as file:
+            if (changes := known.blocks.take(file, status.st_size)) is None:
+                return False
+            known.unsent, known.is_busy = union(known.unsent, changes.changed), True
+            wanted = changes.changed if path in self._parts else common(known.unsent, changes.data)
+            self._store(path, files.read(file, wanted), check)
+        holes = [edge for hole in changes.holes for edge in hole]
+        self._ends[path] = FilePatch(path=path, size=status.st_size, holes=holes)
+        self._baseline.files[path] = known
+        return True
+
+    def complete(self, path: bytes, handle: int, status: os.stat_result) -> None:
+        """Call this after the last `add` of a file, while no container writes. Blocks, and raises OSError.
+
+        About one patch of each round gets a sample, with which the receiver checks its result."""
+        end = self._ends[path]
+        end.attributes.CopyFrom(read_attributes(files.path_of(handle), status))
+        if self._parts[path] and status.st_size and not secrets.randbelow(len(self._ends)):
+            start = end.sample_at = secrets.randbelow(status.st_size) // files.PIECE_BYTES * files.PIECE_BYTES
+            with files.opened(files.path_of(handle), os.O_RDONLY | os.O_DIRECT) as file:
+                end.sample_digest = digest_at(file, start)
+
+    def _store(self, path: bytes, found: Iterator[tuple[int, bytes]], check: Callable[[int], None]) -> None:
+        parts = self._parts.setdefault(path, [])
+        for message in _batched(path, found):
+            check(len(message))
+            parts.append((self._spool.seek(0, os.SEEK_END), len(message)))
+            self._spool.write(message)
+
+    def __len__(self) -> int:
+        return sum(len(self._parts[path]) + 1 for path, end in self._ends.items() if end.HasField("attributes"))
+
+    def __iter__(self) -> Iterator[FilePatch]:
+        """The messages of the complete patches, file by file."""
+        for path, end in self._ends.items():
+            if end.HasField("attributes"):
+                for offset, size in self._parts[path]:
+                    self._spool.seek(offset)
+                    yield FilePatch.FromString(self._spool.read(size))
+                yield end
+
+
+def digest_at(file: int, start: int) -> bytes:
+    ((_, data),) = files.read(file, [(start, start + files.PIECE_BYTES)])
+    return hashlib.sha256(data).digest()
+
+
+def _batched(path: bytes, found: Iterator[tuple[int, bytes]]) -> Iterator[bytes]:
+    message, size = FilePatch(path=path), 0
+    for offset, data in found:
+        message.parts.add(offset=offset, data=data)
+        if (size := size + len(data)) >= files.PIECE_BYTES:
+            yield message.SerializeToString()
+            message, size = FilePatch(path=path), 0
+    if size:
+        yield message.SerializeToString()

@@ -1,0 +1,50 @@
+"""Sets of bytes, as sorted lists of (start, end) that do not touch. Pure."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from operator import itemgetter
+
+Ranges = list[tuple[int, int]]
+_END = 1 << 63
+
+
+def union(*sets: Iterable[tuple[int, int]]) -> Ranges:
+    """The arguments may be unsorted, and may overlap."""
+    merged: Ranges = []
+    for start, end in sorted(chain(*sets)):
+        if merged and start <= merged[-1][1]:
+            merged[-1] = merged[-1][0], max(end, merged[-1][1])
+        elif start < end:
+            merged.append((start, end))
+    return merged
+
+
+def common(one: Ranges, other: Ranges) -> Ranges:
+    short, long = sorted((one, other), key=len)
+    found = []
+    for start, end in short:
+        index = bisect_right(long, start, key=itemgetter(1))
+        while start < end and index < len(long) and long[index][0] < end:
+            found.append((max(start, long[index][0]), min(end, long[index][1])))
+            index += 1
+    return found
+
+
+def gaps(ranges: Ranges) -> Ranges:
+    """All other bytes."""
+    edges = [0, *chain(*ranges), _END]
+    return [(start, end) for start, end in paired(edges) if start < end]
+
+
+def paired(edges: Iterable[int]) -> Ranges:
+    """Takes a start, its end, the next start, and so on."""
+    each = iter(edges)
+    return list(zip(each, each, strict=False))
+
+
+def pieces(ranges: Ranges, longest: int) -> Iterator[tuple[int, int]]:
+    for start, end in ranges:
+        yield from ((offset, min(offset + longest, end)) for offset in range(start, end, longest))

@@ -1,0 +1,140 @@
+"""Applies patches on the node that keeps a copy, without writing whole files and without touching a complete copy.
+
+The directory `spares` has a hard link to each recent version of a patched file. A version with no other link belongs to no copy
+any more. It gets the blocks that it has missed and then the patch, and replaces the file in the incoming copy. So each block is
+written twice. If no version is free, the file is copied whole.
+
+Only memory says which blocks a version has missed. After a restart the spares are removed.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
+from itertools import chain
+from pathlib import Path
+
+from swarm.errors import Conflict, InvalidArgument
+from swarm.v1.copies_pb2 import FilePatch
+
+from agent.volumes.blocks import files
+from agent.volumes.blocks.attributes import read_attributes, write_attributes, write_times
+from agent.volumes.blocks.patches import digest_at
+from agent.volumes.blocks.ranges import Ranges, common, paired, union
+from agent.volumes.listing import GONE, Tree, split
+
+MAX_FREE = 2  # versions of a file: one for the next round, and one for when a copy stays as an earlier one
+MAX_MISSED = 200_000  # ranges; a version that has missed more is not worth their memory
+
+
+@dataclass
+class _Version:
+    link: Path
+    inode: int
+    missed: Ranges = field(default_factory=list)  # where it differs from the newest version
+
+    def links(self) -> int:
+        """0 if it was removed to free space."""
+        with suppress(FileNotFoundError):
+            return self.link.stat().st_nlink
+        return 0
+
+
+class Spares:
+    """Those of one volume. The methods block, and raise OSError. The caller holds the volume."""
+
+    def __init__(self, directory: Path) -> None:
+        self.moment = ""  # of the last round that this process has completed
+        self._directory, self._work = directory, directory.with_name("patching")
+        self._versions: dict[bytes, list[_Version]] = {}  # the newest comes first
+
+    def tidy(self) -> None:
+        """Removes the versions that no patch will use."""
+        for path, (newest, *older) in list(self._versions.items()):
+            useful = [each for each in older if len(each.missed) < MAX_MISSED]
+            kept = [each for each in useful if each.links() > 1] + [each for each in useful if each.links() == 1][
+                :MAX_FREE
+            ]
+            self._versions[path] = [newest, *kept]
+            if newest.links() < 2:  # the file is gone, or rsync has replaced it
+                del self._versions[path]
+        for link in set(self._directory.glob("*")) - {each.link for each in chain(*self._versions.values())}:
+            link.unlink(missing_ok=True)
+        self._work.unlink(missing_ok=True)
+
+    def apply(self, tree: Path, messages: Iterator[FilePatch], check: Callable[[int], None]) -> None:
+        """Patches the files below `tree`. `check` gets the size of each write. Raises Conflict if a patch does not fit."""
+        for first in messages:
+            if {b"", b".", b".."} & set(first.path.split(b"/")) or b"\0" in first.path:
+                raise InvalidArgument(f"{first.path[:80]!r} is not a path inside a volume")
+            parent, name = split(first.path)
+            with Tree(str(tree)) as opened, ExitStack() as stack:
+                directory, handle = opened.directory(parent), None
+                if directory is not None:
+                    with files.ignoring(*GONE):
+                        handle = stack.enter_context(files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory))
+                if directory is None or handle is None or not stat.S_ISREG(os.fstat(handle).st_mode):
+                    raise Conflict(f"the copy lacks the file {os.fsdecode(first.path)!r}")
+                old = stack.enter_context(files.opened(files.path_of(handle), os.O_RDONLY))
+                if _changes_only_times(first, old):
+                    write_times(Path(files.path_of(old)), first.attributes, follow_symlinks=True)
+                    continue
+                stack.callback(self._work.unlink, missing_ok=True)
+                self._patch(first.path, old, directory, chain([first], messages), check)
+
+    def _patch(
+        self, path: bytes, old: int, directory: int, messages: Iterator[FilePatch], check: Callable[[int], None]
+    ) -> None:
+        name, versions = split(path)[1], self._versions.pop(path, [])
+        if not versions or versions[0].inode != os.fstat(old).st_ino or not versions[0].links():
+            versions = [self._keep(name, directory)]
+        # The newest version is free too if only the incoming copy has it.
+        free = next((each for each in versions if each.links() == (2 if each is versions[0] else 1)), None)
+        if free is not None:
+            versions.remove(free)
+            free.link.rename(self._work)
+        with files.opened(str(self._work), os.O_RDWR | (0 if free else os.O_CREAT | os.O_EXCL)) as new:
+            if free or not files.reflink(old, new):
+                files.write(new, files.read(old, free.missed if free else files.data_ranges(old)), check)
+            written, end = _write_patch(path, new, messages, check)
+            os.fdatasync(new)  # or after a power cut, the new time could make rsync skip the file
+        write_attributes(self._work, end.attributes, is_new=False)
+        times = os.fstat(directory)
+        os.rename(self._work, name, dst_dir_fd=directory)
+        os.utime(directory, ns=(times.st_atime_ns, times.st_mtime_ns))
+        for each in versions:
+            each.missed = union(each.missed, written)
+        self._versions[path] = [self._keep(name, directory), *versions]
+
+    def _keep(self, name: bytes, directory: int) -> _Version:
+        self._directory.mkdir(exist_ok=True, mode=0o700)
+        os.link(name, link := self._directory / secrets.token_hex(8), src_dir_fd=directory, follow_symlinks=False)
+        return _Version(link, link.stat().st_ino)
+
+
+def _write_patch(
+    path: bytes, file: int, messages: Iterator[FilePatch], check: Callable[[int], None]
+) -> tuple[Ranges, FilePatch]:
+    """Returns what it wrote, and the last message."""
+    written: Ranges = []
+    for message in messages:
+        files.write(file, ((part.offset, part.data) for part in message.parts), check)
+        written += ((part.offset, part.offset + len(part.data)) for part in message.parts)
+        if message.HasField("attributes"):
+            files.shape(file, message.size, union(paired(message.holes)))
+            if message.sample_digest and message.sample_digest != digest_at(file, message.sample_at):
+                raise Conflict(f"the patched file {os.fsdecode(path)!r} differs from the volume's")
+            return written, message
+    raise InvalidArgument(f"the patch of {os.fsdecode(path)!r} breaks off")
+
+
+def _changes_only_times(patch: FilePatch, file: int) -> bool:
+    found = read_attributes(files.path_of(file), status := os.fstat(file))
+    found.accessed.CopyFrom(patch.attributes.accessed)
+    found.modified.CopyFrom(patch.attributes.modified)
+    is_alike = (found, status.st_size) == (patch.attributes, patch.size) and not patch.parts
+    return is_alike and not common(union(paired(patch.holes)), files.data_ranges(file))

@@ -1,0 +1,108 @@
+"""Learns from the kernel which sectors of a disk are written.
+
+It reads the trace event `block_rq_complete`, in a trace instance of its own. Every write ends there, however a program made it.
+A trace that has lost an event fails for good. Two things show a loss: the kernel's note in the trace, and the disk's own count
+of written sectors.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import secrets
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from agent.host.mount_calls import detached_mount
+from agent.volumes.blocks.ranges import Ranges
+
+SECTOR = 512
+BUFFER_KIB = 1024  # for each CPU; about 18,000 events
+MAX_READS = 20_000  # of some kilobytes each; a disk that writes faster than we read cannot be followed
+COMMIT_WAITS = 0, 0.001, 0.01, 0.1  # seconds; an event that is half written hides the later ones of its CPU
+_PREFIX = "swarmd-"
+_EVENT = re.compile(rb"block_rq_complete: \S+ (\w+) \(\) (\d+) \+ (\d+)")
+
+
+class Trace:
+    """The writes to a disk or partition. Its methods block, and raise OSError."""
+
+    def __init__(self, device: int) -> None:
+        place = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
+        self._disk = place.parent if (place / "partition").exists() else place
+        self._first_sector = 0 if self._disk == place else int((place / "start").read_text())
+        _check(place.name, self._disk)
+        with ExitStack() as stack:
+            self._open(stack)
+            self._seen = self._counted()  # sectors
+            self.close = stack.pop_all().close
+
+    def _open(self, stack: ExitStack) -> None:
+        def held(descriptor: int) -> int:
+            stack.callback(os.close, descriptor)
+            return descriptor
+
+        instances = Path(f"/proc/self/fd/{held(detached_mount('tracefs'))}/instances")
+        instance = instances / f"{_PREFIX}{secrets.token_hex(8)}"
+        fcntl.flock(lock := held(os.open(instances, os.O_RDONLY)), fcntl.LOCK_EX)  # hosts of a lab share the kernel
+        for left in instances.glob(f"{_PREFIX}*"):
+            _remove(left)
+        instance.mkdir()
+        stack.callback(_remove, instance)
+        self._pipe = held(os.open(instance / "trace_pipe", os.O_RDONLY | os.O_NONBLOCK))
+        fcntl.flock(lock, fcntl.LOCK_UN)
+        held(os.open(instance / "free_buffer", os.O_WRONLY))  # the trace stops if this process is killed
+        major, minor = map(int, (self._disk / "dev").read_text().split(":"))
+        for name, value in {
+            "options/disable_on_free": 1,
+            "options/context-info": 0,
+            "buffer_size_kb": BUFFER_KIB,
+            "events/block/block_rq_complete/filter": f'dev == {major << 20 | minor} && nr_sector > 0 && !(rwbs ~ "R*")',
+            "events/block/block_rq_complete/enable": 1,
+        }.items():
+            (instance / name).write_text(str(value))
+
+    def read(self) -> Ranges:
+        """The bytes of all writes that have completed since the last call, unsorted."""
+        counted, written = self._counted(), []
+        for wait in COMMIT_WAITS:
+            time.sleep(wait)
+            for kind, sector, count in _EVENT.findall(self._text()):
+                start = (int(sector) - self._first_sector) * SECTOR
+                written.append((start, start + int(count) * SECTOR))
+                self._seen += 0 if b"D" in kind else int(count)  # the disk counts discards apart
+            if self._seen >= counted:
+                return written
+        raise OSError(f"the trace of {self._disk.name} lacks writes")
+
+    def _text(self) -> bytes:
+        parts = []
+        with suppress(BlockingIOError):
+            while len(parts) < MAX_READS and (part := os.read(self._pipe, 1 << 16)):
+                parts.append(part)
+        if b"[LOST " in (text := b"".join(parts)) or len(parts) == MAX_READS:
+            raise OSError(f"{self._disk.name} writes faster than its trace is read")
+        return text
+
+    def _counted(self) -> int:
+        return int((self._disk / "stat").read_text().split()[6])
+
+
+def _check(name: str, disk: Path) -> None:
+    """Raises OSError unless a file's extents are sectors of the disk, and a flush of the file writes them."""
+    ext4 = Path(f"/proc/fs/ext4/{name}/options")
+    if not ext4.exists() and not Path(f"/sys/fs/xfs/{name}").exists():
+        raise OSError("the file system is neither ext4 nor XFS")
+    if ext4.exists() and "data=journal" in ext4.read_text().split():
+        raise OSError("the file system is mounted with data=journal")
+    if not ext4.exists() and b",rtdev=" in Path("/proc/self/mounts").read_bytes():
+        raise OSError("XFS has a realtime device")
+    if not (disk / "mq").exists():
+        raise OSError(f"{name} is not a plain disk or partition")
+
+
+def _remove(instance: Path) -> None:
+    with suppress(OSError):  # another process reads it
+        instance.rmdir()

@@ -1,0 +1,61 @@
+"""Passes the patches of a call to the thread that writes them (`blocks.spares`)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import AsyncGenerator, Coroutine
+from pathlib import Path
+from typing import Any, TypeVar
+
+from swarm.errors import Conflict
+from swarm.rpc.cancellation import carried_through
+from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
+
+from agent.host.disk import disk_error
+from agent.volumes.copies import CopyStore
+
+T = TypeVar("T")
+
+SIGN_INTERVAL = 10.0  # seconds between two signs of life for the sender
+STOP_DELAY = 0.1  # seconds until the thread notices that the call has ended
+CHECKED_BYTES = 16 << 20  # between two checks of the free space
+
+
+async def apply_patches(
+    copies: CopyStore, volume: str, target: Path, patches: AsyncGenerator[FilePatch, None]
+) -> AsyncGenerator[CopyTransfer, None]:
+    """Applies the patches. Meanwhile it yields empty responses, because a file may have to be copied whole."""
+    spares, loop, abandoned = copies.spares(volume), asyncio.get_running_loop(), threading.Event()
+
+    def awaited(work: Coroutine[Any, Any, T]) -> T:
+        future = asyncio.run_coroutine_threadsafe(work, loop)
+        while not abandoned.is_set():
+            with contextlib.suppress(TimeoutError):
+                return future.result(STOP_DELAY)
+        future.cancel()
+        raise InterruptedError
+
+    async def following() -> FilePatch | None:
+        return await anext(patches, None)
+
+    def check(size: int) -> None:
+        nonlocal room
+        if (room := room - size) < 0 or abandoned.is_set():
+            room = min(awaited(copies.free_space(volume)), CHECKED_BYTES) - size
+
+    room, messages = 0.0, iter(lambda: awaited(following()), None)
+    applying = asyncio.create_task(asyncio.to_thread(spares.apply, target, messages, check))
+    try:
+        while not (await asyncio.wait([applying], timeout=SIGN_INTERVAL))[0]:
+            yield CopyTransfer(data=b"")
+        await applying
+    except OSError as error:
+        raise disk_error(error, target) from error
+    except Conflict:
+        spares.moment = ""
+        raise
+    finally:
+        abandoned.set()
+        await carried_through(asyncio.wait([applying]))  # the thread must not write after the volume is released

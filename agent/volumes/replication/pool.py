@@ -1,0 +1,282 @@
+"""The files of a capture (`capture`), until they become a tree."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import stat
+import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import IO
+
+from swarm.v1.copies_pb2 import FileAttributes
+
+from agent.host.disk import check_room
+from agent.volumes.blocks import files
+from agent.volumes.blocks.attributes import read_attributes, write_attributes
+from agent.volumes.blocks.changes import ChangedBlocks, follow
+from agent.volumes.blocks.files import ignoring, opened, path_of, reflink
+from agent.volumes.blocks.patches import Patches
+from agent.volumes.blocks.ranges import common, pieces
+from agent.volumes.listing import Tree, join, record, records, split, version
+
+_CHUNK_BYTES = 16 << 20
+_Found = tuple[bytes, int, os.stat_result]  # a relative path, an O_PATH descriptor and its status
+
+
+@dataclass(frozen=True)
+class Limits:
+    """The times and sizes that steer a capture and a round."""
+
+    max_frozen: float = 10.0  # seconds; a copy that needs longer fails, and the containers resume
+    short_pass: float = 1.0  # seconds; after a pass that took no longer, little is left
+    clock_tick: float = 1.0  # seconds; file times come from a coarser clock, and some file systems keep whole seconds
+    large_bytes: int = 4 << 20  # larger files are copied ahead even if they keep changing
+    compared_bytes: int = 256 << 10  # two chunks of this size stay in the CPU cache
+    max_followed: int = 1000  # large files of a volume whose changed blocks are known; the largest ones
+    keep_up: float = 1.0  # seconds between two updates of these files, while a capture waits for its freeze
+
+
+def has_reflinks(source: Path, directory: Path) -> bool:
+    """Whether files in `directory` can share their blocks with files in `source`."""
+    try:
+        with tempfile.TemporaryFile(dir=directory) as one, tempfile.TemporaryFile(dir=directory) as other:
+            return source.stat().st_dev == directory.stat().st_dev and reflink(one.fileno(), other.fileno())
+    except OSError:
+        return False
+
+
+class Pool:
+    """The three steps. They block, and return early once `abandoned` is set."""
+
+    def __init__(
+        self, source: Path, directory: Path, listing: IO[bytes], limits: Limits, patches: Patches | None, *, whole: bool
+    ) -> None:
+        self._limits, self._patches = limits, patches
+        self.followed: set[bytes] = set()  # large files that keep changing, and whose changed blocks are known
+        self.directory = directory
+        self.abandoned = False
+        self._source, self._listing, self._whole = source, listing, whole
+        self._settled_at = 0.0
+        self._listed_names: dict[bytes, bytearray] = {}  # directory → its listed entries, each followed by a slash
+        self._missed: set[bytes] = set()  # listed paths that `add_listed` did not find as they were listed
+        self._versions: dict[str, int] = {}  # inode → ctime
+        self._updatable: set[str] = set()  # inodes whose copies are updated in place
+        self._blocks: dict[str, ChangedBlocks] = {}  # inode → what has changed since it was copied
+        self._is_frozen = False
+        self._files: dict[bytes, str] = {}  # path → inode
+        self._directories: dict[bytes, FileAttributes] = {}
+        self._changed: dict[bytes, os.stat_result | None] = {}  # at the captured moment; None if the path is gone
+
+    def add_listed(self, unsent: Iterable[bytes]) -> None:
+        """Adds all directories, and for a whole capture all files. `unsent`: files that count as changed."""
+        self.directory.mkdir(exist_ok=True)
+        wanted = {}
+        for each in records(self._listing.fileno()):
+            listed, time, path = each.split(b" ", 2)
+            if path:
+                parent, name = split(path)
+                self._listed_names.setdefault(parent, bytearray()).extend(name + b"/")
+            if self._whole or time == b"d":
+                wanted[path] = listed
+        self._check_room(partial(self._visit, wanted))
+        self._missed = set(wanted)
+        for path, handle, status in self._visit(wanted):
+            if version(status) == wanted[path]:
+                with ignoring(errno.ENODATA):  # an attribute was just removed, so this version is outdated
+                    self._note(path, handle, status)
+                    self._missed.remove(path)
+        self._missed.update(unsent)
+
+    def add_ahead(self, changed: list[bytes], settled_at: float) -> None:
+        self._settled_at = settled_at
+        visit = partial(self._visit, self._missed.union(changed), with_new=True)
+        self._check_room(visit)
+        self._add_ahead(visit())
+
+    def keep_up(self) -> None:
+        self._add_ahead(self._visit(self.followed))
+
+    def _add_ahead(self, found: Iterator[_Found]) -> None:
+        followed = set()
+        for path, handle, status in found:
+            settled = status.st_ctime < self._settled_at
+            if self._patches is not None and self._patches.add(path, handle, status, self._check_write):
+                followed.add(path)
+            elif not stat.S_ISDIR(status.st_mode) and (settled or status.st_size >= self._limits.large_bytes):
+                with ignoring(errno.ENODATA):
+                    if self._add(handle, status, settled=settled) in self._blocks and not settled:
+                        followed.add(path)
+        self.followed = followed
+
+    def add_rest(self, changed: list[bytes]) -> None:
+        self._is_frozen = True
+        self._changed = dict.fromkeys(self._missed.union(changed))
+        for path in self._changed:
+            self._files.pop(path, None)
+            self._directories.pop(path, None)
+        for path, handle, status in self._visit(self._changed, with_new=True):
+            self._changed[path] = status
+            if self._patches is not None and self._patches.add(path, handle, status, self._check_write):
+                self._patches.complete(path, handle, status)
+            else:
+                self._note(path, handle, status)
+
+    def build(self, target: Path) -> None:
+        self._update_list()
+        paths = set(self._directories if self._whole else [b""])
+        for path in (*self._files, *(path for path, status in self._changed.items() if status is not None)):
+            parent = path if path in self._directories else split(path)[0]
+            while parent not in paths:
+                paths.add(parent)
+                parent = split(parent)[0]
+        directories = {target / os.fsdecode(path): self._directories[path] for path in sorted(paths)}
+        for directory in directories:
+            directory.mkdir()
+        for path, inode in self._files.items():
+            self._check_wanted()
+            os.link(f"{self.directory}/{inode}", f"{target}/{os.fsdecode(path)}", follow_symlinks=False)
+        for directory, attributes in reversed(directories.items()):
+            write_attributes(directory, attributes)
+
+    def _update_list(self) -> None:
+        """Also adds the unchanged names of captured files, or rsync would break their hard links."""
+        found = {path: status for path, status in self._changed.items() if status is not None}
+        linked = {version(status): self._files[path] for path, status in found.items() if path in self._files}
+        with tempfile.TemporaryFile() as new:
+            for each in records(self._listing.fileno()):
+                listed, _, path = each.split(b" ", 2)
+                if path not in self._changed:
+                    new.write(each + b"\0")
+                    if listed in linked:
+                        self._files.setdefault(path, linked[listed])
+            new.writelines(record(path, status, self._settled_at) for path, status in found.items())
+            new.seek(0)
+            with Path(path_of(self._listing.fileno())).open("wb") as listing:
+                shutil.copyfileobj(new, listing)
+
+    def _visit(self, paths: Iterable[bytes], *, with_new: bool = False) -> Iterator[_Found]:
+        """Yields those of the paths that exist. `with_new`: also whatever is in their directories but not in the list."""
+        waiting = sorted(paths, reverse=True)
+        with Tree(str(self._source)) as tree:
+            while waiting:
+                self._check_wanted()
+                parent, name = split(path := waiting.pop())
+                if (directory := tree.directory(parent)) is None:
+                    continue
+                try:
+                    handle = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=directory)
+                except FileNotFoundError:
+                    continue
+                try:
+                    yield path, handle, (status := os.fstat(handle))
+                finally:
+                    os.close(handle)
+                if with_new and stat.S_ISDIR(status.st_mode):
+                    listed = bytes(self._listed_names.get(path, b"")).split(b"/")
+                    waiting += (join(path, name) for name in set(tree.names(path)).difference(listed))
+
+    def _check_room(self, visit: Callable[[], Iterator[_Found]]) -> None:
+        """Fails before the pool fills the disk that the containers use."""
+        if not has_reflinks(self._source, self.directory):
+            copied = (status for path, _, status in visit() if self._patches is None or not self._patches.follows(path))
+            sizes = {_inode(status): 512 * status.st_blocks for status in copied if stat.S_ISREG(status.st_mode)}
+            new = sizes.keys() - self._versions.keys() - self._updatable
+            check_room(self.directory, sum(sizes[inode] for inode in new))
+
+    def _note(self, path: bytes, handle: int, status: os.stat_result) -> None:
+        if stat.S_ISDIR(status.st_mode):
+            self._directories[path] = read_attributes(path_of(handle), status)
+        else:
+            self._files[path] = self._add(handle, status, settled=True)
+
+    def _add(self, handle: int, status: os.stat_result, *, settled: bool) -> str:
+        """Makes sure that the pool has this version of a file. Returns its name there."""
+        inode = _inode(status)
+        if self._versions.get(inode) == status.st_ctime_ns:
+            return inode
+        copy, attributes = self.directory / inode, read_attributes(path_of(handle), status)
+        self._versions.pop(inode, None)
+        is_new = inode not in self._updatable or not stat.S_ISREG(status.st_mode)
+        self._updatable.discard(inode)
+        if is_new:
+            self._blocks.pop(inode, None)
+            copy.unlink(missing_ok=True)
+        if stat.S_ISREG(status.st_mode):
+            with opened(path_of(handle), os.O_RDONLY) as old, opened(str(copy), os.O_RDWR | os.O_CREAT) as new:
+                if self._copy_changes(old, new, status, is_new=is_new) or self._copy(old, new, status, is_new=is_new):
+                    self._updatable.add(inode)
+        elif stat.S_ISLNK(status.st_mode):
+            copy.symlink_to(os.readlink("", dir_fd=handle))
+        else:
+            os.mknod(copy, status.st_mode, status.st_rdev)
+        write_attributes(copy, attributes, is_new=is_new)
+        if settled:
+            self._versions[inode] = status.st_ctime_ns
+        return inode
+
+    def _copy_changes(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
+        """Returns False if the file's changed blocks are not known."""
+        blocks = self._blocks.pop(_inode(status), None)  # so an error cannot lose changes
+        if is_new and status.st_size >= self._limits.large_bytes and self._limits.max_followed and not self._is_frozen:
+            blocks = follow(self._source)
+        if blocks is None or (changes := blocks.take(old, status.st_size)) is None:
+            return False
+        if not (is_new and reflink(old, new)):
+            with opened(path_of(old), os.O_RDONLY | os.O_DIRECT) as direct:
+                files.write(new, files.read(direct, changes.changed), self._check_write)
+        files.shape(new, status.st_size, changes.holes)
+        self._blocks[_inode(status)] = blocks
+        if len(self._blocks) > self._limits.max_followed:
+            del self._blocks[min(self._blocks, key=lambda inode: self._blocks[inode].size)]
+        return True
+
+    def _copy(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
+        """Returns whether comparing the file is quicker than copying it again. A copy skips holes."""
+        is_dense = self._limits.large_bytes <= status.st_size <= 2 * 512 * status.st_blocks
+        if is_dense and not is_new and not has_reflinks(self._source, self.directory):
+            self._update_in_place(old, new, status.st_size)
+            return True
+        if not is_new:
+            os.ftruncate(new, 0)
+        if reflink(old, new):
+            return False
+        self._copy_bytes(old, new, status.st_size)
+        return is_dense
+
+    def _update_in_place(self, old: int, new: int, size: int) -> None:
+        """Writes the chunks that differ."""
+        check_room(self.directory, size - os.fstat(new).st_size)
+        os.ftruncate(new, size)
+        wanted, found = bytearray(self._limits.compared_bytes), bytearray(self._limits.compared_bytes)
+        for offset in range(0, size, self._limits.compared_bytes):
+            self._check_wanted()
+            length = os.preadv(old, [wanted], offset)
+            differs = os.preadv(new, [found], offset) != length or wanted != found
+            if differs and os.pwrite(new, wanted[:length], offset) != length:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    def _copy_bytes(self, old: int, new: int, size: int) -> None:
+        """Holes stay holes."""
+        for offset, end in pieces(common(files.data_ranges(old), [(0, size)]), _CHUNK_BYTES):
+            self._check_write(end - offset)
+            os.lseek(new, offset, os.SEEK_SET)
+            while (left := end - (at := os.lseek(new, 0, os.SEEK_CUR))) and os.sendfile(new, old, at, left):
+                pass
+        os.ftruncate(new, size)
+
+    def _check_wanted(self) -> None:
+        if self.abandoned:
+            raise InterruptedError
+
+    def _check_write(self, size: int) -> None:
+        self._check_wanted()
+        check_room(self.directory, size)
+
+
+def _inode(status: os.stat_result) -> str:
+    return f"{status.st_dev}-{status.st_ino}"

@@ -1,0 +1,325 @@
+"""Large files are copied by their changed blocks, and no way of writing to them is missed."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import mmap
+import os
+import random
+import subprocess
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from pathlib import Path
+
+import pytest
+from swarm.clock import SystemClock
+from swarm.errors import Conflict, DeadlineExceeded, InvalidArgument, ResourceExhausted, Unavailable
+from swarm.host.process import run
+from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
+
+from agent.volumes.blocks import changes, files, spares
+from agent.volumes.replication import capture, rounds, transfer
+from tests.integration.agent.volumes.replication.test_capture import TICK, described, times
+from tests.integration.agent.volumes.replication.test_copies import Copying, copying
+
+__all__ = ["copying"]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")]
+PAGE, SIZE = 8192, 1 << 20
+DISKS = {  # how to make the file system, and its mount options
+    "ext4": ("mkfs.ext4 -q -b 4096", "defaults"),
+    "small blocks": ("mkfs.ext4 -q -b 1024", "defaults"),
+    "partition": ("mkfs.ext4 -q -b 4096", "discard"),
+    "xfs": ("mkfs.xfs -q", "defaults"),
+    "journaled": ("mkfs.ext4 -q -b 4096", "data=journal"),
+}
+
+
+@pytest.fixture
+async def table(request: pytest.FixtureRequest, tmp_path: Path, copying: Copying) -> AsyncIterator[Path]:
+    """A large file of the volume, on a disk of its own. Its name is a pattern to rsync."""
+    kind, image, place = getattr(request, "param", "ext4"), tmp_path / "image", tmp_path / "disk"
+    await run(["truncate", "--size", "310M", image])
+    async with AsyncExitStack() as stack:
+        device = (await run(["losetup", "--find", "--show", "--partscan", image])).text.strip()
+        stack.push_async_callback(run, ["losetup", "--detach", device])
+        image.unlink()
+        if kind == "partition":
+            await run(["addpart", device, "1", "2048", "600000"])
+            device += "p1"
+        await run([*DISKS[kind][0].split(), device])
+        await run(["mount", "--mkdir", "-o", DISKS[kind][1], device, place])
+        stack.push_async_callback(run, ["umount", "--lazy", place])
+        copying.limit(clock_tick=TICK, large_bytes=SIZE // 8, keep_up=0.05)
+        copying.source = place / "source"
+        copying.source.mkdir()
+        yield copying.write("base/t[a]\\ble*", os.urandom(SIZE))
+        copying.baseline.files.clear()
+
+
+def write_page(table: Path, number: int) -> None:
+    with table.open("r+b") as file:
+        os.pwrite(file.fileno(), os.urandom(PAGE), number * PAGE)
+
+
+def change(table: Path, draw: random.Random) -> None:
+    """In one of the ways that programs have."""
+    size = table.stat().st_size
+    offset = draw.randrange(size // PAGE - 4) * PAGE
+    with table.open("r+b", buffering=0) as file:
+        match draw.choice("write write mapped direct append cut range range sync replace attributes".split()):
+            case "write":
+                os.pwrite(file.fileno(), draw.randbytes(draw.randrange(1, 3 * PAGE)), draw.randrange(size))
+            case "mapped":
+                with mmap.mmap(file.fileno(), 0) as mapped:
+                    mapped[draw.randrange(size)] ^= 1
+            case "direct":
+                with files.opened(str(table), os.O_WRONLY | os.O_DIRECT) as direct, mmap.mmap(-1, PAGE) as page:
+                    page.write(draw.randbytes(PAGE))
+                    os.pwrite(direct, page, offset)
+            case "append":
+                os.pwrite(file.fileno(), draw.randbytes(draw.choice([1, 100, PAGE])), size)
+            case "cut":
+                file.truncate(SIZE + draw.randrange(-3 * PAGE, 3 * PAGE))
+            case "range":
+                way = draw.choice(["--punch-hole", "--zero-range", "--collapse-range", "--insert-range"])
+                subprocess.run(["fallocate", way, "-o", str(offset), "-l", str(PAGE), table], check=True)
+            case "sync":
+                os.fsync(file.fileno())
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            case "replace" if draw.random() < 0.2:
+                table.with_name("new").write_bytes(draw.randbytes(SIZE))
+                table.with_name("new").rename(table)
+            case "attributes":
+                table.chmod(draw.choice([0o600, 0o640]))
+                os.removexattr(table, "user.note") if os.listxattr(table) else os.setxattr(table, "user.note", b"x")
+
+
+async def copy(copying: Copying, while_frozen: Callable[[], object] = lambda: None) -> rounds.Round:
+    """One round. Checks the copy unless the round has problems."""
+    frozen = []
+
+    @asynccontextmanager
+    async def still() -> AsyncIterator[None]:
+        while_frozen()
+        frozen[:] = described(copying.source), times(copying.source)
+        yield
+
+    start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": copying.target()}
+    options = {"scratch": copying.scratch, "baseline": copying.baseline, "limits": copying.limits}
+    made = await rounds.copy_round(start, copying.source, targets, still, SystemClock(), **options)
+    assert made.problems or [described(copying.copied), times(copying.copied)] == frozen
+    return made
+
+
+@pytest.fixture
+async def patched(copying: Copying, table: Path) -> Path:
+    """The table after the rounds that write it whole."""
+    for number in range(3):
+        assert not (await copy(copying, lambda number=number: write_page(table, number))).problems
+    return table
+
+
+def copy_of(copying: Copying, table: Path) -> Path:
+    return copying.copied / table.relative_to(copying.source)
+
+
+@pytest.fixture
+def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The sizes of the writes of captures and patches."""
+    sizes, write = [], files.write
+    monkeypatch.setattr(
+        files, "write", lambda file, parts, check: write(file, parts, lambda size: (sizes.append(size), check(size)))
+    )
+    return sizes
+
+
+@pytest.mark.parametrize("table", ["ext4", "small blocks", "partition", "xfs"], indirect=True)
+async def test_no_change_is_missed(table: Path) -> None:
+    draw, mirror, total = random.Random(1), bytearray(), 0
+    blocks = changes.follow(table.parent)
+    assert blocks is not None, changes.why_not_followed(table.parent)
+    for _ in range(150):
+        with files.opened(str(table), os.O_RDONLY | os.O_DIRECT) as file:
+            found = blocks.take(file, table.stat().st_size)
+            mirror = mirror[: found.size].ljust(found.size, b"\0")
+            for offset, data in (*files.read(file, found.changed), *((a, bytes(b - a)) for a, b in found.holes)):
+                mirror[offset : offset + len(data)] = data
+        assert hash(bytes(mirror)) == hash(table.read_bytes())
+        total += sum(end - start for start, end in found.changed)
+        for _ in range(draw.randrange(3)):
+            change(table, draw)
+    assert total < 30 * SIZE
+
+
+@pytest.mark.parametrize("table", ["ext4", "xfs"], indirect=True)
+async def test_each_copy_shows_its_freeze_and_earlier_ones_stay_as_they_were(copying: Copying, table: Path) -> None:
+    draw, shown, freezes = random.Random(2), {}, []
+    for _ in range(8):
+        change(table, draw)
+        made = await copy(copying, lambda: freezes.append([change(table, draw) for _ in range(4)]))
+        assert not made.problems
+        assert os.listxattr(copy_of(copying, table)) == os.listxattr(table)
+        shown[copying.copies.complete("data").moment] = described(copying.copied)
+        for about, path in copying.copies.earlier("data"):
+            assert described(path) == shown[about.moment]
+    assert len(freezes) == 8  # no patch was refused
+
+
+async def test_a_later_round_writes_each_changed_block_twice(
+    copying: Copying, patched: Path, written: list[int]
+) -> None:
+    for number in range(10, 14, 2):
+        written.clear()
+        write_page(patched, number)
+        made = await copy(copying, lambda number=number: write_page(patched, number + 1))
+        assert made.sent < 3 * PAGE
+        assert 2 * PAGE <= sum(written) <= 4 * PAGE
+    written.clear()
+    os.utime(patched)
+    assert (await copy(copying)).sent < PAGE and not written
+
+
+async def test_a_capture_keeps_up_while_it_waits_and_is_frozen_only_for_the_rest(
+    copying: Copying, table: Path, written: list[int]
+) -> None:
+    copying.limit(clock_tick=3600)  # so the file counts as changing
+
+    @asynccontextmanager
+    async def still() -> AsyncIterator[None]:
+        written.clear()
+        write_page(table, 1)
+        async with asyncio.timeout(30):
+            while not written:  # noqa: ASYNC110
+                await asyncio.sleep(TICK)
+        write_page(table, 5)
+        yield
+
+    async with copying.scratch() as directory:
+        await capture.capture(copying.source, directory / "content", still, SystemClock(), copying.limits)
+        assert described(directory / "content") == described(copying.source)
+    assert 2 * PAGE <= sum(written) <= 3 * PAGE
+
+
+def restart_the_receiver(copying: Copying, _: Path) -> None:
+    copying.copies.__init__(copying.copied.parents[3])
+
+
+def lose_events(_: Copying, table: Path) -> None:
+    """The disk's count of written sectors shows it."""
+    for link in Path("/proc/self/fd").iterdir():
+        if link.exists() and link.readlink().name == "trace_pipe":
+            with table.open("rb") as file, changes._lock:
+                write_page(table, 31)
+                os.fsync(file.fileno())
+                with files.ignoring(errno.EAGAIN):  # the trace is empty
+                    while os.read(int(link.name), 1 << 16):
+                        pass
+
+
+@pytest.mark.parametrize(
+    "event", [restart_the_receiver, lose_events, lambda _, table: table.rename(table.with_name("x"))]
+)
+@pytest.mark.parametrize("in_freeze", [False, True])
+async def test_a_copy_is_right_after(copying: Copying, patched: Path, event: Callable, in_freeze: bool) -> None:
+    write_page(patched, 20)
+    once = [event]
+
+    def happen() -> None:
+        while once:
+            once.pop()(copying, patched)
+
+    if not in_freeze:
+        happen()
+    await copy(copying, happen)
+    assert not (await copy(copying)).problems
+
+
+async def test_the_blocks_of_a_failed_round_go_with_the_next(
+    copying: Copying, patched: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before = described(copying.copied)
+
+    def fail(*_: object) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    with monkeypatch.context() as broken:
+        broken.setattr(files, "shape", fail)  # after the blocks are written
+        assert (await copy(copying, lambda: write_page(patched, 20))).problems
+    assert described(copying.copied) == before
+
+    def start_a_container() -> None:
+        raise Unavailable("a container started")
+
+    write_page(patched, 21)
+    with pytest.raises(Unavailable):
+        await copy(copying, start_a_container)
+    made = await copy(copying)
+    assert not made.problems and made.sent < 4 * PAGE
+
+
+async def test_a_sample_finds_a_damaged_copy_and_the_round_repairs_it(copying: Copying, patched: Path) -> None:
+    for version in copying.copied.parents[1].glob("spares/*"):
+        times = version.stat()
+        write_page(version, 50)
+        os.utime(version, ns=(times.st_atime_ns, times.st_mtime_ns))
+    assert not (await copy(copying, lambda: write_page(patched, 20))).problems
+
+
+async def test_a_receiver_without_patches_gets_whole_files(
+    copying: Copying, patched: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receive = transfer.receive
+
+    async def receive_as_released(*arguments):
+        async for answer in receive(*arguments):
+            answer.ClearField("patch_base")
+            yield answer
+
+    with monkeypatch.context() as released:
+        released.setattr(transfer, "receive", receive_as_released)
+        released.setattr(spares.Spares, "_patch", None)
+        assert not (await copy(copying, lambda: write_page(patched, 20))).problems
+    assert not (await copy(copying, lambda: write_page(patched, 21))).problems
+
+
+@pytest.mark.parametrize("table", ["journaled"], indirect=True)
+async def test_without_a_trace_files_are_compared_and_a_hopeless_freeze_is_not_begun(
+    copying: Copying, table: Path
+) -> None:
+    assert not (await copy(copying, lambda: write_page(table, 1))).problems
+    copying.limit(max_frozen=0)
+    with pytest.raises(DeadlineExceeded, match=r"\(on ext4\) would be frozen .* data=journal; put .* on XFS"):
+        await copy(copying, pytest.fail)
+    async with copying.scratch() as directory:
+        with pytest.raises(DeadlineExceeded, match="would be frozen"):
+            await capture.capture(copying.source, directory / "content", pytest.fail, SystemClock(), copying.limits)
+
+
+async def test_a_full_disk_keeps_the_complete_copy_and_frees_the_spares(copying: Copying, table: Path) -> None:
+    place = copying.copied.parents[2]
+    await run(["mount", "--mkdir", "-t", "tmpfs", "-o", "size=16m", "small", place])
+    try:
+        for number in range(3):
+            await copy(copying, lambda number=number: write_page(table, number))
+        await run(["mount", "-o", "remount,size=3600k", place])
+        assert not (await copy(copying, lambda: write_page(table, 20))).problems
+        before = described(copying.copied)
+        await run(["mount", "-o", "remount,size=2500k", place])
+        made = await copy(copying, lambda: write_page(table, 21))
+        assert isinstance(made.problems["n2"], ResourceExhausted)
+        assert described(copying.copied) == before and not list(place.glob("data/spares/*"))
+    finally:
+        await run(["umount", "--lazy", place])
+
+
+@pytest.mark.parametrize("path", [b"../outside", b"/outside", b"link/outside", b"file link", b"missing", b""])
+def test_a_patch_stays_inside_the_copy(tmp_path: Path, path: bytes) -> None:
+    (tmp_path / "outside").write_text("kept")
+    (tree := tmp_path / "content").mkdir()
+    (tree / "link").symlink_to(tmp_path)
+    (tree / "file link").symlink_to(tmp_path / "outside")
+    patch = FilePatch(path=path, parts=[{"data": b"lost"}], size=4, attributes={"mode": 0o100600})
+    with pytest.raises((Conflict, InvalidArgument)):
+        spares.Spares(tmp_path / "spares").apply(tree, iter([patch]), nullcontext)
+    assert (tmp_path / "outside").read_text() == "kept"
