@@ -68,7 +68,7 @@ from agent.tasks.supervisor import TaskSupervisor
 from agent.tasks.team_limits import TeamLimits
 from agent.volumes.leases import Leases
 from agent.volumes.replication.generations import protect_copy
-from agent.volumes.replication.primary import PrimaryVolumes, add_contents
+from agent.volumes.replication.primary import PrimaryVolumes
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.reports import VolumeReporter
 from agent.volumes.store import SwarmHooks
@@ -180,6 +180,7 @@ class Member:
         self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
         self._port_conflicts: dict[PortKey, str] = {}
         self._host_problems = HostProblems()
+        self._defaults_level = 0
         self._routing = Routing()
         self._paths = PathWatch(self.session.describe)
         self._fitness = FitnessWatch(self.record.node_id, self.session, self.assigned, self.proxy)
@@ -199,10 +200,12 @@ class Member:
         await self._retry_step(self._write_boot, ResourceExhausted)
         self._parts.images.logins.expect()
         await self._retry_step(self._read_routes, SwarmError)
+        await self.volumes.copies.recover()
         server = self._listen(self.record.listen_address)
         hooks = SwarmHooks(
             node_id=self.record.node_id,
             epoch=lambda: self.assigned.mirror.epoch,
+            defaults_level=lambda: self._defaults_level,
             declared=self.assigned.objects.volume_named,
             changed=self._volumes_changed,
             admit=self._leases.admit,
@@ -359,7 +362,7 @@ class Member:
             description.fault.CopyFrom(self._fitness.fault)
         if self._repair is not None:
             description.last_repair.CopyFrom(self._repair)
-        add_contents(description, self.volumes.contents())
+        description.contents.extend(self.volumes.contents())
         return description
 
     def report_repair(self, reason: str) -> None:
@@ -464,6 +467,7 @@ class Member:
             self._parts.use_registry(self.record.default_registry)
         self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
+        self._defaults_level = settings.defaults_level
         self.plugins.use(settings.plugins)
         self.role.settings(settings)
         self._fitness.take_verdict(is_unfit=is_out_of_service(settings.node))
