@@ -130,6 +130,8 @@ class CopyStore:
         before = read_about(incoming / _ABOUT)
         if before is None or before.HasField("contents_at"):
             await remove_tree(incoming)  # a pass stopped while it linked the files or removed an older copy
+            if (self.complete(start.volume) or About()).moment != self.spares(start.volume).moment:
+                self.spares(start.volume).moment = ""
         if not self.content(start.volume).exists():
             await remove_tree(incoming.with_name(_EARLIER))
         try:

@@ -24,8 +24,9 @@ SEVERITIES = (CRITICAL, WARNING, NOTE)
 Kind = Literal[
     "address-doubled", "address-excluded", "address-unheld", "anonymous-data", "backup-failed", "backup-missing",
     "backups-elsewhere", "ca-expiring", "ca-rotation", "canary", "canary-failed", "cannot-encrypt", "certificate-expired",
-    "cloned", "contents-conflict", "contents-set-aside", "copies-late", "copies-unusable", "copy-failed", "copy-in-use",
-    "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained", "egress-refused",
+    "cloned", "contents-conflict", "contents-set-aside", "copies-late", "copies-slow", "copies-unusable", "copy-failed",
+    "copy-in-use", "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained",
+    "egress-refused",
     "few-managers", "firewall", "held", "hides-host-network", "holds-release", "home-lost", "image-failed", "image-lost",
     "image-one-holder", "image-refused", "image-unreachable", "ipv6-unencrypted", "job-failed", "key-rotation",
     "lacks-tasks", "left", "maintenance", "mixed-versions", "moving", "needs-approval", "new-image", "no-console",

@@ -4,15 +4,16 @@ Notes name the replaced contents that nodes keep."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterable, Iterator
 
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.leases import TAKEOVER_DELAY
 from swarm.names import is_superseded_volume, some_of, superseded_volume
 from swarm.specs.scheduling.schedules import show_time
-from swarm.specs.storage.volumes import has_primary
-from swarm.specs.syntax.wording import memory
+from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL, has_primary
+from swarm.specs.syntax.wording import duration, memory
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.volume_versions import Relation, compare
@@ -21,7 +22,7 @@ from orchestrator.controllers.volumes.copies import awaited_until, can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.findings.data import return_to_snapshots
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
-from orchestrator.queries.advice import reference
+from orchestrator.queries.advice import origin_of, reference
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.scheduler.volumes.placement import (
     Copy,
@@ -68,6 +69,8 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             yield _moving(snapshot, volume)
         if volume.spec.copies.count and (found := _late(snapshot, volume, now) or _useless(snapshot, volume)):
             yield found
+        if slow := slow_copies(snapshot, volume, volume.spec.copies):
+            yield slow
         if volume.home.HasField("contents_at") and now - seconds_of(volume.home.since) < MENTIONED_FOR:
             yield _replaced(snapshot, volume)
         yield from other_contents(snapshot, volume.spec.name, volume.home.node_id)
@@ -153,6 +156,26 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
         remedy if problem else "a copy is under way; a large volume takes long" if is_busy else _NODES,
         severity=WARNING if problem or age >= LATE else NOTE,
     )
+
+
+def slow_copies(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCopies) -> Finding | None:
+    """Says that the primary node cannot make copies as often as `copies` asks."""
+    report, name = report_of(snapshot.nodes.get(volume.home.node_id), volume), volume.spec.name
+    possible, wanted = seconds_of(report.shortest_interval), seconds_of(copies.every) or DEFAULT_COPY_INTERVAL
+    if not copies.count or report.problem or possible <= wanted:
+        return None
+    problem = f"gets a copy only every {duration(possible)}, not every {duration(wanted)}, because its rounds are slow"
+    command = swarmctl("volume update --every {} {}", duration(60 * math.ceil(1.25 * possible / 60)), name)
+    command = origin_of(snapshot, volume.spec.labels).lasting(command)
+    advice = f"give its nodes faster disks, or accept older copies: {command}"
+    return finding("volume", name, "copies-slow", problem, advice, severity=WARNING)
+
+
+def interval_warnings(snapshot: Snapshot, specs: Iterable[types.VolumeSpec]) -> Iterator[str]:
+    """For a deployment: the intervals that these volumes have not met so far."""
+    for spec in specs:
+        if slow := slow_copies(snapshot, volume_named(snapshot, spec.name), spec.copies):
+            yield f'volume "{spec.name}" {slow.problem}; {slow.advice}'
 
 
 def _after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: float) -> str:

@@ -30,7 +30,7 @@ IN_MEMORY = 32 << 20  # bytes of a round's patches; more go to the disk
 @dataclass
 class _File:
     blocks: ChangedBlocks
-    ctime: int
+    status: os.stat_result  # when it was first seen
     unsent: Ranges = field(default_factory=list)  # changes that rounds have taken, but not delivered
     is_sent: bool = False  # the last complete round had it
     is_busy: bool = False  # it has changed at some time
@@ -56,13 +56,13 @@ class Baseline:
     def _follow(self, source: Path, path: bytes, handle: int, known: _File | None) -> None:
         if not stat.S_ISREG((status := os.fstat(handle)).st_mode):
             return
-        if known is not None and known.blocks.is_known:
-            known.is_busy |= known.ctime != status.st_ctime_ns
+        if known is not None and known.blocks.is_known and known.status.st_ino == status.st_ino:
+            known.is_busy |= known.status.st_ctime_ns != status.st_ctime_ns
             self.files[path] = known
         elif (blocks := follow(source)) is not None:
             with files.opened(files.path_of(handle), os.O_RDONLY) as file:
                 if blocks.take(file, status.st_size) is not None:
-                    self.files[path] = _File(blocks, status.st_ctime_ns)
+                    self.files[path] = _File(blocks, status)
 
     def busy(self) -> list[bytes]:
         """The files that rsync can leave out, for a node that has completed the round `moment`."""
@@ -80,7 +80,7 @@ class Patches:
 
     def __init__(self, baseline: Baseline, directory: Path) -> None:
         self._baseline = baseline
-        self._spool = tempfile.SpooledTemporaryFile(IN_MEMORY, dir=directory)  # noqa: SIM115  see `close`
+        self._spool = tempfile.SpooledTemporaryFile(IN_MEMORY, dir=str(directory))  # noqa: SIM115  see `close`
         self._parts: dict[bytes, list[tuple[int, int]]] = {}  # path → offsets and sizes of messages in the spool
         self._ends: dict[bytes, FilePatch] = {}  # the last message of each patch
         self.close = self._spool.close
@@ -94,6 +94,8 @@ class Patches:
         Blocks, and raises OSError. `check` gets the size of each part."""
         known = self._baseline.files.pop(path, None)  # so an error cannot lose changes
         if known is None or not stat.S_ISREG(status.st_mode) or status.st_nlink != 1:
+            return False
+        if status.st_ino != known.status.st_ino:  # all its blocks are new, but rsync may find them in the old file
             return False
         with files.opened(files.path_of(handle), os.O_RDONLY | os.O_DIRECT) as file:
             if (changes := known.blocks.take(file, status.st_size)) is None:

@@ -48,7 +48,7 @@ class Spares:
     """Those of one volume. The methods block, and raise OSError. The caller holds the volume."""
 
     def __init__(self, directory: Path) -> None:
-        self.moment = ""  # of the last round that this process has completed
+        self.moment = ""  # of the last round that this process has received whole, if the next copy starts from it
         self._directory, self._work = directory, directory.with_name("patching")
         self._versions: dict[bytes, list[_Version]] = {}  # the newest comes first
 

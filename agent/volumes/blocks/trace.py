@@ -78,7 +78,7 @@ class Trace:
         raise OSError(f"the trace of {self._disk.name} lacks writes")
 
     def _text(self) -> bytes:
-        parts = []
+        parts: list[bytes] = []
         with suppress(BlockingIOError):
             while len(parts) < MAX_READS and (part := os.read(self._pipe, 1 << 16)):
                 parts.append(part)

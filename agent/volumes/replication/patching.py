@@ -28,6 +28,7 @@ async def apply_patches(
 ) -> AsyncGenerator[CopyTransfer, None]:
     """Applies the patches. Meanwhile it yields empty responses, because a file may have to be copied whole."""
     spares, loop, abandoned = copies.spares(volume), asyncio.get_running_loop(), threading.Event()
+    room = 0.0  # bytes until the next check
 
     def awaited(work: Coroutine[Any, Any, T]) -> T:
         future = asyncio.run_coroutine_threadsafe(work, loop)
@@ -45,7 +46,7 @@ async def apply_patches(
         if (room := room - size) < 0 or abandoned.is_set():
             room = min(awaited(copies.free_space(volume)), CHECKED_BYTES) - size
 
-    room, messages = 0.0, iter(lambda: awaited(following()), None)
+    messages = iter(lambda: awaited(following()), None)
     applying = asyncio.create_task(asyncio.to_thread(spares.apply, target, messages, check))
     try:
         while not (await asyncio.wait([applying], timeout=SIGN_INTERVAL))[0]:

@@ -24,6 +24,7 @@ from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmEr
 from swarm.names import AGENT_PORT
 from swarm.pulse import Pulse
 from swarm.rpc.cancellation import cancelled
+from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import term_of
@@ -37,6 +38,7 @@ from agent.volumes.replication.snapshots import next_label
 from agent.volumes.store import VolumeStore
 
 if TYPE_CHECKING:  # most hosts send no copies
+    from agent.volumes.blocks.patches import Baseline
     from agent.volumes.replication.capture import Quiesce
     from agent.volumes.replication.rounds import Round
     from agent.volumes.replication.sets import Member
@@ -44,10 +46,12 @@ if TYPE_CHECKING:  # most hosts send no copies
 
 log = logging.getLogger(__name__)
 
-DEFAULT_INTERVAL = 60.0  # seconds between two rounds, unless the volume says otherwise
 RETRY_DELAY = 10.0  # seconds after a failed round
 # After a failed round, the next one waits this many times as long as the containers were frozen.
 FREEZE_BACKOFF_FACTOR = 30
+# A round that takes longer is followed by a rest of the same length, so that the containers have the disks half of the time.
+EXPENSIVE_ROUND, MAX_REST = 10.0, 300.0  # seconds
+JUDGED_ROUNDS = 4  # the interval cannot be met if so many in a row were too slow; the first three write whole files
 CHECK_INTERVAL = 10.0  # seconds between two scans of this node's volumes and copies
 MOVE_CHECK_INTERVAL = 2.0  # the same while a volume moves away
 REPORT_INTERVAL = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
@@ -71,6 +75,8 @@ class ReplicationState:
     problem: str = ""
     too_early: bool = False  # a node refused a round for the first time, because it did not know its copy yet
     froze: float = 0.0  # seconds
+    cycles: Sequence[float] = ()  # seconds of the last rounds, each with its rest; 0 for a cheap one
+    baselines: dict[int, Baseline] = field(default_factory=dict)  # that of the current generation
     moved: int = 0  # bytes that this round has sent to the next primary node
     sent_ahead_to: str = ""  # see `HeldVolume`
     size: int = 0  # bytes of a volume that moves
@@ -89,7 +95,7 @@ class ReplicationState:
             return self.rests_until(volume)
         if volume.home.HasField("leaving_since") or not targets <= self.reached or self.began < self.wanted_at:
             return -NEVER
-        return self.began + (seconds_of(volume.spec.copies.every) or DEFAULT_INTERVAL)
+        return self.began + max([seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, *self.cycles[-1:]])
 
     def rests_until(self, volume: types.Volume) -> float:
         """No round begins earlier, even if another volume of its set is due."""
@@ -97,7 +103,16 @@ class ReplicationState:
             return -NEVER
         if self.too_early:
             return self.began + SHORT_RETRY_DELAY
-        return self.began + max(RETRY_DELAY, 0.0 if volume.home.next_node_id else FREEZE_BACKOFF_FACTOR * self.froze)
+        backoffs = () if volume.home.next_node_id else (FREEZE_BACKOFF_FACTOR * self.froze, *self.cycles[-1:])
+        return self.began + max([RETRY_DELAY, *backoffs])
+
+    def note_round(self, seconds: float) -> None:
+        cycle = seconds + min(seconds, MAX_REST) if seconds > EXPENSIVE_ROUND else 0.0
+        self.cycles = [*self.cycles, cycle][-JUDGED_ROUNDS:]
+
+    def shortest_interval(self) -> float:
+        """0 unless all recent rounds were expensive."""
+        return min(self.cycles) if len(self.cycles) == JUDGED_ROUNDS else 0.0
 
 
 @dataclass(eq=False)
@@ -265,6 +280,8 @@ class PrimaryVolumes:
         held.leased = self.is_leased(about.volume_id)
         if progress.froze:
             held.froze.CopyFrom(duration(round(progress.froze + 0.05, 1)))
+        if seconds := progress.shortest_interval():
+            held.shortest_interval.FromSeconds(round(seconds))
         if progress.settled.ToNanoseconds():
             held.settled.CopyFrom(progress.settled)
         return held
@@ -309,7 +326,7 @@ class PrimaryVolumes:
             if progress.sent_ahead_to != volume.home.next_node_id:
                 progress.sent_ahead_to = ""
             if not copied_to(volume) or volume.home.conflict:
-                progress.problem, progress.reached = "", frozenset()
+                progress.problem, progress.reached, progress.baselines = "", frozenset(), {}
                 continue
             is_alone = volume.home.HasField("leaving_since") or now >= progress.holds_back_since + MAX_HOLD_BACK
             key = (volume.copy_set, "") if volume.copy_set and not is_alone else ("", volume.id)
@@ -348,6 +365,9 @@ class PrimaryVolumes:
                 progress.froze = made.froze or progress.froze
             else:
                 self._record(volume, progress, members[name].targets, result)
+            # A round that has only waited for other volumes or nodes needs no rest.
+            has_worked = (not set_round or name in made.culprits) if isinstance(result, Exception) else result.ahead
+            progress.note_round(self.clock.monotonic() - began if has_worked and not volume.home.next_node_id else 0.0)
             is_behind = progress.problem or self.clock.monotonic() >= began + MAX_HOLD_BACK
             holds_back = name in made.culprits if set_round else is_behind
             progress.holds_back_since = min(progress.holds_back_since, began) if holds_back else NEVER
@@ -382,6 +402,7 @@ class PrimaryVolumes:
         set_round: str,
         freeze: Quiesce,
     ) -> Round:
+        from agent.volumes.blocks.patches import Baseline
         from agent.volumes.replication.rounds import copy_round
 
         name, primary, commands = volume.spec.name, volume.home, volume.spec.copies
@@ -394,6 +415,8 @@ class PrimaryVolumes:
         progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0
         start = await self._label(volume)
         start.set_round = set_round
+        baseline = progress.baselines.get(primary.generation) or Baseline()
+        progress.baselines = {} if commands.before else {primary.generation: baseline}
         return await copy_round(
             start,
             self.store.path(name),
@@ -402,6 +425,7 @@ class PrimaryVolumes:
             self.clock,
             changing=bool(commands.before),
             scratch=self.store.scratch,
+            baseline=baseline,
         )
 
     def _record(self, volume: types.Volume, progress: ReplicationState, targets: Collection[str], made: Round) -> None:
@@ -458,7 +482,7 @@ def differs(reported: Sequence[types.HeldVolume], held: Sequence[types.HeldVolum
 
 def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
     """Whether the primary node seems lost. Then this copy may become the volume, and the managers need its exact time."""
-    next_at = seconds_of(held.contents_at) + (seconds_of(volume.spec.copies.every) or DEFAULT_INTERVAL)
+    next_at = seconds_of(held.contents_at) + (seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL)
     return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
 
 
@@ -468,6 +492,8 @@ def _without_times(held: types.HeldVolume) -> types.HeldVolume:
     rest.ClearField("contents_at")
     if held.HasField("froze"):  # report only that there was a freeze
         rest.froze.FromSeconds(0)
+    if held.HasField("shortest_interval"):
+        rest.shortest_interval.FromSeconds(0)
     return rest
 
 

@@ -62,7 +62,7 @@ class SetRound:
         """Afterwards each member has a result."""
         if not self.id:
             (name,) = self.members
-            await self._copy(name, self.freeze({name}))
+            await self._copy(name, partial(self._timed_freeze, {name}))
             return
         tasks = {name: asyncio.create_task(self._copy(name, partial(self._in_freeze, name))) for name in self.members}
         for task in tasks.values():
@@ -80,6 +80,15 @@ class SetRound:
         # A failover takes the newest copy of each volume. So no node with a part of the set may be ahead of one with more.
         for node_id in sorted(nodes, key=lambda id_: -len(self._sent_to(id_))):
             await self._complete(node_id, nodes[node_id])
+
+    @asynccontextmanager
+    async def _timed_freeze(self, names: set[str]) -> AsyncIterator[None]:
+        async with self.freeze(names)():
+            began = self.clock.monotonic()
+            try:
+                yield
+            finally:
+                self.froze += self.clock.monotonic() - began
 
     async def _copy(self, name: str, freeze: Quiesce) -> None:
         try:
@@ -110,11 +119,10 @@ class SetRound:
             self.culprits = late()
             raise DeadlineExceeded(f"the volume {min(late())} kept the rest of its set waiting for {self.max_wait:g} s")
         if self._ready:
-            async with self.freeze(self._ready)():
-                self._frozen_at, began = self.clock.wall(), self.clock.monotonic()
+            async with self._timed_freeze(self._ready):
+                self._frozen_at = self.clock.wall()
                 self._frozen.set()
                 await self._changed.wait_until(lambda: self._read == self._ready)
-                self.froze = self.clock.monotonic() - began
             self._thawed.set()
 
     def _sent_to(self, node_id: str) -> list[str]:

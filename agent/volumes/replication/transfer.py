@@ -241,8 +241,7 @@ async def receive(
             target = await copies.begin(start)
             huge = await rsync.has_huge_file(target)  # before the response, upon which the sender may freeze containers
             spares = copies.spares(start.volume)
-            is_base = (copies.complete(start.volume) or CopyTransfer.Start()).moment == spares.moment
-            yield CopyTransfer(start=start, partial=True, patch_base=spares.moment if is_base else "")
+            yield CopyTransfer(start=start, partial=True, patch_base=spares.moment)
             listing = _Listing(requests)
             try:
                 await copies.compare(start.volume, listing.chunks())

@@ -41,6 +41,7 @@ from orchestrator.api.services.port_conflicts import check_ports_free, check_pro
 from orchestrator.api.stacks.checks import check_stack
 from orchestrator.clones.submission import as_deployed
 from orchestrator.controllers.progress import measure
+from orchestrator.findings.volumes import interval_warnings
 from orchestrator.images.trust import added_to, has_rules
 from orchestrator.queries.clones import stack_named
 from orchestrator.releases import recipes, submission
@@ -110,7 +111,7 @@ class StackCalls(ServiceCalls):
         refuse(planned.refusals, NOTHING_DEPLOYED)
         checked = await self.CheckStack(check_request(stack, planned, b""), context)
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
-        warnings = [*lost, *await self._pin_all(request, stack)]
+        warnings = [*lost, *await self._pin_all(request, stack), *interval_warnings(snapshot, stack.volumes)]
         if any(spec.routes for spec in stack.services):
             with suppress(InUse):  # by a service that the release changes; `CheckStack` has refused the other cases
                 warnings += await self._proxy_warnings(snapshot)

@@ -10,6 +10,7 @@ from swarm.names import superseded_volume
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import RemoveNodeVolumeRequest
 
+from orchestrator.findings.volumes import interval_warnings
 from orchestrator.store import Create, Update, copy_of
 from tests.simulation.advice.cases import (
     HOSTILE,
@@ -101,6 +102,31 @@ def the_node_of_the_first_copy_is_lost() -> World:
     world = FailingCopies(1)
     world.run(40)
     return lose(world, world.volume.copies[0].node_id)
+
+
+class SlowCopies(CopyingWorld):
+    """The primary node reports that a round and its rest take 100 s."""
+
+    def _copy(self, node_ids) -> None:
+        super()._copy(node_ids)
+        if node_ids:
+            node = copy_of(self.snapshot.nodes[self.volume.home.node_id])
+            node.description.volumes[0].shortest_interval.FromSeconds(100)
+            self._api([Update(node)])
+
+
+@case("volume:copies-slow", "volume update --every 3m")
+def rounds_take_longer_than_the_interval() -> World:
+    world = SlowCopies(1)
+    world.run(100)
+    return world
+
+
+def test_a_deployment_warns_of_an_interval_that_was_not_met() -> None:
+    snapshot = rounds_take_longer_than_the_interval().snapshot
+    specs = [types.VolumeSpec(name="data", copies={"count": 1, "every": {"seconds": each}}) for each in (15, 120)]
+    (warning,) = interval_warnings(snapshot, [*specs, types.VolumeSpec(name="new", copies={"count": 1})])
+    assert warning.startswith('volume "data" gets a copy only every 1m40s, not every 15s')
 
 
 @case("volume:moving", "service move", SERVICE="db")

@@ -22,7 +22,7 @@ _OPTIONS = ("type", "o", "device")
 MAX_ID = (1 << 31) - 1  # of a user or group, as in Docker
 MAX_MODE = 0o7777
 MAX_COPIES = 7
-SHORTEST_PERIOD = 1.0  # seconds between two copies
+SHORTEST_PERIOD, DEFAULT_COPY_INTERVAL = 1.0, 60.0  # seconds between two copies
 MAX_OPTION = 4000  # characters; the kernel accepts one page
 
 

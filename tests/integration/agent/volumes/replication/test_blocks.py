@@ -26,6 +26,7 @@ from tests.integration.agent.volumes.replication.test_copies import Copying, cop
 __all__ = ["copying"]
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")]
 PAGE, SIZE = 8192, 1 << 20
+WAYS = "write", "write", "mapped", "direct", "append", "cut", "range", "range", "sync", "replace", "attributes"
 DISKS = {  # how to make the file system, and its mount options
     "ext4": ("mkfs.ext4 -q -b 4096", "defaults"),
     "small blocks": ("mkfs.ext4 -q -b 1024", "defaults"),
@@ -67,7 +68,7 @@ def change(table: Path, draw: random.Random) -> None:
     size = table.stat().st_size
     offset = draw.randrange(size // PAGE - 4) * PAGE
     with table.open("r+b", buffering=0) as file:
-        match draw.choice("write write mapped direct append cut range range sync replace attributes".split()):
+        match draw.choice(WAYS):
             case "write":
                 os.pwrite(file.fileno(), draw.randbytes(draw.randrange(1, 3 * PAGE)), draw.randrange(size))
             case "mapped":

@@ -119,6 +119,19 @@ def test_when_the_next_copy_is_due() -> None:
     assert ReplicationState(reached=frozenset({"n1", "n3"}), settled=COPIED_AT).due(wanted) == NEVER
 
 
+def test_an_expensive_round_is_followed_by_a_rest() -> None:
+    wanted, state = volume(1), ReplicationState(began=100.0, reached=frozenset({"n1"}))
+    for seconds, due in ((9, 160), (50, 200), (1000, 1400), (40, 180)):
+        state.note_round(seconds)
+        assert (state.due(wanted), state.shortest_interval()) == (due, 0)
+    state.note_round(45)
+    assert state.shortest_interval() == 80
+    state.problem = "the volume would be frozen for too long"
+    assert state.due(wanted) == 190
+    state.problem, state.wanted_at = "", 101.0  # a backup waits
+    assert state.due(wanted) == -NEVER
+
+
 def test_a_newer_copy_alone_is_reported_rarely() -> None:
     before, after = (types.HeldVolume(name="data", contents_at=timestamp(at)) for at in (1.0, 2.0))
     assert not differs([before], [after], 60.0)

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.clock import SystemClock
-from swarm.errors import Unavailable
+from swarm.errors import DeadlineExceeded, Unavailable
 from swarm.host import restic
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -71,6 +71,23 @@ async def test_a_volume_is_not_copied_any_more_once_its_removal_returns(
         await asyncio.wait_for(began.wait(), 10)
         await primaries.store.remove("data")
         assert ended.is_set() and not running.done()
+    finally:
+        await cancelled(running)
+
+
+async def test_a_freeze_counts_even_if_it_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail_while_frozen(start, source, targets, quiesce, *arguments, **options) -> None:
+        async with quiesce():
+            raise DeadlineExceeded("too slow")
+
+    monkeypatch.setattr(rounds, "copy_round", fail_while_frozen)
+    primaries = await primary_of(volume(1, keeps_own=True), tmp_path)
+    failed = asyncio.Event()
+    primaries.report = lambda: any(each.problem for each in primaries.held()) and failed.set()
+    running = asyncio.create_task(primaries.run())
+    try:
+        await asyncio.wait_for(failed.wait(), 10)
+        assert primaries.held()[0].HasField("froze")
     finally:
         await cancelled(running)
 
