@@ -175,7 +175,7 @@ class CopyStore:
             if not (incoming / _ABOUT).exists():
                 if complete.exists():  # not rsync's --link-dest, which follows symbolic links out of the volume
                     await run(["cp", "-alT", complete, incoming / _CONTENT], timeout=SYNC_TIMEOUT)
-                write_about(incoming / _ABOUT, About(volume=volume))
+                await carried_through(asyncio.to_thread(write_about, incoming / _ABOUT, About(volume=volume)))
             with new.open("wb") as listing:
                 async for chunk in chunks:
                     listing.write(file_lists.unpacked(chunk))
