@@ -7,7 +7,7 @@ STATE/volumes/.copies/NAME has these directories, each with the files in `conten
   exchange their names in one step. An interruption leaves one complete copy, and the next pass uses what has arrived.
 * `earlier/*` are some copies that were replaced (`retention` decides which). They share unchanged files in the same way.
 
-Beside them, `versions` is the list of files that came with the last pass.
+Beside them, `versions` is the list of files that came with the last pass, and `spares` has older versions of large files.
 
 The copies of a set wait in `incoming` until all have arrived. STATE/volumes/.copies-completing names their round while they are
 exchanged, so that a node that loses power can exchange the rest.
@@ -21,6 +21,7 @@ import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
@@ -36,6 +37,9 @@ from swarm.v1.node_pb2 import StoredCopy
 from agent.host.disk import RESERVE, disk_error, exchange, remove_tree, reserve, tree_sizes
 from agent.volumes.retention import SHRUNK, Earlier, kept
 
+if TYPE_CHECKING:
+    from agent.volumes.blocks.spares import Spares
+
 log = logging.getLogger(__name__)
 
 LOCK_TIMEOUT = 10.0  # for an earlier pass whose connection has just broken
@@ -43,7 +47,7 @@ SYNC_TIMEOUT = 600.0
 LOW_SPACE_RESERVES = 5  # reserves; with less free space, earlier copies are removed
 IN_FLIGHT = 1 << 20  # bytes that rsync may still write after a check of the free space
 MAX_RESERVED_INODES = 10_000
-_CONTENT, _ABOUT, _SIZE, _EARLIER = "content", "about", "size", "earlier"
+_CONTENT, _ABOUT, _SIZE, _EARLIER, _SPARES = "content", "about", "size", "earlier", "spares"
 About = CopyTransfer.Start  # the metadata of a volume's contents or of a copy
 
 
@@ -53,6 +57,7 @@ class CopyStore:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         # Volume → `About.moment` of its last pass. The entry is removed when anything else touches `incoming`.
         self._moments: dict[str, str] = {}
+        self._spares: dict[str, Spares] = {}
         self._waiting: dict[str, About] = {}  # the same for a last pass that waits for the rest of its set
         self._completing, self._completing_lock = volumes / ".copies-completing", asyncio.Lock()
 
@@ -125,15 +130,24 @@ class CopyStore:
         before = read_about(incoming / _ABOUT)
         if before is None or before.HasField("contents_at"):
             await remove_tree(incoming)  # a pass stopped while it linked the files or removed an older copy
+            if (self.complete(start.volume) or About()).moment != self.spares(start.volume).moment:
+                self.spares(start.volume).moment = ""
         if not self.content(start.volume).exists():
             await remove_tree(incoming.with_name(_EARLIER))
         try:
             incoming.parent.mkdir(parents=True, exist_ok=True)
+            await carried_through(asyncio.to_thread(self.spares(start.volume).tidy))
             await self.free_space(start.volume)
             (incoming / _CONTENT).mkdir(parents=True, exist_ok=True, mode=0o700)
         except OSError as error:
             raise disk_error(error, incoming.parent) from error
         return incoming / _CONTENT
+
+    def spares(self, volume: str) -> Spares:
+        """The caller holds the volume."""
+        from agent.volumes.blocks.spares import Spares
+
+        return self._spares.setdefault(volume, Spares(self._directory / volume / _SPARES))
 
     async def free_space(self, volume: str) -> float:
         """Removes earlier copies if the disk is low on space. The caller holds the volume.
@@ -295,6 +309,7 @@ class CopyStore:
             if lock.locked():
                 continue
             async with lock:
+                await remove_tree(self._directory / volume / _SPARES)  # they also hold the files of earlier copies
                 for _, place in sorted(self._earlier(volume).items()):
                     if not _free_bytes(place, LOW_SPACE_RESERVES):
                         log.warning(
@@ -312,6 +327,7 @@ class CopyStore:
     async def forget(self, volume: str) -> None:
         """Like `remove`, for a caller that holds the volume."""
         self._moments.pop(volume, None)
+        self._spares.pop(volume, None)
         self._waiting.pop(volume, None)
         await remove_tree(self._directory / volume)
 
