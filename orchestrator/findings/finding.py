@@ -13,6 +13,7 @@ from swarm.v1.system_pb2 import Running
 from swarm.v1.types_pb2 import HostProblem
 
 from orchestrator.consensus import ConsensusStatus
+from orchestrator.store.faults import Fault
 
 # Severities, the most urgent first. A note is not a problem: the state is intended or temporary.
 CRITICAL = "critical"  # a service, data or the control of the swarm is lost, or will be after the next failure
@@ -24,8 +25,9 @@ SEVERITIES = (CRITICAL, WARNING, NOTE)
 Kind = Literal[
     "address-doubled", "address-excluded", "address-unheld", "anonymous-data", "backup-failed", "backup-missing",
     "backups-elsewhere", "ca-expiring", "ca-rotation", "canary", "canary-failed", "cannot-encrypt", "certificate-expired",
-    "cloned", "contents-conflict", "contents-set-aside", "copies-late", "copies-unusable", "copy-failed", "copy-in-use",
-    "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained", "egress-refused",
+    "cloned", "contents-conflict", "contents-set-aside", "copies-late", "copies-slow", "copies-unusable", "copy-failed",
+    "copy-in-use", "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained",
+    "egress-refused",
     "few-managers", "firewall", "held", "hides-host-network", "holds-release", "home-lost", "image-failed", "image-lost",
     "image-one-holder", "image-refused", "image-unreachable", "ipv6-unencrypted", "job-failed", "key-rotation",
     "lacks-tasks", "left", "maintenance", "mixed-versions", "moving", "needs-approval", "new-image", "no-console",
@@ -35,6 +37,7 @@ Kind = Literal[
     "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
     "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
+    "set-aside",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
@@ -66,6 +69,7 @@ class Observed:
     answers: Answers = field(default_factory=dict)  # only without a leader
     # Of this manager, by its node id. Its agent reports them too, but a failed loop may keep that report from the store.
     problems: Mapping[str, Sequence[HostProblem]] = field(default_factory=dict)
+    faults: Sequence[Fault] = ()
 
 
 def most_urgent_first(findings: Iterable[Finding]) -> list[Finding]:

@@ -101,6 +101,7 @@ from orchestrator.sources.follower import SourceFollower
 from orchestrator.sources.workers import ConfinedWorkers
 from orchestrator.store import Store, Transactions, collector, features
 from orchestrator.store.events import leader_event
+from orchestrator.store.faults import Faults
 from orchestrator.teams.sight import hides
 from orchestrator.web.monitoring_port import MonitoringPort
 from orchestrator.web.server import ManagerMetrics
@@ -157,6 +158,7 @@ class Manager:
             ids=id_source(),
             rng=self._rng,
             probe=lambda node: Probe(agent_address(node), self._clock.monotonic),
+            faults=self._observer.assignment_faults,
         )
         self._reads = SessionReads(self._dispatcher.hub, self._other_managers, self._is_barred)
         agents = AgentReader(self.store, self._channels.to_agent, self._reads.ask)
@@ -237,8 +239,7 @@ class Manager:
 
     def _make_consensus(self) -> RaftNode:
         paths = self._options.paths
-        durable.make_directory(paths.raft, 0o700)
-        if not is_bootstrapping(paths) and not any(paths.raft.iterdir()) and not self._options.join:
+        if not is_bootstrapping(paths) and not any(paths.raft.glob("*")) and not self._options.join:
             raise FailedPrecondition(
                 f"{paths.raft} is empty, so this manager needs the address of another one to become a member (--join)"
             )
@@ -413,8 +414,11 @@ class Manager:
         await self._events.record(leader_event(self.store.snapshot(), self._node_id, self.consensus.leadership().term))
 
     async def _control_loop(self) -> None:
-        loop = ControlLoop(self.store, self._transactions, clock=self._clock, new_id=stocked_id_source())
-        await loop.run()
+        faults = self._observer.control_faults
+        try:
+            await ControlLoop(self.store, self._transactions, self._clock, stocked_id_source(), faults=faults).run()
+        finally:
+            self._observer.control_faults = Faults()
 
     def _log_leadership(self, leadership: Leadership) -> None:
         log.info("term %d: the leader is %s", leadership.term, leadership.leader_id or "not known")
@@ -493,13 +497,17 @@ class Manager:
     def _fail(self, failure: SwarmError) -> None:
         self._failure = failure
         self._stop.set()
-        if isinstance(failure, HistoryCut):  # permanent, so that the managers left behind cannot form a majority again
+
+    def _record_cut(self) -> None:
+        """The mark is permanent, so that the managers left behind cannot form a majority again. Blocks."""
+        if isinstance(self._failure, HistoryCut):
             try:
-                durable.write_atomically(self._options.paths.superseded, f"{failure}\n".encode())
+                durable.write_atomically(self._options.paths.superseded, f"{self._failure}\n".encode())
             except OSError as error:  # after its next start, the other managers refuse it again
                 log.error("cannot record that this manager was superseded: %s", error)
 
     async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
+        await asyncio.to_thread(self._record_cut)
         await self._audit.flush(LAST_SEND_TIMEOUT)
         self._dispatcher.shut_down()
         await self.consensus.stop(transfer=self._failure is None)
