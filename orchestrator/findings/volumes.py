@@ -232,12 +232,13 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
 def _others_ahead(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]:
     """Names the volumes of the stack that did not go back as far as this one."""
     if ahead := ahead_of(snapshot, volume.spec.name, volume.rewind):
-        shown = some_of([f"{name} (up to {show_time(at, '')})" for name, at in ahead.items()], MAX_NAMED)
+        to = show_time(seconds_of(volume.rewind.to), "", seconds=True)
+        shown = some_of([f"{name} (up to {show_time(at, '', seconds=True)})" for name, at in ahead.items()], MAX_NAMED)
         yield finding(
             "volume",
             volume.spec.name,
             "others-ahead",
-            f"went back to {show_time(seconds_of(volume.rewind.to), '')}, but later writes remain in {shown}",
+            f"went back to {to}, but later writes remain in {shown}",
             "check what the application stored between these times: a row may lack its file, or a file its row",
             since=seconds_of(volume.rewind.at),
             severity=NOTE,

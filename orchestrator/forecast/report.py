@@ -8,7 +8,7 @@ from typing import NamedTuple
 from swarm.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNKNOWN, rank
 from swarm.names import some_of
 from swarm.v1 import types_pb2 as types
-from swarm.v1.overview_pb2 import Forecast
+from swarm.v1.overview_pb2 import Effect, Forecast
 
 from orchestrator.consensus import ConsensusStatus
 from orchestrator.findings.managers import lost_managers, voters

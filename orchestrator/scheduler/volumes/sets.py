@@ -95,6 +95,6 @@ def ahead_of(snapshot: Snapshot, name: str, rewind: Rewind) -> Mapping[str, floa
             until = min(until, seconds_of(volume.rewind.to))
         if (node := snapshot.nodes.get(volume.home.node_id)) and node.status.state == NODE_STATE_DOWN:
             until = min(until, seconds_of(node.status.since))
-        if until > to:
+        if until > to and any(snapshot.nodes.with_volume(other)):
             ahead[other] = until
     return ahead

@@ -166,7 +166,7 @@ def test_status_names_the_volume_that_is_ahead_with_both_times_for_a_day() -> No
     world.crash("n3")
     world.run(60)
     home = world.volume("files").home
-    to, at = (show_time(seconds_of(each), "") for each in (home.contents_at, home.since))
+    to, at = (show_time(seconds_of(each), "", seconds=True) for each in (home.contents_at, home.since))
     said = {"files": f"went back to {to}, but later writes remain in rows (up to {at})"}
     assert world.ahead() == said
     request = MoveServiceRequest(reference="app", node="n4")

@@ -58,9 +58,9 @@ def catch_up_of(schedule: Schedule) -> float:
     return seconds_of(schedule.catch_up) or DEFAULT_CATCH_UP
 
 
-def show_time(at: float, time_zone: str) -> str:
+def show_time(at: float, time_zone: str, *, seconds: bool = False) -> str:
     """The time as `2026-03-29 03:00 CEST`."""
-    return datetime.fromtimestamp(at, _zone(time_zone)).strftime("%Y-%m-%d %H:%M %Z")
+    return datetime.fromtimestamp(at, _zone(time_zone)).strftime(f"%Y-%m-%d %H:%M{':%S' * seconds} %Z")
 
 
 def _zone(name: str) -> tzinfo:
