@@ -12,7 +12,7 @@ from typing import Any
 
 from swarm import volume_versions
 from swarm.clock import Clock
-from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError, kind_named
 from swarm.host import durable
 from swarm.names import is_superseded_volume, is_volume_name
 from swarm.rpc.streams import first_of
@@ -20,14 +20,15 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import NodeVolumesServicer
+from swarm.v1.types_pb2 import BackupSet
 
 from agent.host.disk import disk_error
 from agent.volumes import archive
 from agent.volumes.replication.earlier_copies import earlier_copy
 from agent.volumes.replication.freezing import Freezer, Frozen
 from agent.volumes.replication.generations import activate, superseded_name
-from agent.volumes.replication.snapshots import CONTENT, next_label, snapshot
-from agent.volumes.replication.together import Responses, together
+from agent.volumes.replication.snapshots import CONTENT, snapshot
+from agent.volumes.replication.together import together
 from agent.volumes.reports import list_volumes
 from agent.volumes.store import VolumeStore, is_empty, is_named
 
@@ -84,23 +85,34 @@ class NodeVolumesService(NodeVolumesServicer):
                 yield response
 
     async def BackUp(self, request: control.BackupRepository, context: Any) -> control.Backup:
-        from swarm.host.restic import Restic
+        from agent.volumes.replication.backups import VolumeBackups
 
-        restic, name = Restic(request), _checked(request.volume)
-        await restic.prepare()
-        volumes, latest = self.volumes, volume_versions.of_latest(await restic.backups())
-        volumes.local(name)
-        label = await next_label(volumes, name, self.freezer)
-        if latest is not None and volume_versions.conflicts_with(label, latest):
-            volumes.history.fork(name)
-            raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
-        async with snapshot(volumes, name, self.freezer, self.clock) as path:
-            captured_at = self.clock.wall()
-            if (declared := volumes.swarm.declared(name)) and declared.spec.copies.HasField("failover"):
-                await volumes.swarm.catch_up(name)  # no copy takes over while a backup is newer
-            made = await restic.back_up(path, captured_at, [volume_versions.as_tag(label)])
-        await restic.remove_old()
-        return made
+        backups = VolumeBackups(self.volumes, self.freezer, self.clock)
+        (result,) = await backups.make([_named(request)], self.freezer.frozen, BackupSet())
+        if result.error:
+            raise kind_named(result.error_kind)(result.error)
+        return result.backup
+
+    async def BackUpTogether(
+        self, requests: AsyncIterator[node.BackUpTogetherRequest], context: Any
+    ) -> AsyncIterator[node.BackUpTogetherResponse]:
+        from agent.volumes.replication.backups import VolumeBackups
+
+        repositories = list(map(_named, (await anext(requests, node.BackUpTogetherRequest())).repositories))
+        backups, label = VolumeBackups(self.volumes, self.freezer, self.clock), BackupSet()
+
+        async def signals() -> AsyncIterator[None]:
+            async for request in requests:
+                label.CopyFrom(request.set)
+                yield
+
+        async def back_up(frozen: Frozen) -> AsyncGenerator[node.BackUpTogetherResponse, None]:
+            yield node.BackUpTogetherResponse(results=await backups.make(repositories, frozen, label))
+
+        waits = node.BackUpTogetherResponse(waits=True)
+        async with aclosing(together(back_up, self.freezer.frozen, signals(), waits)) as responses:
+            async for response in responses:
+                yield response
 
     async def Clone(self, request: node.CloneVolumesRequest, context: Any) -> AsyncIterator[node.CloneVolumesResponse]:
         async with aclosing(self._clone(request, self.freezer.frozen)) as responses:
@@ -111,11 +123,14 @@ class NodeVolumesService(NodeVolumesServicer):
         self, requests: AsyncIterator[node.CloneVolumesRequest], context: Any
     ) -> AsyncIterator[node.CloneVolumesResponse]:
         clone = partial(self._clone, await anext(requests, node.CloneVolumesRequest()))
-        async with aclosing(together(clone, self.freezer.frozen, requests)) as responses:
+        waits = node.CloneVolumesResponse(waits=True)
+        async with aclosing(together(clone, self.freezer.frozen, requests, waits)) as responses:
             async for response in responses:
                 yield response
 
-    def _clone(self, request: node.CloneVolumesRequest, frozen: Frozen) -> Responses:
+    def _clone(
+        self, request: node.CloneVolumesRequest, frozen: Frozen
+    ) -> AsyncGenerator[node.CloneVolumesResponse, None]:
         from agent.volumes.replication.cloning import clone
         from agent.volumes.upgrades import keep_for_release
 
@@ -237,3 +252,8 @@ def _checked(name: str) -> str:
     if not is_volume_name(name):
         raise InvalidArgument(f"{name[:80]!r} is not the name of a volume")
     return name
+
+
+def _named(repository: control.BackupRepository) -> control.BackupRepository:
+    _checked(repository.volume)
+    return repository

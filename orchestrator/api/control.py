@@ -25,6 +25,7 @@ from orchestrator.api.images.calls import ImageCalls
 from orchestrator.api.members import with_member_checks
 from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.plugins.calls import PluginCalls
+from orchestrator.api.restores.calls import RestoreCalls
 from orchestrator.api.site_calls import SiteCalls
 from orchestrator.api.stacks.image_updates import ImageUpdates
 from orchestrator.api.volumes import moves
@@ -45,7 +46,7 @@ _ROUTES = {
 }
 
 
-class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUpdates, SiteCalls):
+class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUpdates, RestoreCalls, SiteCalls):
     """The servicer."""
 
     def register(self, server: RpcServer) -> None:

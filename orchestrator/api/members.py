@@ -199,6 +199,7 @@ _CHECKS: Mapping[str, Callable[[_Request, Any], None]] = {
     "DeployStack": _Request.deploy_stack,
     "StageReleaseFile": lambda check, request: check.name("stack", request.stack),
     "RollBackStack": lambda check, request: check.name("stack", request.name),
+    "RestoreStack": lambda check, request: check.name("stack", request.name),
     "ApproveStack": lambda check, request: check.name("stack", request.name),
     "AbandonDeployment": lambda check, request: check.name("stack", request.name),
     "ForgetStack": lambda check, request: check.name("stack", request.reference),

@@ -42,6 +42,7 @@ from orchestrator.api.usage_history import read_node_usage, read_usage
 from orchestrator.consensus import Consensus, Member
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.findings import Observed, all_findings
+from orchestrator.findings.backups import backup_ages
 from orchestrator.findings.leaderless import missing_tasks
 from orchestrator.findings.managers import voters
 from orchestrator.findings.observer import Observer
@@ -280,7 +281,7 @@ def status_of(
     snapshot: Snapshot, observed: Observed, now: float, caller: Peer = LOCAL_PEER
 ) -> overview_pb2.GetStatusResponse:
     """`now` is the wall-clock time."""
-    counts = TaskCounts(snapshot)
+    counts, sight = TaskCounts(snapshot), Sight(snapshot, caller)
     findings = seen_findings(snapshot, all_findings(snapshot, observed, now), caller, now)
     services = [service for service in seen_by(snapshot, caller).services if not service.removing]
     missing = Counter(task.service_id for task in missing_tasks(snapshot, observed.answers))
@@ -293,4 +294,5 @@ def status_of(
         running_tasks=sum(counts.of(service).running - missing[service.id] for service in services),
         encryption=views.encryption(snapshot),
         only_teams=is_member(caller),
+        backups=[each for each in backup_ages(snapshot) if sight.sees("stack", each.name)],
     )

@@ -137,6 +137,8 @@ GROUPS: dict[str, Group] = {
             "history": Entry(".stack.releases:history", "List the releases of a stack"),
             "approve": Entry(".stack.approval:approve", "Continue a request that waits for approval"),
             "rollback": Entry(".stack.releases:rollback", "Return a stack to a release that served"),
+            "backups": Entry(".stack.backups:backups", "List the backups of a stack, or make one now"),
+            "restore": Entry(".stack.backups:restore", "Return a stack's volumes and release to a backup"),
             "config": Entry(".stack.listing:config", "Print the merged Compose files"),
             "schema": Entry(".stack.listing:schema", "Print the JSON schema of Compose files, for editors"),
             "rm": Entry(".stack.removal:rm", "Remove stacks"),

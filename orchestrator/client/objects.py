@@ -175,6 +175,8 @@ def restart_service(managers: Caller[ControlStub], name: str, *, dry_run: bool =
         raise FailedPrecondition(f'service "{name}" has a canary; promote it or roll it back first')
     if volume := service.restore_stop.volume:
         raise FailedPrecondition(f'service "{name}" waits for the restore of volume "{volume}"; finish that first')
+    if stack := service.restore_stop.stack:
+        raise FailedPrecondition(f'service "{name}" waits for the restore of stack "{stack}"; finish that first')
     changed = change_service(managers, service.id, forced, no_resolve_image=True, dry_run=dry_run)
     if changed.response.service.stopped and not dry_run:
         request = control.SetServiceStoppedRequest(reference=service.id)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,10 +18,12 @@ from swarm.audit.calls import acting_for
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import Conflict, InternalError, OutcomeUnknown, SwarmError, Unavailable
 from swarm.rpc.cancellation import carried_through, first_failure
+from swarm.specs.storage.backup_sets import choose, is_one_moment, mixed_moments
 from swarm.specs.syntax import wording
 from swarm.supervision import Supervisor
 from swarm.v1 import node_pb2
 from swarm.v1 import stacks_pb2 as stacks
+from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, RouteCheck, VolumeSpec
 
 from orchestrator.clones import images, rehearsals, removal
@@ -58,6 +60,8 @@ class Nodes(Protocol):
     async def clone(
         self, node: Node, request: node_pb2.CloneVolumesRequest, on_progress: OnProgress
     ) -> node_pb2.CloneVolumesResponse: ...
+
+    async def list_backups(self, node: Node, repository: BackupRepository) -> Sequence[Backup]: ...
 
     async def ask_route(self, node: Node, task_id: str, check: RouteCheck) -> int: ...
 
@@ -171,10 +175,10 @@ class CloneKeeper:
         nodes = [snapshot.nodes[id_] for id_ in sorted({each.node_id for each in stack.copy.volumes})]
         barrier = asyncio.Barrier(len(nodes) if is_one_instant(snapshot, stack.copy) else 1)
         try:
+            backups = await self._choose_backups(stack) if stack.copy.from_backups else {}
             async with first_failure() as group:
-                made = [
-                    group.create_task(self._clone(stack, node, barrier, is_alone=len(nodes) == 1)) for node in nodes
-                ]
+                clone = partial(self._clone, stack, barrier=barrier, backups=backups, is_alone=len(nodes) == 1)
+                made = [group.create_task(clone(node)) for node in nodes]
         except SwarmError as error:
             is_passing = isinstance(error, Unavailable | OutcomeUnknown | Conflict)  # such as a restart of swarmd
             if is_passing and self._failures[stack.id] < MAX_ATTEMPTS:
@@ -184,7 +188,27 @@ class CloneKeeper:
         else:
             await self._change(stack.id, partial(_filled, lines=[each.result() for each in made]))
 
-    async def _clone(self, stack: stacks.Stack, node: Node, barrier: asyncio.Barrier, *, is_alone: bool) -> str:
+    async def _choose_backups(self, stack: stacks.Stack) -> dict[str, Backup]:
+        """By the volumes of the original. The report says if they are no single set."""
+        snapshot, listed = self._snapshot(), {}
+        for each in stack.copy.volumes:
+            listed[each.source] = await self.nodes.list_backups(
+                snapshot.nodes[each.node_id], _repository(snapshot, each)
+            )
+        chosen = choose(listed)
+        if not is_one_moment(chosen):
+            await self._note(stack.id, f"Warning: {mixed_moments(chosen)}")
+        return chosen
+
+    async def _clone(
+        self,
+        stack: stacks.Stack,
+        node: Node,
+        *,
+        barrier: asyncio.Barrier,
+        backups: Mapping[str, Backup],
+        is_alone: bool,
+    ) -> str:
         """Returns a line for the report."""
         volumes = [each for each in stack.copy.volumes if each.node_id == node.id]
         start, has_waited = "  " if is_alone else f"  {node_name(node)}: ", False
@@ -204,9 +228,8 @@ class CloneKeeper:
         for each in volumes:
             added = request.volumes.add(source=each.source, name=each.name)
             if stack.copy.from_backups:
-                added.repository.CopyFrom(
-                    repository(snapshot, backed_up(snapshot, each.source).spec.backups, each.source)
-                )
+                added.repository.CopyFrom(_repository(snapshot, each))
+                added.backup_id = backups.get(each.source, Backup()).id
         made = await self.nodes.clone(node, request, on_progress)
         # Until the scheduler knows them, tasks would start elsewhere.
         with suppress(TimeoutError), self.carrier.store.changes(kinds.NODE) as watch:
@@ -282,6 +305,10 @@ class CloneKeeper:
             commits = list(filter(None, await in_thread(self._snapshot(), decide)))
             await carried_through(self.carrier.commit(commits))  # the first transaction may end the job
             return bool(commits)
+
+
+def _repository(snapshot: Snapshot, volume: stacks.StackCopy.Volume) -> BackupRepository:
+    return repository(snapshot, backed_up(snapshot, volume.source).spec.backups, volume.source)
 
 
 def _next_time(stack: stacks.Stack, now: float) -> float | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.backups import backup_findings
+from orchestrator.findings.backups import backup_findings, restore_findings, set_findings
 from orchestrator.findings.clones import clone_findings, without_alerts_of_clones
 from orchestrator.findings.data import anonymous_data_findings
 from orchestrator.findings.encryption import encryption_findings
@@ -66,6 +66,8 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *volume_findings(snapshot, now),
         *anonymous_data_findings(snapshot),
         *backup_findings(snapshot, now),
+        *set_findings(snapshot),
+        *restore_findings(snapshot),
         *team_limit_findings(snapshot),
         *subnet_findings(snapshot),
         *unfinished_findings(snapshot),

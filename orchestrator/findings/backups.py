@@ -1,20 +1,26 @@
-"""Scheduled backups that failed, are missing, or stayed behind on another node."""
+"""Scheduled backups that failed, are missing, form no set, or stayed behind on another node. Also the restores of stacks."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 from swarm.advice import swarmctl
-from swarm.clock import seconds_of
+from swarm.clock import seconds_of, timestamp
+from swarm.feature_levels import BACKUP_SETS, has_defaults
+from swarm.names import some_of
 from swarm.specs.scheduling.schedules import show_time
 from swarm.specs.storage.backups import left_behind
-from swarm.v1.overview_pb2 import Finding
+from swarm.v1.overview_pb2 import BackupAge, Finding
+from swarm.v1.stacks_pb2 import StackRestore
 from swarm.v1.types_pb2 import Volume
 
+from orchestrator.controllers.volumes.backup_sets import groups, has_sets, last_complete
 from orchestrator.controllers.volumes.backups import due_at, obstacle, subjects
-from orchestrator.findings.finding import NOTE, Kind, finding
+from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
+from orchestrator.queries.restores import is_half_restored, is_running
 from orchestrator.queries.standby import is_on_standby
-from orchestrator.store import Snapshot
+from orchestrator.store import Snapshot, kinds
 
 LATE = 3600.0  # seconds after its planned time at which a backup counts as missing
 
@@ -50,3 +56,44 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         if left:
             why, advice = f"{why}; {left.problem}", left.advice
         yield finding(type_, name, kind, f"{what} {when}: {why}", advice)
+
+
+def set_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    """Volumes whose backups each work, but not at one instant."""
+    if is_on_standby(snapshot.cluster) or not any(each.backup.set_problem for each in snapshot.table(kinds.VOLUME)):
+        return
+    for _, (first, *others) in groups(snapshot):
+        if others and (why := first.backup.set_problem):
+            name, rest = first.spec.name, some_of([each.spec.name for each in others])
+            problem = f"was not backed up at one instant with {rest}, so a restore would mix moments: {why}"
+            advice = "remove the cause; then: " + swarmctl("volume backups --now {}", name)
+            severity = WARNING if has_defaults(snapshot.cluster, BACKUP_SETS) else NOTE
+            yield finding("volume", name, "backup-partial", problem, advice, severity=severity)
+
+
+def restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    for stack in snapshot.table(kinds.STACK):
+        name, restore = stack.spec.name, stack.restore
+        if is_running(restore):
+            doing = "fetches its backups" if restore.stage == StackRestore.STAGE_FETCHING else "replaces its volumes"
+            yield finding("stack", name, "restoring", f"is being restored; the swarm {doing}", "", severity=NOTE)
+        elif is_half_restored(snapshot, stack):
+            at = max(each.contents_at.seconds for each in restore.volumes if each.backup_id)
+            repeat = swarmctl(
+                "stack restore --at {} --keep-release? {}", timestamp(at).ToJsonString(), not restore.release, name
+            )
+            problem = f"is stopped, because its restore failed halfway: {restore.error}"
+            yield finding(
+                "stack", name, "restore-unfinished", problem, f"remove the cause; then: {repeat}", severity=CRITICAL
+            )
+
+
+def backup_ages(snapshot: Snapshot) -> list[BackupAge]:
+    """The oldest first, and then the swarm's state. A stack with several schedules counts with its oldest set."""
+    times: dict[str, float] = {}
+    for owner, volumes in groups(snapshot) if has_sets(snapshot) else ():
+        times[owner.name] = min(times.get(owner.name, math.inf), last_complete(volumes))
+    found = sorted(times.items(), key=lambda pair: pair[1])
+    if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
+        found.append(("", seconds_of(snapshot.cluster.backup.contents_at)))
+    return [BackupAge(name=name, at=timestamp(at) if at else None) for name, at in found]

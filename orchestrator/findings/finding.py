@@ -23,6 +23,7 @@ SEVERITIES = (CRITICAL, WARNING, NOTE)
 # `tests/simulation/advice/test_kinds.py` says for each kind how its advice is tried.
 Kind = Literal[
     "address-doubled", "address-excluded", "address-unheld", "anonymous-data", "backup-failed", "backup-missing",
+    "backup-partial", "restoring",
     "backups-elsewhere", "ca-expiring", "ca-rotation", "canary", "canary-failed", "cannot-encrypt", "certificate-expired",
     "cloned", "contents-conflict", "contents-set-aside", "copies-late", "copies-unusable", "copy-failed", "copy-in-use",
     "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained", "egress-refused",

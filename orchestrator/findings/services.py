@@ -154,6 +154,8 @@ def _severity(service: types.Service, found: Counts) -> str:
 
 def _stopped(service: types.Service) -> Finding:
     name = service.spec.name
+    if service.restore_stop.stack:  # the stack has a finding of its own
+        return finding("service", name, "stopped", "is stopped for the restore of its stack", "", severity=NOTE)
     if service.HasField("restore_stop"):  # a start now would disturb the restore
         return finding("service", name, "stopped", "is stopped for the restore of a volume", "wait until that ends")
     return finding("service", name, "stopped", "is stopped", swarmctl("service start {}", name), severity=NOTE)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, cast
 
 from swarm.errors import NotFound, Unavailable
-from swarm.host.restic import DATA_TIMEOUT
+from swarm.host.restic import DATA_TIMEOUT, METADATA_TIMEOUT
+from swarm.rpc.streams import converse
 from swarm.v1 import node_pb2
+from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2_grpc import ImagesStub, NodeAgentStub, NodeVolumesStub
 from swarm.v1.types_pb2 import Node, RouteCheck, VolumeSpec
 
@@ -33,33 +33,28 @@ class Agents:
         self, node: Node, request: node_pb2.CloneVolumesRequest, on_progress: OnProgress
     ) -> node_pb2.CloneVolumesResponse:
         """A node that `waits` continues when `on_progress` has returned."""
-        signals: asyncio.Queue[bool] = asyncio.Queue()
+        agent = NodeVolumesStub(self.channel(node))
 
-        async def requests() -> AsyncIterator[node_pb2.CloneVolumesRequest]:
-            yield request
-            while await signals.get():
-                yield node_pb2.CloneVolumesRequest()
+        async def answer(response: node_pb2.CloneVolumesResponse) -> node_pb2.CloneVolumesRequest | None:
+            if _is_progress(response):
+                await on_progress(response)
+            return node_pb2.CloneVolumesRequest() if response.waits else None
 
-        async def follow(_: Node) -> node_pb2.CloneVolumesResponse:
-            agent = NodeVolumesStub(self.channel(node))
-            call: Any = (
-                agent.CloneTogether(requests(), timeout=DATA_TIMEOUT)
-                if request.together
-                else agent.Clone(request, timeout=DATA_TIMEOUT)
-            )
-            try:
-                async for response in call:
-                    if not (response.waits or response.HasField("copied_bytes")):
-                        return cast("node_pb2.CloneVolumesResponse", response)
-                    await on_progress(response)
-                    if response.waits:
-                        signals.put_nowait(True)
-            finally:
-                signals.put_nowait(False)
-                call.cancel()
+        def start(requests: AsyncIterator[node_pb2.CloneVolumesRequest]) -> object:
+            if request.together:
+                return agent.CloneTogether(requests, timeout=DATA_TIMEOUT)
+            return agent.Clone(request, timeout=DATA_TIMEOUT)
+
+        made = await call_agent(node, lambda _: converse(start, request, answer), Unavailable)
+        if made is None or _is_progress(made):
             raise Unavailable(f'node "{node_name(node)}" has not finished the copy')
+        return made
 
-        return await call_agent(node, follow, Unavailable)
+    async def list_backups(self, node: Node, repository: BackupRepository) -> Sequence[Backup]:
+        agent = NodeVolumesStub(self.channel(node))
+        return (
+            await call_agent(node, lambda _: agent.ListBackups(repository, timeout=METADATA_TIMEOUT), Unavailable)
+        ).backups
 
     async def ask_route(self, node: Node, task_id: str, check: RouteCheck) -> int:
         agent, request = NodeAgentStub(self.channel(node)), node_pb2.AskRouteRequest(task_id=task_id, check=check)
@@ -89,3 +84,7 @@ class Agents:
         for reference in choose(listed.images):
             with suppress(NotFound):
                 await call_agent(node, partial(remove, reference), Unavailable)
+
+
+def _is_progress(response: node_pb2.CloneVolumesResponse) -> bool:
+    return response.waits or response.HasField("copied_bytes")

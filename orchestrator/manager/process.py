@@ -85,6 +85,7 @@ from orchestrator.manager.leadership import LeaderWork
 from orchestrator.manager.options import RunOptions
 from orchestrator.manager.problems import publish_problems
 from orchestrator.manager.release_snapshots import ReleaseSnapshots
+from orchestrator.manager.restores import StackRestores
 from orchestrator.manager.roles import RoleKeeper
 from orchestrator.manager.scheduled_backups import ScheduledBackups
 from orchestrator.manager.serving import until_served
@@ -197,6 +198,9 @@ class Manager:
                 ),
                 "snapshots of releases": partial(
                     ReleaseSnapshots(self._control.releases, Agents(self._channels.to_agent)).run, supervisor
+                ),
+                "restores of stacks": partial(
+                    StackRestores(self._control.releases, self._channels.to_agent).run, supervisor
                 ),
                 "image updates": partial(self._control.follow_images, supervisor),
                 "leader event": self._record_leadership,

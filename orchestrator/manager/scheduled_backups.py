@@ -9,22 +9,34 @@ from __future__ import annotations
 import asyncio
 import logging
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager
+from copy import deepcopy
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
 from swarm.errors import Conflict, ResourceExhausted, SwarmError
-from swarm.host.restic import DATA_TIMEOUT, Restic
+from swarm.host.restic import Restic
 from swarm.names import SNAPSHOT_IMAGES_SUFFIX
-from swarm.v1.control_pb2 import Backup
+from swarm.specs.storage.backup_sets import kept_sets
+from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
-from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupStatus, Cluster, Contents, Volume
+from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupSet, BackupStatus, Cluster, Contents, Volume
 from swarm.volume_versions import of_latest
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
-from orchestrator.controllers.volumes.backups import Subject, due_at, obstacle, repository, secret_id, subjects
+from orchestrator.controllers.volumes.backup_sets import DueSet, due_sets
+from orchestrator.controllers.volumes.backups import (
+    Subject,
+    due_at,
+    is_state_outdated,
+    obstacle,
+    repository,
+    repository_of,
+    secret_id,
+)
+from orchestrator.manager.backup_sets import Attempt, BackupSets
 from orchestrator.scheduler.volumes.contents import awaited_node, has_unknown_backups
 from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 
@@ -48,7 +60,7 @@ class ScheduledBackups:
     period: float = PERIOD
 
     async def run(self) -> None:
-        """Runs until cancelled. Each node makes one backup at a time, because each needs room for a copy."""
+        """Runs until cancelled. Each node takes part in one set at a time, because each needs room for a copy."""
         running: dict[str, asyncio.Task[None]] = {}  # by the ids of the busy nodes and subjects
         async with asyncio.TaskGroup() as group:
             while True:
@@ -59,42 +71,80 @@ class ScheduledBackups:
                     for volume in snapshot.table(kinds.VOLUME):
                         if volume.id not in running and has_unknown_backups(snapshot, volume):
                             running[volume.id] = group.create_task(self._check(snapshot, volume))
-                due = [each for each in subjects(snapshot) if due_at(snapshot, each) <= now]
-                for subject in sorted(due, key=lambda each: each.backup.attempted_at.seconds):
-                    ids = (subject.id, subject.home.node_id) if isinstance(subject, Volume) else (subject.id,)
-                    if running.keys().isdisjoint(ids) and not obstacle(snapshot, subject):
-                        running |= dict.fromkeys(ids, group.create_task(self._attempt(snapshot, subject)))
+                for due in sorted(
+                    due_sets(snapshot, now), key=lambda each: each.volumes[0].backup.attempted_at.seconds
+                ):
+                    ids = [id_ for each in due.volumes for id_ in (each.id, each.home.node_id)]
+                    if running.keys().isdisjoint(ids):
+                        running |= dict.fromkeys(ids, group.create_task(self._back_up_volumes(snapshot, due)))
+                cluster = snapshot.cluster or Cluster()
+                is_due = cluster.spec.backups.target and due_at(snapshot, cluster) <= now
+                if is_due and cluster.id not in running and not obstacle(snapshot, cluster):
+                    running[cluster.id] = group.create_task(self._back_up_state(snapshot, cluster))
                 await asyncio.sleep(self.period)
 
-    async def _attempt(self, snapshot: Snapshot, subject: Subject) -> None:
-        made, problem, plan = None, "", subject.spec.backups
+    async def _back_up_volumes(self, snapshot: Snapshot, due: DueSet) -> None:
+        attempt = await BackupSets(self.store, self.agent_channel, self.clock).make(snapshot, due)
+        latest = {name: each.backup for name, each in attempt.outcomes.items()}
+        for volume in due.volumes:
+            if error := attempt.outcomes[volume.spec.name].error:
+                log.warning("the backup of %s failed: %s", volume.spec.name, error)
+                if isinstance(error, Conflict):
+                    latest[volume.spec.name] = await self._latest(snapshot, volume)
+
+        def record(newest: Snapshot) -> Iterator[Change]:
+            for volume in due.volumes:
+                if (current := newest.table(kinds.VOLUME).get(volume.id)) is None:
+                    continue
+                changed, outcome = copy_of(current), attempt.outcomes[volume.spec.name]
+                status = changed.backup
+                _record_set(status, attempt, volume.spec.backups)
+                self._record_attempt(status, snapshot, volume, latest[volume.spec.name], str(outcome.error or ""))
+                if outcome.backup is not None:
+                    status.node_id, status.node_name = volume.home.node_id, snapshot.nodes.name_of(volume.home.node_id)
+                yield Update(changed)
+            if (
+                any(each is not None for each in latest.values())
+                and newest.cluster is not None
+                and is_state_outdated(newest, newest.cluster)
+            ):
+                cluster = copy_of(newest.cluster)
+                cluster.backup.requested += 1
+                yield Update(cluster)
+
+        await self._record(due.volumes[0], lambda newest: list(record(newest)))
+
+    async def _back_up_state(self, snapshot: Snapshot, cluster: Cluster) -> None:
+        made, problem = None, ""
         try:
-            made, problem = await self._back_up(snapshot, subject)
+            made, problem = await self._save_state(repository_of(snapshot, cluster))
         except (SwarmError, OSError) as error:
             problem = str(error)
-            if isinstance(error, Conflict) and isinstance(subject, Volume):
-                made = await self._latest(snapshot, subject)
-            log.warning("the backup of %s failed: %s", subject.spec.name, problem)
+            log.warning("the backup of %s failed: %s", cluster.spec.name, problem)
 
         def record(newest: Snapshot) -> list[Change]:
-            current = newest.table(kinds.VOLUME).get(subject.id) if isinstance(subject, Volume) else newest.cluster
-            if current is None:
-                return []
-            changed: Subject = copy_of(current)
-            status = changed.backup
-            status.plan.CopyFrom(plan)
-            status.attempted_at.CopyFrom(timestamp(self.clock.wall()))
-            status.problem, status.served = problem, subject.backup.requested
-            status.secret_id = secret_id(snapshot, plan)
-            _record_latest(status, made, plan)
-            if isinstance(subject, Volume) and not problem:
-                status.node_id, status.node_name = subject.home.node_id, snapshot.nodes.name_of(subject.home.node_id)
+            changed = copy_of(newest.cluster or cluster)
+            self._record_attempt(changed.backup, snapshot, cluster, made, problem)
             return [Update(changed)]
 
+        await self._record(cluster, record)
+
+    def _record_attempt(
+        self, status: BackupStatus, snapshot: Snapshot, subject: Subject, latest: Backup | None, problem: str
+    ) -> None:
+        """`snapshot` and `subject` are those with which the attempt began."""
+        plan = subject.spec.backups
+        status.plan.CopyFrom(plan)
+        status.attempted_at.CopyFrom(timestamp(self.clock.wall()))
+        status.problem, status.served = problem, subject.backup.requested
+        status.secret_id = secret_id(snapshot, plan)
+        _record_latest(status, latest, plan)
+
+    async def _record(self, subject: Subject, decide: Callable[[Snapshot], list[Change]]) -> None:
         try:
-            await self.transactions.update(record)
+            await self.transactions.update(decide)
         except SwarmError as error:
-            log.warning("the backup of %s was not recorded and will be repeated: %s", subject.spec.name, error)
+            log.warning("the result for the backups of %s was not recorded: %s", subject.spec.name, error)
 
     async def _check(self, snapshot: Snapshot, volume: Volume) -> None:
         """Records the latest backup of a volume. If its repository is unreachable, the first attempt finds it."""
@@ -109,10 +159,7 @@ class ScheduledBackups:
             _record_latest(changed.backup, latest, volume.spec.backups)
             return [Update(changed)]
 
-        try:
-            await self.transactions.update(record)
-        except SwarmError as error:
-            log.warning("the backups of %s will be checked again: %s", volume.spec.name, error)
+        await self._record(volume, record)
 
     async def _latest(self, snapshot: Snapshot, volume: Volume) -> Backup | None:
         """The latest backup in the repository, as the volume's node or else another one sees it. None if it sees none."""
@@ -129,20 +176,13 @@ class ScheduledBackups:
             return None
         return listed.backups[-1] if listed.backups else None
 
-    async def _back_up(self, snapshot: Snapshot, subject: Subject) -> tuple[Backup, str]:
+    async def _save_state(self, request: BackupRepository) -> tuple[Backup, str]:
         """Returns the backup, and why it lacks images if it does."""
-        request = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
-        request.has_backups = subject.backup.stored_in == request.plan.target
-        if isinstance(subject, Volume):
-            made: Backup = await call_agent(
-                snapshot.nodes[subject.home.node_id],
-                lambda node: NodeVolumesStub(self.agent_channel(node)).BackUp(request, timeout=DATA_TIMEOUT),
-            )
-            return made, ""
         restic = Restic(request)
         await restic.prepare()
+        at = self.clock.wall()  # the snapshot has at least all changes until now
         async with self.saved() as path:
-            at, images = self.clock.wall(), Path(f"{path}{SNAPSHOT_IMAGES_SUFFIX}")
+            images = Path(f"{path}{SNAPSHOT_IMAGES_SUFFIX}")
             problem = await self._save_images(images) if request.plan.images else ""
             made = await restic.back_up(path, at, beside=[images.name] if images.exists() else [])
         if not problem:  # else an old backup may have the only copy of an image
@@ -175,3 +215,13 @@ def _record_latest(status: BackupStatus, latest: Backup | None, plan: BackupPlan
         status.contents_at.CopyFrom(latest.contents_at)
         status.stored_in = plan.target
         status.newest.CopyFrom(of_latest([latest]) or Contents(contents_at=latest.contents_at))
+
+
+def _record_set(status: BackupStatus, attempt: Attempt, plan: BackupPlan) -> None:
+    sets = list(status.sets) if status.stored_in == plan.target else []
+    if attempt.complete is not None:
+        sets.append(BackupSet(at=attempt.complete.at, release_id=attempt.complete.release_id))
+    kept = deepcopy(kept_sets(plan, sets))
+    del status.sets[:]
+    status.sets.extend(kept)
+    status.set_problem = attempt.set_problem

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
+from itertools import pairwise
 from typing import Any
 
 from swarm.clock import seconds_of
@@ -157,7 +158,9 @@ class History:
     def commits(self, writes: Sequence[Change] = ()) -> Commits:
         """`writes` change the stack's objects, and stay together, as do the releases. Usually all is one transaction."""
         deployed = [each for each in self.releases if each.one_way or (has_served(each) and not each.restores)]
-        kept = (*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:], *self.unfinished)
+        kept = [*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:], *self.unfinished]
+        if len(self.releases) > KEPT_RELEASES:
+            kept += self._of_backups()
         stack = copy_of(stack_named(self.snapshot, self.name))
         stack.last_release = self.last.number
         records = stack_changes(self.snapshot, self.name, stack, self.ids)
@@ -170,6 +173,15 @@ class History:
         if len(whole) <= 1:
             return whole
         return list(filter(None, [*split_changes(self._new_files, TRANSACTION_BYTES), list(writes), records]))
+
+    def _of_backups(self) -> Iterator[Release]:
+        """A restore needs the release of its set, or the next one if that has adopted the changes of other commands."""
+        ids = {each.release_id for volume in self.snapshot.table(kinds.VOLUME) for each in volume.backup.sets}
+        restored = stack_named(self.snapshot, self.name).restore.release
+        for before, release in pairwise([Release(), *self.releases]):
+            has_adopted = release.source == stacks.RELEASE_SOURCE_ADOPTED and before.id and before.id in ids
+            if release.id in ids or has_adopted or release.number == restored:
+                yield release
 
     def _without_unserved(self, services: Sequence[Service]) -> Iterator[Change]:
         """Takes back the updates that have not served."""

@@ -46,6 +46,7 @@ DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
 RELEASE_RULES = 9  # requests store their state; as defaults: see the five rules in the reference on releases
 KEPT_REPLICAS = 9  # as a default: a deployment keeps a replica count that its files do not state
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
+BACKUP_SETS = 9  # volumes are backed up together, and stacks restored; as a default: a release backs up the state
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 BUSYBOX_IMAGES = 8  # agents make the image of `doctor --full`

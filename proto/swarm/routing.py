@@ -43,7 +43,7 @@ def routed_service(service: types.Service, revisions: Iterable[types.ServiceRevi
 
 
 def _expects_tasks(service: types.Service) -> bool:
-    is_restored = service.restore_stop.HasField("until")
+    is_restored = service.restore_stop.HasField("until") or bool(service.restore_stop.stack)
     return replicas_of(service.spec) != 0 and (is_restored or not service.stopped)
 
 

@@ -1,4 +1,4 @@
-"""Makes the volumes for the clone of a stack: from other volumes of this node, or from their newest backups."""
+"""Makes the volumes for the clone of a stack: from other volumes of this node, or from their backups."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def clone(
                 response.frozen_seconds = await _capture(store, live, frozen, clock)
             for each in request.volumes:
                 if each.HasField("repository"):
-                    at = (await _restore(each.repository, places[each.name])).contents_at
+                    at = (await _restore(each.repository, each.backup_id, places[each.name])).contents_at
                     if not response.HasField("contents_at") or at.seconds < response.contents_at.seconds:
                         response.contents_at.CopyFrom(at)
 
@@ -105,9 +105,10 @@ async def _capture(store: VolumeStore, places: Mapping[str, Path], frozen: Froze
     return seconds
 
 
-async def _restore(repository: BackupRepository, place: Path) -> Backup:
+async def _restore(repository: BackupRepository, backup_id: str, place: Path) -> Backup:
+    """Without an id, it takes the newest backup."""
     restic = Restic(repository)
-    backups = await restic.backups()
+    backups = [each for each in await restic.backups() if backup_id in ("", each.id)]
     if not backups:
         raise FailedPrecondition(f"the volume {repository.volume} has no backup yet; wait for the first one")
     await within_room(place, restic.restore(backups[-1].id, place))

@@ -1,17 +1,18 @@
-"""Takes a point-in-time snapshot of a volume while its containers keep writing."""
+"""Takes point-in-time snapshots of volumes while their containers keep writing."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 from swarm.clock import Clock
 
 from agent.runtime.interface import ContainerPhase
 from agent.volumes.copies import About
-from agent.volumes.replication.freezing import Freezer
+from agent.volumes.replication.freezing import Freezer, Frozen
 from agent.volumes.store import VolumeStore
 
 CONTENT = "content"  # the name of a snapshot's directory, also in backups
@@ -22,11 +23,24 @@ async def snapshot(store: VolumeStore, name: str, freezer: Freezer, clock: Clock
     """A directory with the files as after a power cut. It is removed at the end of the context.
 
     Copies most files while containers run, and freezes them only for the rest. Raises SwarmError."""
-    from agent.volumes.replication.capture import capture
+    async with snapshots(store, [name], freezer.frozen, clock) as paths:
+        yield paths[name]
 
-    async with store.scratch() as directory:
-        await capture(store.local(name), directory / CONTENT, lambda: freezer.frozen(lambda: store.users(name)), clock)
-        yield directory / CONTENT
+
+@asynccontextmanager
+async def snapshots(
+    store: VolumeStore, names: Sequence[str], frozen: Frozen, clock: Clock
+) -> AsyncIterator[dict[str, Path]]:
+    """Like `snapshot`, for several volumes in one freeze. The directories are keyed by volume."""
+    from agent.volumes.replication.capture import capture_together
+
+    def users() -> list[str]:
+        return sorted({user for name in names for user in store.users(name)})
+
+    async with AsyncExitStack() as stack:
+        paths = {name: await stack.enter_async_context(store.scratch()) / CONTENT for name in names}
+        await capture_together({store.local(name): path for name, path in paths.items()}, partial(frozen, users), clock)
+        yield paths
 
 
 async def next_label(store: VolumeStore, name: str, freezer: Freezer) -> About:

@@ -1,7 +1,7 @@
-"""Clones volumes at the same instant as other nodes do.
+"""Captures volumes for a clone or a backup at the same instant as other nodes do.
 
 The node waits for the leader twice. It freezes its containers only when all nodes have copied most files, and thaws them only
-when all nodes have frozen theirs. So there is an instant at which all are frozen, and each clone shows it.
+when all nodes have frozen theirs. So there is an instant at which all are frozen, and each capture shows it.
 """
 
 from __future__ import annotations
@@ -9,21 +9,23 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
+from typing import TypeVar
 
 from swarm.errors import Unavailable
 from swarm.rpc.cancellation import stopped
-from swarm.v1.node_pb2 import CloneVolumesResponse
 
 from agent.volumes.replication.freezing import Frozen
 
 MAX_WAIT = 5.0  # seconds for which containers stay frozen because of other nodes
 
-Responses = AsyncGenerator[CloneVolumesResponse, None]
+T = TypeVar("T")
 
 
-async def together(clone: Callable[[Frozen], Responses], frozen: Frozen, signals: AsyncIterator[object]) -> Responses:
-    """Yields the responses of `clone`, and those with `waits`. The leader answers each of these with a signal."""
-    responses: asyncio.Queue[CloneVolumesResponse | None] = asyncio.Queue()
+async def together(
+    capture: Callable[[Frozen], AsyncGenerator[T, None]], frozen: Frozen, signals: AsyncIterator[object], waits: T
+) -> AsyncGenerator[T, None]:
+    """Yields the responses of `capture`, and twice `waits`. The leader answers each `waits` with a signal."""
+    responses: asyncio.Queue[T | None] = asyncio.Queue()
 
     async def signal(timeout: float | None) -> None:
         try:
@@ -34,16 +36,16 @@ async def together(clone: Callable[[Frozen], Responses], frozen: Frozen, signals
 
     @asynccontextmanager
     async def frozen_with_others(users: Callable[[], Iterable[str]]) -> AsyncIterator[None]:
-        responses.put_nowait(CloneVolumesResponse(waits=True))
+        responses.put_nowait(waits)
         await signal(None)  # the call has a deadline
         async with frozen(users):
-            responses.put_nowait(CloneVolumesResponse(waits=True))
+            responses.put_nowait(waits)
             yield
             await signal(MAX_WAIT)
 
     async def forward() -> None:
-        async with aclosing(clone(frozen_with_others)) as cloning:
-            async for response in cloning:
+        async with aclosing(capture(frozen_with_others)) as capturing:
+            async for response in capturing:
                 responses.put_nowait(response)
 
     task = asyncio.create_task(forward())

@@ -41,6 +41,7 @@ from orchestrator.api.services.port_conflicts import check_ports_free, check_pro
 from orchestrator.api.stacks.checks import check_stack
 from orchestrator.clones.submission import as_deployed
 from orchestrator.controllers.progress import measure
+from orchestrator.controllers.volumes.backup_sets import volumes_with_backups
 from orchestrator.images.trust import added_to, has_rules
 from orchestrator.queries.clones import stack_named
 from orchestrator.releases import recipes, submission
@@ -184,6 +185,7 @@ class StackCalls(ServiceCalls):
                 source=source and shown(source),
                 rehearsals=[shown(each, listed=True) for each in reversed(snapshot.releases.rehearsals_of(name))],
                 stack=stored,
+                backed_up=volumes_with_backups(snapshot, name),
                 requests=described(snapshot, name, self.clock.wall()),
             )
             for check in response.stack.policy.checks:

@@ -1,29 +1,38 @@
 """Decides when backups are due: those of volumes, and that of the swarm's own state. Pure.
 
 The first backup is due at once, and so is one with new settings, so mistakes show early. If the swarm misses several planned
-times, it makes one backup for all. `orchestrator.manager.scheduled_backups` carries this out.
+times, it makes one backup for all. `backup_sets` groups the volumes.
+`orchestrator.manager.scheduled_backups` makes the backups.
+
+The state must not be older than the data, or a restored database would meet an earlier password or image. So the state is also
+backed up after each release that serves, and after the backup of a volume if a setting has changed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
+from itertools import chain
 
 from swarm.advice import swarmctl
 from swarm.clock import seconds_of
 from swarm.errors import NotFound
+from swarm.feature_levels import BACKUP_SETS, has_defaults
 from swarm.specs.scheduling.schedules import next_firing
 from swarm.specs.storage.backups import SCHEDULE
 from swarm.v1.control_pb2 import BackupRepository
-from swarm.v1.types_pb2 import BackupPlan, Cluster, Secret, Volume
+from swarm.v1.types_pb2 import BackupPlan, Cluster, Config, Secret, ServiceRevision, Volume
 
 from orchestrator.images import catalog
 from orchestrator.queries.standby import ON_STANDBY, is_on_standby
 from orchestrator.scheduler.volumes.contents import awaited_node
 from orchestrator.scheduler.volumes.placement import is_lost, report_of, where_lost
+from orchestrator.stacks.states import has_served
 from orchestrator.store import Snapshot, kinds
 
 RETRY = 300.0  # seconds after a failed backup
+REST_FACTOR = 5  # after a backup of the state, a release waits this many times as long for the next one
 IMAGES_TIMEOUT = 300.0  # seconds after a restore in which nodes report that they have its images
 Subject = Volume | Cluster
 
@@ -37,7 +46,7 @@ def subjects(snapshot: Snapshot) -> Iterator[Subject]:
 
 def due_at(snapshot: Snapshot, subject: Subject) -> float:
     """The wall-clock time of the next backup. 0: at once."""
-    due = _scheduled_at(snapshot, subject)
+    due = min(planned_at(snapshot, subject), _unplanned_at(snapshot, subject))
     if isinstance(subject, Cluster) and subject.restored_epoch and subject.spec.backups.images:
         variants = (variant for image in catalog.table(snapshot) if image.used for variant in image.variants)
         if awaited_node(snapshot) is not None or not all(catalog.live_holders(snapshot, each) for each in variants):
@@ -45,20 +54,45 @@ def due_at(snapshot: Snapshot, subject: Subject) -> float:
     return due
 
 
-def _scheduled_at(snapshot: Snapshot, subject: Subject) -> float:
+def planned_at(snapshot: Snapshot, subject: Subject) -> float:
+    """Like `due_at`, but only for the schedule, new settings and the requests of users."""
     plan, status = subject.spec.backups, subject.backup
     if (status.plan, status.secret_id, status.served) != (plan, secret_id(snapshot, plan), status.requested):
         return 0.0
-    last = seconds_of(status.attempted_at)
-    if status.problem and isinstance(subject, Volume) and seconds_of(subject.home.since) > last:
-        return 0.0  # the failure concerned other contents
-    planned = _planned(plan.schedule or SCHEDULE, last)
-    return min(planned, last + RETRY) if status.problem else planned
+    return _planned(plan.schedule or SCHEDULE, seconds_of(status.attempted_at))
+
+
+def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
+    """The time of a retry, or of the backup that follows a release."""
+    status, last = subject.backup, seconds_of(subject.backup.attempted_at)
+    if status.problem:
+        has_other_contents = isinstance(subject, Volume) and seconds_of(subject.home.since) > last
+        return 0.0 if has_other_contents else last + RETRY
+    if isinstance(subject, Volume) or not has_defaults(subject, BACKUP_SETS):
+        return math.inf
+    began, served = seconds_of(status.contents_at), max(_served_at(snapshot), default=0.0)
+    return max(math.ceil(served), last + REST_FACTOR * (last - began)) if served > began else math.inf
+
+
+def _served_at(snapshot: Snapshot) -> Iterator[float]:
+    """Without the releases of clones."""
+    for stack in snapshot.table(kinds.STACK):
+        if not stack.HasField("copy"):
+            releases = snapshot.releases.named(stack.spec.name)
+            yield from (seconds_of(each.meta.updated_at) for each in releases if has_served(each))
+
+
+def is_state_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
+    """Whether the backup of the state lacks a change on which the data of volumes may depend."""
+    specs: Iterable[ServiceRevision | Secret | Config]
+    specs = chain(snapshot.revisions, snapshot.table(kinds.SECRET), snapshot.table(kinds.CONFIG))
+    times = chain(_served_at(snapshot), (seconds_of(each.meta.created_at) for each in specs))
+    return bool(cluster.spec.backups.target) and max(times, default=0.0) > seconds_of(cluster.backup.contents_at)
 
 
 @lru_cache(maxsize=4096)
 def _planned(schedule: str, after: float) -> float:
-    return next_firing(schedule, "", after) or float("inf")
+    return next_firing(schedule, "", after) or math.inf
 
 
 def obstacle(snapshot: Snapshot, subject: Subject) -> str:
@@ -87,3 +121,10 @@ def repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") -> Backup
         raise NotFound(f'secret "{plan.secret}" was not found; create it with a line RESTIC_PASSWORD=…')
     cluster_id = (snapshot.cluster or Cluster()).id
     return BackupRepository(plan=plan, volume=volume, secret=secret.spec.data, cluster_id=cluster_id)
+
+
+def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
+    """For its next backup. Raises NotFound."""
+    found = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
+    found.has_backups = subject.backup.stored_in == found.plan.target
+    return found

@@ -20,6 +20,7 @@ from pathlib import Path
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition
 from swarm.host.process import Completed, run
+from swarm.specs.storage.backup_sets import tag_of
 from swarm.specs.storage.backups import SFTP, WRONG_PASSWORD, credentials, kept
 from swarm.v1.control_pb2 import Backup, BackupRepository
 
@@ -50,6 +51,7 @@ class Restic:
     def __init__(self, repository: BackupRepository) -> None:
         self._plan = repository.plan
         self._has_backups = repository.has_backups
+        self._kept_sets = repository.kept_sets
         self._credentials = credentials(repository.plan, repository.secret)
         self._path = f"volumes/{repository.volume}" if repository.volume else "swarm"
         self._ours = f"--host={repository.cluster_id}"
@@ -93,7 +95,8 @@ class Restic:
 
     async def remove_old(self) -> None:
         """Applies the retention, unless the repository is in use. Backups that another swarm made stay."""
-        keep = (f"--keep-{key}={number}" for key, number in kept(self._plan).items())
+        keep = [f"--keep-{key}={number}" for key, number in kept(self._plan).items()]
+        keep += (f"--keep-tag={tag_of(each)}" for each in self._kept_sets)
         words = "forget", "--prune", self._ours, "--group-by=host", *keep
         done = await self._run(*words, check=False, timeout=DATA_TIMEOUT)
         if done.exit_code != 0 and _LOCKED in _errors(done):

@@ -122,7 +122,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",
             "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService", "ListBackups", "RequestBackup",
             "DeployStack", "StageReleaseFile", "RollBackStack", "ApproveStack", "ForgetStack", "AbandonDeployment",
-            "CreateOneOff", "RemoveVolumeCopy", "PublishImage", "UnpublishImage",
+            "RestoreStack", "CreateOneOff", "RemoveVolumeCopy", "PublishImage", "UnpublishImage",
         )
     },
     **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "GetTraffic", "ExplainService", "ListEvents")},
@@ -168,6 +168,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.NodeAgent/AskRoute": _MANAGER,
     "/swarm.v1.NodeVolumes/Clone": _MANAGER,
     "/swarm.v1.NodeVolumes/CloneTogether": _MANAGER,
+    "/swarm.v1.NodeVolumes/BackUpTogether": _MANAGER,
     "/swarm.v1.NodeProxy/GetTraffic": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeCopies/Receive": _NODE,
     **{"/swarm.v1.ImageTracker/" + method: _NODE for method in ("Locate", "ResolveName", "AuthorizeTransfer")},
@@ -237,7 +238,7 @@ _MEMBERS_VIEW = frozenset((
 DEPLOYING_CALLS = (
     "CreateService", "UpdateService", "RemoveService", "SetServiceStopped", "CreateOneOff", "CreateNetwork", "RemoveNetwork",
     "CreateObject", "UpdateObject", "RemoveObject", "CheckStack", "DeployStack", "StageReleaseFile", "RollBackStack",
-    "ApproveStack", "ForgetStack", "AbandonDeployment",
+    "ApproveStack", "ForgetStack", "AbandonDeployment", "RestoreStack",
     "CheckImages", "PublishImage", "UnpublishImage", "RemoveVolume", "ListBackups", "RequestBackup",
     "DecryptDataKey",
 )  # fmt: skip

@@ -179,3 +179,27 @@ async def relayed(
     finally:
         call.cancel()
         await cancelled(sending)
+
+
+async def converse(
+    method: Callable[..., Any], first: T, answer: Callable[[ResponseT], Awaitable[T | None]]
+) -> ResponseT | None:
+    """Calls `method` of a stub with `first`, and then sends what `answer` returns for each response.
+
+    Returns the last response, or None. Raises what gRPC or `answer` raises."""
+    answers: asyncio.Queue[T | None] = asyncio.Queue()
+
+    async def requests() -> AsyncIterator[T]:
+        yield first
+        while (request := await answers.get()) is not None:
+            yield request
+
+    call, response = method(requests()), None
+    try:
+        async for response in call:
+            if (request := await answer(response)) is not None:
+                answers.put_nowait(request)
+    finally:
+        answers.put_nowait(None)
+        call.cancel()
+    return response

@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-import sys
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Annotated
 
 import typer
 from swarm.clock import seconds_of
-from swarm.errors import FailedPrecondition
 from swarm.specs.syntax import quantities
 from swarm.v1.overview_pb2 import Forecast, ForecastRequest, Maintenance, MaintenanceRequest
 
-from orchestrator.cli.formatting import output
-from orchestrator.cli.formatting.findings import text_width
 from orchestrator.cli.formatting.forecasts import get_forecast
+from orchestrator.cli.formatting.plans import is_confirmed
 from orchestrator.cli.invocation import new_session
 from orchestrator.client import tunnels
 from orchestrator.client.session import Session
-from orchestrator.wording.words import wrapped
 
 
 @dataclass
@@ -35,19 +31,7 @@ class MaintenanceFlags:
         return seconds_of(quantities.duration(self.wait_timeout, "--wait-timeout"))
 
     def is_confirmed(self) -> bool:
-        """False for a dry run. Raises FailedPrecondition, typer.Abort."""
-        if self.dry_run:
-            output.line("Dry run: nothing was changed.")
-            return False
-        sys.stdout.flush()  # the plan comes first, also in a pipe
-        if not self.yes and not sys.stdin.isatty():
-            raise FailedPrecondition("there is no terminal to ask on; add --yes to accept this plan")
-        return self.yes or typer.confirm("Continue?", abort=True, err=True)
-
-
-def show(text: str, head: str = "") -> None:
-    for number, line in enumerate(wrapped(text, text_width() - len(head))):
-        output.line((" " * len(head) if number else head) + line)
+        return is_confirmed(dry_run=self.dry_run, yes=self.yes)
 
 
 def reconnected(context: typer.Context) -> closing[Session]:

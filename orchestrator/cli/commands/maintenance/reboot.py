@@ -13,9 +13,10 @@ from swarm.v1.control_pb2 import RebalanceServicesRequest
 from swarm.v1.overview_pb2 import Forecast, ForecastRequest
 
 from orchestrator.cli import completion
-from orchestrator.cli.commands.maintenance.common import MaintenanceFlags, read_forecast, read_state, show
+from orchestrator.cli.commands.maintenance.common import MaintenanceFlags, read_forecast, read_state
 from orchestrator.cli.commands.service.rebalance import RebalanceFlags, move_tasks
 from orchestrator.cli.commands.swarm.upgrade import Managers, SshDestinations, destinations
+from orchestrator.cli.formatting.plans import show
 from orchestrator.cli.invocation import session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.progress.hosts import HostProgress

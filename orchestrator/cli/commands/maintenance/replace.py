@@ -15,9 +15,10 @@ from swarm.v1.control_pb2 import RemoveNodeRequest
 from swarm.v1.overview_pb2 import ForecastRequest, Shortage
 
 from orchestrator.cli import completion
-from orchestrator.cli.commands.maintenance.common import MaintenanceFlags, read_forecast, read_state, reconnected, show
+from orchestrator.cli.commands.maintenance.common import MaintenanceFlags, read_forecast, read_state, reconnected
 from orchestrator.cli.commands.swarm.init_flags import PackageFiles
 from orchestrator.cli.commands.swarm.over_ssh import REFUSED, Setup, read_swarm
+from orchestrator.cli.formatting.plans import show
 from orchestrator.cli.invocation import session
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.progress.hosts import HostProgress

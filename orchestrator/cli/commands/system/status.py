@@ -22,9 +22,10 @@ from orchestrator.client.caller import Caller
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.wording.encryption import coverage
-from orchestrator.wording.words import plural
+from orchestrator.wording.words import ago, plural
 
 LEADER_TIMEOUT = 1.0  # seconds to find a leader after a manager said that there is none
+MAX_BACKUPS = 3  # stacks whose backups the summary names
 Format = Annotated[str, typer.Option("--format", "-f", metavar="text|json|TEMPLATE", help="Output format")]
 Without = Annotated[
     list[str] | None,
@@ -82,9 +83,18 @@ def _summary(response: overview.GetStatusResponse) -> str:
     return f"{heading}: {size}"
 
 
+def _backups(ages: Sequence[overview.BackupAge]) -> str:
+    def shown(age: overview.BackupAge) -> str:
+        return f"{age.name or 'swarm state'} {ago(output.since(age.at)) if age.HasField('at') else 'never'}"
+
+    named, state = ([shown(each) for each in ages if bool(each.name) == has_name] for has_name in (True, False))
+    parts = [*named[:MAX_BACKUPS], *(["the other stacks later"] if named[MAX_BACKUPS:] else []), *state]
+    return f"Last complete backups: {', '.join(parts)}" if parts else ""
+
+
 def status_lines(response: overview.GetStatusResponse, columns: int, rows: int = 0) -> Iterator[str]:
     """The text for one screen. With `rows`, leaves out the last findings if there are too many."""
-    first = textwrap.wrap(_summary(response), columns)
+    first = textwrap.wrap(_summary(response), columns) + textwrap.wrap(_backups(response.backups), columns)
     yield from first
     blocks = [list(finding_lines(finding, columns)) for finding in response.findings]
     # Beside the findings, there are an empty line, the last line and the prompt.

@@ -13,8 +13,9 @@ from dataclasses import dataclass
 from typing import IO, Annotated, Any
 
 import typer
+from swarm.advice import swarmctl
 from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
-from swarm.names import is_volume_name, some_of
+from swarm.names import STACK_LABEL, is_volume_name, some_of
 from swarm.packing import unpacked
 from swarm.specs.scheduling.modes import most_replicas
 from swarm.specs.storage.backups import left_behind
@@ -31,9 +32,10 @@ from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.objects.generic import ObjectCommands
-from orchestrator.cli.objects.volumes import summary_of
+from orchestrator.cli.objects.volumes import OF_TASKS, all_volumes, summary_of
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import get_node, get_service
+from orchestrator.client.stacks.current import of_stack, read_current
 from orchestrator.wording import words
 
 TRANSFER_TIMEOUT = 7 * 86400.0  # seconds
@@ -111,18 +113,18 @@ def backups(context: typer.Context, volume: Name, *, options: BackupListOptions)
     """List the scheduled backups of a volume. `volume update --backup-to` schedules them."""
     managers = session(context).control()
     if options.now:
-        _back_up_now(managers, volume)
+        back_up_now(managers, volume)
     output.print_list(
         options,
         ("ID", "TIME", "AGE"),
-        _backups(managers, volume, options.node),
+        list_backups(managers, volume, options.node),
         row=lambda each: [each.id, each.contents_at.ToJsonString(), words.about(output.since(each.contents_at))],
         identity=lambda each: each.id,
         document=as_json,
     )
 
 
-def _back_up_now(managers: Managers, name: str) -> None:
+def back_up_now(managers: Managers, name: str) -> None:
     request = control.RequestBackupRequest(volume=name)
     volume: Any = unpacked(managers.call(lambda stub: stub.RequestBackup, request).object)
     number = volume.backup.requested
@@ -138,7 +140,7 @@ def _back_up_now(managers: Managers, name: str) -> None:
         raise _with_place(f'the backup of volume "{name}" failed: {volume.backup.problem}', managers, volume)
 
 
-def _backups(managers: Managers, volume: str, node: str) -> Sequence[control.Backup]:
+def list_backups(managers: Managers, volume: str, node: str) -> Sequence[control.Backup]:
     request = control.ListBackupsRequest(volume=volume, node=node)
     try:
         return managers.call(lambda stub: stub.ListBackups, request, timeout=LIST_TIMEOUT).backups
@@ -215,9 +217,11 @@ def restore(
     if summary.home.node_id not in ("", node_id) and not force:
         confirm_off(managers, summary.id)
     if at:
-        chosen = _chosen(_backups(managers, source or volume, node), at, source or volume)
+        chosen = _chosen(list_backups(managers, source or volume, node), at, source or volume)
         start.backup_id = chosen.id
         output.note(f"Fetching the backup of {chosen.contents_at.ToJsonString()}")
+    if counts and not elsewhere:
+        _note_others(managers, summary)
     later: queue.SimpleQueue[control.VolumeTransfer | None] = queue.SimpleQueue()
     requests = itertools.chain(
         [control.VolumeTransfer(start=start)],
@@ -244,6 +248,22 @@ def restore(
             constraint = f"node.hostname=={get_node(managers, node_id).description.hostname}"
             output.note(f"To use them: swarmctl service update --constraint-add {constraint} {service.name}")
     output.line(volume)
+
+
+def _note_others(managers: Managers, restored: control.VolumeSummary) -> None:
+    """Rows in one volume may name files in another. So the other volumes of its stack, or of its services, matter."""
+    stacks = {get_service(managers, name).spec.labels.get(STACK_LABEL, "") for name in restored.services} - {""}
+    services = {
+        *restored.services,
+        *(each.spec.name for name in stacks for each in read_current(managers, of_stack(name)).services),
+    }
+    volumes = all_volumes(managers, [], sizes=False) if services else ()
+    others = [each for each in volumes if services & {*each.services} and each.spec.name != restored.spec.name]
+    if names := sorted(each.spec.name for each in others if not each.spec.name.startswith(OF_TASKS)):
+        warning = f"{restored.spec.name} goes back alone, so these volumes will be ahead of it: {some_of(names)}"
+        if stacks and restored.spec.backups.target and any(each.spec.backups.target for each in others):
+            warning += f";\n  to restore all at one moment: {swarmctl('stack restore {}', min(stacks))}"
+        output.alert("Warning", warning)
 
 
 def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:

@@ -1,0 +1,74 @@
+"""Backs up volumes of this node. They are captured in one freeze, and then each goes to its own repository."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from swarm import volume_versions
+from swarm.clock import Clock
+from swarm.errors import Conflict, SwarmError
+from swarm.host.restic import Restic
+from swarm.specs.storage.backup_sets import as_tags
+from swarm.v1.control_pb2 import BackupRepository
+from swarm.v1.node_pb2 import BackUpTogetherResponse
+from swarm.v1.types_pb2 import BackupSet
+
+from agent.host.disk import disk_error
+from agent.volumes.copies import About
+from agent.volumes.replication.freezing import Freezer, Frozen
+from agent.volumes.replication.snapshots import next_label, snapshots
+from agent.volumes.store import VolumeStore
+
+Result = BackUpTogetherResponse.Result
+
+
+@dataclass
+class VolumeBackups:
+    store: VolumeStore
+    freezer: Freezer
+    clock: Clock
+
+    async def make(self, repositories: Sequence[BackupRepository], frozen: Frozen, label: BackupSet) -> list[Result]:
+        """`label` is read after the freeze; an empty one means no set. Raises SwarmError if the capture fails.
+
+        Other errors concern one volume, and are in its result."""
+        results = {each.volume: Result(volume=each.volume) for each in repositories}
+        ready: dict[str, tuple[Restic, About]] = {}
+        for each in repositories:
+            with self._noting(results[each.volume]):
+                restic = Restic(each)
+                ready[each.volume] = restic, await self._prepare(each.volume, restic)
+        async with snapshots(self.store, list(ready), frozen, self.clock) as paths:
+            at, tags = (label.at.seconds, as_tags(label)) if label.HasField("at") else (self.clock.wall(), [])
+            for name, (restic, version) in ready.items():
+                with self._noting(results[name]):
+                    if (declared := self.store.swarm.declared(name)) and declared.spec.copies.HasField("failover"):
+                        await self.store.swarm.catch_up(name)  # no copy takes over while a backup is newer
+                    made = await restic.back_up(paths[name], at, [volume_versions.as_tag(version), *tags])
+                    results[name].backup.CopyFrom(made)
+        for name, (restic, _) in ready.items():
+            if not results[name].error:
+                with self._noting(results[name]):
+                    await restic.remove_old()
+        return list(results.values())
+
+    async def _prepare(self, name: str, restic: Restic) -> About:
+        """Returns the version that the backup gets."""
+        await restic.prepare()
+        latest = volume_versions.of_latest(await restic.backups())
+        self.store.local(name)
+        version = await next_label(self.store, name, self.freezer)
+        if latest is not None and volume_versions.conflicts_with(version, latest):
+            self.store.history.fork(name)
+            raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
+        return version
+
+    @contextmanager
+    def _noting(self, result: Result) -> Iterator[None]:
+        try:
+            yield
+        except (SwarmError, OSError) as error:
+            failure = error if isinstance(error, SwarmError) else disk_error(error, self.store.path(result.volume))
+            result.error, result.error_kind = str(failure), failure.kind

@@ -1,0 +1,166 @@
+"""Plans the restore of a stack: a node for each volume, and the release. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
+from swarm.advice import swarmctl
+from swarm.clock import seconds_of
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.feature_levels import BACKUP_SETS
+from swarm.names import STACK_LABEL, some_of
+from swarm.specs.storage.backup_sets import is_one_moment, mixed_moments, set_of
+from swarm.v1.control_pb2 import RestoreStackRequest
+from swarm.v1.stacks_pb2 import RELEASE_SOURCE_ADOPTED, Release, StackRestore
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, BackupSet, Node, Volume
+
+from orchestrator.controllers.volumes.backup_sets import volumes_with_backups
+from orchestrator.controllers.volumes.copies import can_receive, can_run, demands_on, rank
+from orchestrator.objects.volumes import holders_of, services_using
+from orchestrator.queries.clones import stack_named
+from orchestrator.queries.lookup import find_node
+from orchestrator.queries.restores import is_half_restored
+from orchestrator.releases.contents import captured, drift, services_of, stack_of
+from orchestrator.scheduler.volumes.placement import copies_of, is_lost, report_of, to_allow_users, users_of
+from orchestrator.scheduler.volumes.primaries import has_single_slot
+from orchestrator.scheduler.volumes.remedies import volume_named
+from orchestrator.stacks.states import has_served
+from orchestrator.store import Snapshot, features, kinds
+from orchestrator.store.tables import node_name
+
+
+def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackRestore:
+    """Raises SwarmError."""
+    name, chosen = request.name, {each.name: each.backup for each in request.volumes}
+    features.check_writable(BACKUP_SETS, features.level_of(snapshot.cluster), "the restore of a stack")
+    if not services_of(snapshot, name):
+        raise NotFound(f'stack "{name}" has no services; deploy it first')
+    own = {each.spec.name for each in volumes_with_backups(snapshot, name)}
+    if not chosen or not own.issuperset(chosen) or not all(backup.id for backup in chosen.values()):
+        raise InvalidArgument(f"volumes: name a backup for some of {some_of(sorted(own)) or 'none'}")
+    is_mixed = is_half_restored(snapshot, stack_named(snapshot, name))
+    restore = StackRestore(stage=StackRestore.STAGE_REPLACING if is_mixed else StackRestore.STAGE_FETCHING)
+    others = [volume_named(snapshot, each) for each in _used_volumes(snapshot, name) if each not in chosen]
+    lost = [each for each in others if needs_promotion(snapshot, each)]
+    volumes = [*lost, *(volume_named(snapshot, each) for each in sorted(chosen))]
+    nodes = _choose_nodes(snapshot, volumes, request.node)
+    for volume in volumes:
+        node = nodes[volume.spec.name]
+        entry = restore.volumes.add(name=volume.spec.name, node_id=node.id, node_name=node_name(node))
+        if backup := chosen.get(entry.name):
+            entry.backup_id = backup.id
+            entry.contents_at.CopyFrom(backup.contents_at)
+        elif copy := next((each for each in copies_of(snapshot, volume) if each.node.id == node.id), None):
+            entry.contents_at.CopyFrom(copy.held.contents_at)
+    if not is_one_moment(chosen):
+        restore.warnings.append(mixed_moments(chosen))
+    if staying := [each.spec.name for each in others if each not in lost and holders_of(snapshot, each.spec.name)]:
+        restore.warnings.append(f"there is no backup of {some_of(staying)}; that keeps today's files")
+    restore.warnings.extend(_cut_off(snapshot, volumes))
+    label = max(map(set_of, chosen.values()), key=lambda each: each.at.seconds)  # earlier versions refuse later data
+    if not request.keeps_release:
+        _choose_release(snapshot, name, label, restore)
+    restore.warnings.extend(_later_secrets(snapshot, name, label))
+    return restore
+
+
+def needs_promotion(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether tasks cannot use it as it is, because its node is lost or its contents conflict."""
+    if volume.home.node_id:
+        return volume.home.conflict or is_lost(snapshot, volume)
+    holders, name = holders_of(snapshot, volume.spec.name), volume.spec.name
+    is_down = len(holders) == 1 and holders[0].status.state == NODE_STATE_DOWN
+    return is_down and all(has_single_slot(each, name) for each in users_of(snapshot, volume))
+
+
+def differs(snapshot: Snapshot, release: Release) -> bool:
+    """Whether the stack has other specs than this release."""
+    return any(drift(stack_of(snapshot, release), captured(snapshot, release.stack)))
+
+
+def _used_volumes(snapshot: Snapshot, stack: str) -> list[str]:
+    own = {each.spec.name for each in services_of(snapshot, stack)}
+    return sorted(name for name, users in services_using(snapshot).items() if users & own and "{{" not in name)
+
+
+def _choose_nodes(snapshot: Snapshot, volumes: Sequence[Volume], wanted: str) -> dict[str, Node]:
+    """By volume. Those of one lost node go to one node, because a task may need several of them."""
+    chosen: dict[str, Node] = {}
+    homeless: dict[str, list[Volume]] = defaultdict(list)
+    for volume in volumes:
+        if volume.home.next_node_id:
+            raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; wait until it has arrived')
+        holders = holders_of(snapshot, volume.spec.name)
+        if volume.home.node_id and not needs_promotion(snapshot, volume):
+            chosen[volume.spec.name] = holders[0]
+        else:
+            homeless[volume.home.node_id or next((node.id for node in holders), "")].append(volume)
+    if wanted and not homeless:
+        raise InvalidArgument(f"--node is for lost volumes, and none is lost; see `{swarmctl('service move --help')}`")
+    for former, together in homeless.items():
+        nodes = [find_node(snapshot, wanted)] if wanted else _candidates(snapshot, former, together)
+        chosen |= dict.fromkeys((each.spec.name for each in together), _first_fit(snapshot, nodes, together))
+    return chosen
+
+
+def _candidates(snapshot: Snapshot, former: str, volumes: Sequence[Volume]) -> list[Node]:
+    """The best first. Copies are all that is left of the volumes without backups, which come first in `volumes`."""
+    with_copies = [copy.node for volume in volumes for copy in copies_of(snapshot, volume)]
+    return [*filter(None, [snapshot.nodes.get(former)]), *with_copies, *rank(snapshot, volumes[-1], ())]
+
+
+def _first_fit(snapshot: Snapshot, nodes: Sequence[Node], volumes: Sequence[Volume]) -> Node:
+    """Raises FailedPrecondition."""
+    demands = [demand for volume in volumes for demand in demands_on(snapshot, volume)]
+    able, names = list(filter(can_receive, nodes)), some_of([each.spec.name for each in volumes])
+    if fit := next((node for node in able if can_run(node, demands)), None):
+        return fit
+    allow = next(filter(None, (to_allow_users(snapshot, each, node) for node in able[:1] for each in volumes)), "")
+    advice = f", or add --keep-release after: {allow}" if allow else ""
+    raise FailedPrecondition(f"no node can take {names} and run its tasks; add a node that can{advice}")
+
+
+def _cut_off(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[str]:
+    """A node without a lease does not stop its tasks by itself."""
+    pairs = ((node, volume) for volume in volumes for node in holders_of(snapshot, volume.spec.name))
+    down = {
+        node_name(node)
+        for node, volume in pairs
+        if node.status.state == NODE_STATE_DOWN and not report_of(node, volume).leased
+    }
+    if down:
+        yield f"make sure that {some_of(sorted(down))} is off; a node that is only cut off keeps writing"
+
+
+def _choose_release(snapshot: Snapshot, stack: str, label: BackupSet, restore: StackRestore) -> None:
+    later = [each for each in snapshot.releases.of_stack(stack) if each.number > label.release]
+    release = snapshot.releases.get(label.release_id)
+    if release is None or release.stack != stack or not has_served(release):
+        why = f"the swarm cannot return to their release {label.release}" if label.release else "they name no release"
+        restore.warnings.append(f"the services may not fit these backups, because {why}")
+        return
+    if label.has_drift:
+        if not later:
+            return  # the stack still has those changes
+        if later[0].source == RELEASE_SOURCE_ADOPTED and has_served(later[0]):
+            release = later[0]
+        else:
+            restore.warnings.append(f"commands had changed the stack after release {label.release}; repeat them")
+    if differs(snapshot, release):
+        restore.release = release.number
+        if snapshot.table(kinds.SOURCE).by_name(stack) is not None:
+            restore.warnings.append("this pauses following; to continue: " + swarmctl("source resume {}", stack))
+
+
+def _later_secrets(snapshot: Snapshot, stack: str, label: BackupSet) -> Iterator[str]:
+    """No release has the earlier content of an external secret."""
+    used = {each.id for service in services_of(snapshot, stack) for _, each in kinds.references(service.spec.task)}
+    later = [
+        secret.spec.name
+        for secret in snapshot.table(kinds.SECRET)
+        if secret.id in used and secret.spec.labels.get(STACK_LABEL) != stack
+        if seconds_of(secret.meta.created_at) > label.at.seconds + 1
+    ]
+    if later:
+        yield f"the secret {some_of(sorted(later))} is newer than the backups; a database may expect its earlier content"

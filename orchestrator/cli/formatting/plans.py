@@ -1,0 +1,28 @@
+"""Prints the plan of a risky command, and asks whether to carry it out."""
+
+from __future__ import annotations
+
+import sys
+
+import typer
+from swarm.errors import FailedPrecondition
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.findings import text_width
+from orchestrator.wording.words import wrapped
+
+
+def show(text: str, head: str = "") -> None:
+    for number, line in enumerate(wrapped(text, text_width() - len(head))):
+        output.line((" " * len(head) if number else head) + line)
+
+
+def is_confirmed(*, dry_run: bool, yes: bool) -> bool:
+    """False for a dry run. Raises FailedPrecondition, typer.Abort."""
+    if dry_run:
+        output.line("Dry run: nothing was changed.")
+        return False
+    sys.stdout.flush()  # the plan comes first, also in a pipe
+    if not yes and not sys.stdin.isatty():
+        raise FailedPrecondition("there is no terminal to ask on; add --yes to accept this plan")
+    return yes or typer.confirm("Continue?", abort=True, err=True)

@@ -1,0 +1,153 @@
+"""Has the nodes back up a set of volumes at one instant (`controllers.volumes.backup_sets`), as they do for a clone."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
+
+from swarm.clock import Clock, timestamp
+from swarm.errors import FailedPrecondition, SwarmError, Unavailable, kind_named
+from swarm.feature_levels import BACKUP_SETS, level_of_node
+from swarm.host.restic import DATA_TIMEOUT
+from swarm.rpc.streams import converse
+from swarm.v1.control_pb2 import Backup, BackupRepository
+from swarm.v1.node_pb2 import BackUpTogetherRequest, BackUpTogetherResponse
+from swarm.v1.node_pb2_grpc import NodeVolumesStub
+from swarm.v1.types_pb2 import BackupSet, Node, Volume
+
+from orchestrator.api.nodes.agents import AgentChannel, call_agent
+from orchestrator.controllers.volumes.backup_sets import DueSet, has_sets
+from orchestrator.controllers.volumes.backups import repository_of
+from orchestrator.releases.contents import captured, drift, stack_of
+from orchestrator.stacks.states import has_run
+from orchestrator.store import Snapshot, Store
+from orchestrator.store.tables import node_name
+from orchestrator.store.threads import in_thread
+
+
+class Outcome(NamedTuple):
+    """Of one volume. It has both if only the removal of old backups failed."""
+
+    backup: Backup | None = None
+    error: SwarmError | None = None
+
+
+class Attempt(NamedTuple):
+    outcomes: dict[str, Outcome]  # by volume
+    complete: BackupSet | None = None
+    set_problem: str = ""  # as in `BackupStatus`
+
+
+class _Interrupted(Unavailable):
+    """Another node has failed before all were frozen."""
+
+
+@dataclass
+class BackupSets:
+    store: Store
+    agent_channel: AgentChannel
+    clock: Clock
+
+    async def make(self, snapshot: Snapshot, due: DueSet) -> Attempt:
+        """If the volumes cannot be captured together, each gets a backup of its own. That is better than none."""
+        nodes = [snapshot.nodes[each.home.node_id] for each in due.volumes]
+        older = next((node for node in nodes if not _knows_sets(snapshot, node)), None)
+        outcomes: dict[str, Outcome] = {}
+        if older is None:
+            label, failures = await self._together(snapshot, due, outcomes)
+            if not failures:
+                is_complete = not due.is_partial and all(each.backup is not None for each in outcomes.values())
+                return Attempt(outcomes, label if is_complete else None)
+            if len(due.volumes) == 1:
+                return Attempt({due.volumes[0].spec.name: Outcome(error=failures[0])})
+            problem = str(min(failures, key=lambda each: isinstance(each, _Interrupted)))
+        else:
+            problem = f'node "{node_name(older)}" runs an older version; upgrade it'
+        for volume in due.volumes:
+            if volume.spec.name not in outcomes:
+                outcomes[volume.spec.name] = await self._alone(snapshot, due.stack, volume)
+        is_explained = any(each.error for each in outcomes.values())
+        return Attempt(outcomes, set_problem=problem if has_sets(snapshot) and not is_explained else "")
+
+    async def _alone(self, snapshot: Snapshot, stack: str, volume: Volume) -> Outcome:
+        node = snapshot.nodes[volume.home.node_id]
+        if _knows_sets(snapshot, node):
+            return (await self.make(snapshot, DueSet(stack, [volume], is_partial=True))).outcomes[volume.spec.name]
+        try:
+            agent, request = NodeVolumesStub(self.agent_channel(node)), repository_of(snapshot, volume)
+            return Outcome(await call_agent(node, lambda _: agent.BackUp(request, timeout=DATA_TIMEOUT)))
+        except SwarmError as error:
+            return Outcome(error=error)
+
+    async def _together(
+        self, snapshot: Snapshot, due: DueSet, outcomes: dict[str, Outcome]
+    ) -> tuple[BackupSet, list[SwarmError]]:
+        """Adds to `outcomes`. Returns the set, and the errors of the nodes that have no outcomes."""
+        node_ids = sorted({each.home.node_id for each in due.volumes})
+        barrier, label, failures = asyncio.Barrier(len(node_ids)), BackupSet(), list[SwarmError]()
+        labelling = asyncio.Lock()
+
+        async def answer(response: BackUpTogetherResponse) -> BackUpTogetherRequest | None:
+            if not response.waits:
+                return None
+            try:
+                await barrier.wait()
+            except asyncio.BrokenBarrierError:
+                raise _Interrupted("another node has failed") from None
+            async with labelling:  # no node freezes before the label is there
+                if not label.HasField("at"):
+                    label.CopyFrom(
+                        await in_thread(self.store.snapshot(), partial(_label, due=due, now=self.clock.wall()))
+                    )
+            return BackUpTogetherRequest(set=label)
+
+        async def on_node(node: Node) -> None:
+            try:
+                volumes = [each for each in due.volumes if each.home.node_id == node.id]
+                request = BackUpTogetherRequest(repositories=_repositories(snapshot, due, volumes))
+                method = partial(NodeVolumesStub(self.agent_channel(node)).BackUpTogether, timeout=DATA_TIMEOUT)
+                response = await call_agent(node, lambda _: converse(method, request, answer))
+                outcomes.update(_outcomes(node, volumes, response or BackUpTogetherResponse()))
+            except SwarmError as error:
+                failures.append(_Interrupted(str(error)) if barrier.broken else error)
+                await barrier.abort()
+
+        await asyncio.gather(*(on_node(snapshot.nodes[id_]) for id_ in node_ids))
+        return label, failures
+
+
+def _knows_sets(snapshot: Snapshot, node: Node) -> bool:
+    return has_sets(snapshot) and level_of_node(node.description) >= BACKUP_SETS
+
+
+def _repositories(snapshot: Snapshot, due: DueSet, volumes: Sequence[Volume]) -> list[BackupRepository]:
+    """The complete sets stay, because nobody knows yet whether the new one will be complete."""
+    found = [repository_of(snapshot, each) for each in volumes]
+    if due.is_partial or len(due.volumes) > 1:
+        for repository, volume in zip(found, volumes, strict=True):
+            repository.kept_sets.extend(volume.backup.sets)
+    return found
+
+
+def _label(snapshot: Snapshot, due: DueSet, now: float) -> BackupSet:
+    after = max(each.backup.contents_at.seconds for each in due.volumes) + 1
+    label = BackupSet(at=timestamp(max(int(now), after)), is_partial=due.is_partial)
+    label.volumes.extend(each.spec.name for each in due.volumes)
+    if ran := list(filter(has_run, snapshot.releases.of_stack(due.stack))):
+        label.release, label.release_id = ran[-1].number, ran[-1].id
+        label.has_drift = any(drift(stack_of(snapshot, ran[-1]), captured(snapshot, due.stack)))
+    return label
+
+
+def _outcomes(node: Node, volumes: Sequence[Volume], response: BackUpTogetherResponse) -> dict[str, Outcome]:
+    """Raises FailedPrecondition. A node's word counts only for the volumes that it was asked for."""
+    results, found = {each.volume: each for each in response.results}, {}
+    for name in (each.spec.name for each in volumes):
+        if (result := results.get(name)) is None:
+            raise FailedPrecondition(f'node "{node_name(node)}" has not finished the backup')
+        error = kind_named(result.error_kind)(f'node "{node_name(node)}": {result.error}') if result.error else None
+        found[name] = Outcome(result.backup if result.HasField("backup") else None, error)
+    return found

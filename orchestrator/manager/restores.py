@@ -1,0 +1,152 @@
+"""The leader's loop that carries out the restores of stacks (`orchestrator.api.restores`).
+
+A node keeps fetched files only while its call lasts. So a new attempt, or a new leader, fetches the volumes again that were not
+replaced yet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TypeVar
+
+from swarm.audit.calls import acting_for
+from swarm.errors import Conflict, DeadlineExceeded, OutcomeUnknown, SwarmError, Unavailable
+from swarm.host.restic import DATA_TIMEOUT
+from swarm.rpc.cancellation import carried_through, first_failure
+from swarm.rpc.streams import converse
+from swarm.supervision import Supervisor
+from swarm.v1.control_pb2 import VolumeTransfer
+from swarm.v1.node_pb2_grpc import NodeVolumesStub
+from swarm.v1.stacks_pb2 import Stack, StackRestore
+
+from orchestrator.api.nodes.agents import AgentChannel, call_agent
+from orchestrator.api.restores import steps
+from orchestrator.controllers.volumes.backups import repository_of
+from orchestrator.objects.backups import backed_up
+from orchestrator.queries.lookup import find_node
+from orchestrator.queries.restores import is_running
+from orchestrator.releases.carrying import Carrier
+from orchestrator.releases.history import Commits
+from orchestrator.store import Snapshot, kinds
+from orchestrator.store.jobs import Job, run_jobs
+from orchestrator.store.threads import in_thread
+
+log = logging.getLogger(__name__)
+
+RETRY_DELAYS = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0)  # seconds; they outlast the reboot of a node
+STEP_TIMEOUT = 1800.0  # seconds for the tasks to stop, or for another step without data
+CHECK_INTERVAL = 0.25  # seconds
+_PASSING = (Unavailable, OutcomeUnknown, Conflict)
+T = TypeVar("T")
+
+
+@dataclass
+class StackRestores:
+    carrier: Carrier
+    agent_channel: AgentChannel
+
+    async def run(self, supervisor: Supervisor) -> None:
+        """Runs until cancelled."""
+        await run_jobs(self.carrier.store, [kinds.STACK], self._jobs, supervisor)
+
+    def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
+        for stack in snapshot.table(kinds.STACK):
+            if is_running(stack.restore):
+                job = _Restore(self.carrier, self.agent_channel, stack)
+                yield Job(f"restore of stack {stack.spec.name}", job.run, stack.restore.id)
+
+
+@dataclass
+class _Restore:
+    carrier: Carrier
+    agent_channel: AgentChannel
+    began_with: Stack
+
+    async def run(self) -> None:
+        with suppress(*_PASSING), acting_for(self.began_with.restore.actor):  # the job then runs again
+            try:
+                await self._attempt_with_retries()
+            except SwarmError as error:
+                log.warning("the restore of stack %s failed: %s", self.began_with.spec.name, error)
+                await self._write(partial(steps.give_up, error=error))
+
+    async def _attempt_with_retries(self) -> None:
+        for delay in RETRY_DELAYS:
+            with suppress(*_PASSING):
+                return await self._attempt()
+            await self._write(steps.resume)
+            await asyncio.sleep(delay)
+        return await self._attempt()
+
+    async def _attempt(self) -> None:
+        now, ids = self.carrier.clock.wall, self.carrier.ids
+        await self._write(steps.resume)  # an earlier leader may have stopped them
+        if (restore := self._stack().restore).stage != StackRestore.STAGE_STARTING:
+            left = [each for each in restore.volumes if each.backup_id and not each.is_replaced]
+            fetched, may_replace = asyncio.Semaphore(0), asyncio.Event()
+            async with first_failure() as group:
+                for each in left:
+                    group.create_task(self._replace(each, fetched, may_replace))
+                for _ in left:
+                    await fetched.acquire()
+                await self._write(steps.stop)
+                await self._until(steps.have_stopped, "its tasks have not stopped")
+                await self._write(lambda snapshot, stack: steps.begin_replacing(snapshot, stack, now(), ids))
+                await self._until(steps.are_promoted, "its volumes have not got a node")
+                may_replace.set()
+            await self._write(lambda _, stack: steps.begin_starting(stack))
+        await self._write(lambda snapshot, stack: steps.return_to_release(snapshot, stack, now(), ids))
+        await self._until(steps.is_written, "its release was not written")
+        await self._write(steps.finish)
+
+    async def _replace(
+        self, entry: StackRestore.Volume, fetched: asyncio.Semaphore, may_replace: asyncio.Event
+    ) -> None:
+        snapshot = self.carrier.store.snapshot()
+        node = find_node(snapshot, steps.node_for(snapshot, entry))
+        start = VolumeTransfer.Start(name=entry.name, restore=True, staged=True, backup_id=entry.backup_id)
+        start.repository.CopyFrom(repository_of(snapshot, backed_up(snapshot, entry.name)))
+
+        async def answer(response: VolumeTransfer) -> VolumeTransfer | None:
+            if not response.ready:
+                return None
+            fetched.release()
+            await may_replace.wait()
+            return VolumeTransfer(proceed=steps.primary_for(self.carrier.store.snapshot(), entry, node.id))
+
+        method = partial(NodeVolumesStub(self.agent_channel(node)).Transfer, timeout=DATA_TIMEOUT)
+        try:
+            last = await call_agent(node, lambda _: converse(method, VolumeTransfer(start=start), answer), Unavailable)
+            if last is None or last.WhichOneof("part") != "end":
+                raise Unavailable("its node has not finished the restore")
+        except SwarmError as error:
+            raise type(error)(f"volume {entry.name}: {error}") from error
+        await self._write(lambda _, stack: steps.replaced(stack, entry.name, last.aside))
+
+    def _stack(self) -> Stack:
+        """Raises Conflict if this restore is over. The job is then about to be cancelled."""
+        stack = self.carrier.store.snapshot().get(kinds.STACK, self.began_with.id)
+        if stack is None or stack.restore.id != self.began_with.restore.id or not is_running(stack.restore):
+            raise Conflict("the restore has ended")
+        return stack
+
+    async def _decided(self, decide: Callable[[Snapshot, Stack], T]) -> T:
+        stack = self._stack()
+        return await in_thread(self.carrier.store.snapshot(), lambda snapshot: decide(snapshot, stack))
+
+    async def _write(self, decide: Callable[[Snapshot, Stack], Commits]) -> None:
+        async with self.carrier.writing:
+            commits = await self._decided(decide)
+            await carried_through(self.carrier.commit(list(filter(None, commits))))  # the write may end this job
+
+    async def _until(self, is_done: Callable[[Snapshot, Stack], bool], otherwise: str) -> None:
+        deadline = self.carrier.clock.monotonic() + STEP_TIMEOUT
+        while not await self._decided(is_done):
+            if self.carrier.clock.monotonic() > deadline:
+                raise DeadlineExceeded(f"{otherwise} within {STEP_TIMEOUT / 60:.0f} minutes")
+            await asyncio.sleep(CHECK_INTERVAL)
