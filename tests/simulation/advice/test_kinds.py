@@ -20,7 +20,7 @@ NOT_RUN = {
         service:server-errors service:stalled service:starting volume:copy-in-use""",
     "it has no command: users wait, or repair their program, image or files": """
         certificate:ca-rotation image:image-lost image:image-one-holder service:anonymous-data service:not-listening
-        service:unreachable service:untrusted-image stack:not-removed""",
+        service:unreachable service:untrusted-image stack:not-removed stack:restoring""",
     "it acts on a host, its network or its version": """
         manager:certificate-expired manager:no-leader manager:unreachable node:cannot-encrypt node:firewall node:no-console
         node:unconnected node:unfit swarm:address-doubled swarm:key-rotation swarm:mixed-versions swarm:no-relay
@@ -29,12 +29,16 @@ NOT_RUN = {
 IN_A_LAB = {  # these cluster tests run the printed advice, and see the finding end
     "service:egress-refused": "test_team_limits.py::test_a_task_reaches_only_what_its_team_may",
 }
+IN_THE_SWARM_SIMULATION = {"volume:backup-partial", "stack:restore-unfinished"}  # `tests/simulation/swarm/forge.py`
 
 
 def test_each_kind_is_run_or_says_why_not() -> None:
     for path in Path(__file__).parent.glob("test_*.py"):
         import_module(f"{__package__}.{path.stem}")  # that registers its cases
-    run, excused = {*(each.finding for each in CASES), *FOLLOWED, *IN_A_LAB}, " ".join(NOT_RUN.values()).split()
+    run, excused = (
+        {*(each.finding for each in CASES), *FOLLOWED, *IN_A_LAB, *IN_THE_SWARM_SIMULATION},
+        " ".join(NOT_RUN.values()).split(),
+    )
     assert run.isdisjoint(excused)
     listed = [each.split(":") for each in (*run, *excused)]
     assert {kind for _, kind in listed} - {"*"} == set(get_args(Kind))

@@ -13,7 +13,7 @@ from swarm.errors import AlreadyExists, FailedPrecondition, ResourceExhausted, S
 from swarm.names import HOOK_LABEL
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import DeployStackRequest
+from swarm.v1.control_pb2 import Backup, BackupRepository, DeployStackRequest
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.teams_pb2 import Quota, Team, TeamSpec
 
@@ -106,6 +106,10 @@ class CloneWorld(PodWorld):
         self._report(node.id, self._volumes(node.id) | {each.name for each in request.volumes})
         await self._reach(node)
         return CloneVolumesResponse()
+
+    async def list_backups(self, node: types.Node, repository: BackupRepository) -> list[Backup]:
+        await self._reach(node)
+        return []
 
     async def ask_route(self, node: types.Node, task_id: str, check: types.RouteCheck) -> int:
         await self._reach(node)

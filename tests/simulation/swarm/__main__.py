@@ -13,7 +13,8 @@ MODULE = "tests.simulation.swarm"
 
 def main():
     from tests.simulation.swarm.defects import DEFECTS
-    from tests.simulation.swarm.plays import PLAYS, NoSuchCommit
+    from tests.simulation.swarm.faults import NoSuchCommit
+    from tests.simulation.swarm.plays import PLAYS
     from tests.simulation.swarm.world import Violation
 
     parser = argparse.ArgumentParser(prog=f"python -m {MODULE}", description=__doc__)

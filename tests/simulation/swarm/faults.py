@@ -13,6 +13,10 @@ from orchestrator.store.changes import from_action, key_of_change
 SHORT, LONG = (1.0, 10.0), (10.0, 90.0)  # seconds
 
 
+class NoSuchCommit(Exception):
+    """A play that loses the leader at each commit in turn has come to its end."""
+
+
 class Faults:
     def __init__(self, world, site, rng):
         self._world, self._site, self._rng = world, site, rng

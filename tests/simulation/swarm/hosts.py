@@ -55,17 +55,17 @@ LEFT_OUT = {
 class WatchedSupervisor(Supervisor):
     """Reports each failure of a loop that no election explains."""
 
-    def __init__(self, program, on_failure):
+    def __init__(self, program, world):
         super().__init__(program, SystemClock(), random.Random())
-        self._on_failure = on_failure
+        self._world = world
 
     async def supervise(self, name, loop, *, fatal=()):
-        if name not in LEFT_OUT:
+        if name not in self._world.left_out:
             await super().supervise(name, loop, fatal=fatal)
 
     def _count(self, name, error):
         if not isinstance(error, ROUTINE):
-            self._on_failure(f'the loop "{name}" failed', error)
+            self._world.on_exception(f'the loop "{name}" failed', error)
         return super()._count(name, error)
 
 
@@ -84,7 +84,7 @@ class Manager(process.Manager):
             ready_fd=None,
             agent_socket=host.options.node_socket,
         )
-        super().__init__(options, ManagerKeys(host.paths), WatchedSupervisor("manager", host.world.on_exception))
+        super().__init__(options, ManagerKeys(host.paths), WatchedSupervisor("manager", host.world))
         self._sources.workers = Workers(host, self._sources.workers)
 
     def _make_consensus(self):
@@ -102,7 +102,7 @@ class Host:
         self.runtime, self.images = Runtime(self), Images(world.registry)
         self.data_plane = self.proxy = self.member = self.manager = None
         self.processes = {}  # by program
-        self.is_on = False
+        self.is_on, self.failing_captures = False, 0
 
     @property
     def is_reachable(self):
@@ -164,7 +164,7 @@ class Host:
     def _parts(self):
         """As `agent.daemon.Daemon` connects them."""
         clock, rng, directories = SystemClock(), random.Random(), self.directories
-        supervisor = WatchedSupervisor("swarmd", self.world.on_exception)
+        supervisor = WatchedSupervisor("swarmd", self.world)
         volumes, freezer = VolumeStore(directories), Freezer(self.runtime, self.options.run / "frozen")
         backends = Backends(
             runtime=self.runtime,

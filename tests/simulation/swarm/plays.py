@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from tests.simulation.swarm import growth, rules
+from tests.simulation.swarm import forge, growth, rules
+from tests.simulation.swarm.faults import NoSuchCommit
 from tests.simulation.swarm.scenario import Scenario, simulate
 from tests.simulation.swarm.shop import Traits
 
@@ -18,10 +19,6 @@ BOUNDED = {
     "HealthSeries._points",  # six hours
     "swarm.v1.SourceStatus.rolled_back",  # KEPT_ROLLED_BACK
 }
-
-
-class NoSuchCommit(Exception):
-    """The release has fewer commits."""
 
 
 def random_history(seed):
@@ -89,4 +86,12 @@ async def _day(scenario):
     await scenario.judge()
 
 
-PLAYS = {"random": random_history, "good-release": good_release, "bad-release": bad_release, "long": long_run}
+PLAYS = {
+    "random": random_history,
+    "good-release": good_release,
+    "bad-release": bad_release,
+    "long": long_run,
+    "data": forge.restore_with_faults,
+    "restore": forge.restore_losing_leader,
+    "partial-sets": forge.partial_sets,
+}

@@ -97,7 +97,7 @@ class Build:
             volume.update(setting=setup.setting)
         database = None
         if self.traits.has_database:
-            database = await _connected(container)
+            database = await connected(container)
         if error := setup.error_at_start(volume and volume.read(), database and database.read()):
             return error
         if database and database.read()["schema"] < self.schema:
@@ -108,20 +108,20 @@ class Build:
 
     def _status(self, container):
         if self.traits.has_database:
-            database = _database_of(container)
+            database = database_of(container)
             if not database or database.read().get("schema") != self.schema:
                 return 500
         return 500 if self.flaw == "answers 500" else 200
 
 
-async def _connected(container):
+async def connected(container):
     while True:
-        if database := _database_of(container):
+        if database := database_of(container):
             return database
         await asyncio.sleep(1)
 
 
-def _database_of(container):
+def database_of(container):
     """The disk of the database that the container reaches by its name."""
     host = container.host
     for endpoint in host.data_plane.endpoints:

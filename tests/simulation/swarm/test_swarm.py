@@ -40,6 +40,19 @@ def test_a_release_ends_the_same_wherever_the_leader_is_lost(play):
     assert_passes("--play", play, "--exit-first", 0, MAX_LOSSES)
 
 
+def test_a_restore_ends_the_same_wherever_the_leader_is_lost():
+    assert_passes("--play", "restore", "--exit-first", 0, MAX_LOSSES)
+
+
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.essential), *range(1, 10)])
+def test_rows_keep_their_files_through_faults_in_backups_and_restores(seed):
+    assert_passes("--play", "data", seed)
+
+
+def test_a_complete_set_follows_each_partial_one():
+    assert_passes("--play", "partial-sets", 0)
+
+
 def test_nothing_grows_in_a_long_run():
     assert_passes("--play", "long", 0)
 

@@ -32,11 +32,12 @@ from orchestrator.manager.bootstrap import initialize, read_bootstrap, write_boo
 from orchestrator.manager.options import InitOptions
 from orchestrator.store import Store, merge_changes
 from tests.simulation.swarm.commands import Command, Exit, own_streams
-from tests.simulation.swarm.hosts import Host
+from tests.simulation.swarm.hosts import LEFT_OUT, Host
 from tests.simulation.swarm.machines.consensus import Log
 from tests.simulation.swarm.machines.containers import Registry
 from tests.simulation.swarm.machines.network import Network
 from tests.simulation.swarm.machines.processes import Processes, host_of
+from tests.simulation.swarm.machines.storage import Storage
 from tests.simulation.swarm.machines.system import stand_ins
 from tests.simulation.swarm.repository import Repository
 from tests.support.virtual_time import PROCESS
@@ -59,11 +60,13 @@ class Violation(AssertionError):
 class World:
     """The listeners `on_exit` and `on_build` get each container that exits by itself, and each commit that is built."""
 
-    def __init__(self, seed, directory):
+    def __init__(self, seed, directory, *, makes_backups=False):
         self.seed, self.directory, self.loop = seed, directory, Processes()
         self.rng, self.entropy = random.Random(f"timing {seed}"), random.Random(f"entropy {seed}")
         self.network = Network(self.loop, self.rng, lambda path: self.fail("exceptions", f"no server has {path}"))
         self.log, self.registry, self.repository = Log(self.network, self.rng), Registry(), Repository()
+        self.storage = Storage(directory / "backups", self.rng)
+        self.left_out = LEFT_OUT - {"backups"} if makes_backups else LEFT_OUT
         self.network.addresses = {name: f"192.0.2.{n}" for n, name in enumerate((*MANAGERS, *WORKERS, LAPTOP), 1)}
         self.hosts = {
             name: Host(self, name, self.network.addresses[name], is_manager=name in MANAGERS)

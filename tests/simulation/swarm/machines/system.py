@@ -23,6 +23,8 @@ from unittest import mock
 
 import grpc
 from swarm.addresses import split_address
+from swarm.errors import ResourceExhausted
+from swarm.host import restic
 from swarm.ids import id_source
 from swarm.rpc import probe
 from swarm.rpc.servers import RpcServer
@@ -39,7 +41,7 @@ from orchestrator.cli.commands.stack import submitting
 from orchestrator.client import caller, failover
 from orchestrator.client.session import Session
 from orchestrator.store import collector
-from tests.simulation.swarm.machines import network
+from tests.simulation.swarm.machines import network, storage
 from tests.simulation.swarm.machines.processes import BlockingProgram, block
 from tests.support.virtual_time import PROCESS
 
@@ -56,7 +58,7 @@ def stand_ins(world):
         gc.collect(1)
         gc.disable()  # it would finalize generators at moments that depend on earlier runs
         stack.callback(gc.enable)
-        stack.enter_context(_replaced(dict((*_containers(world), *_files(), *_connections(world.network)))))
+        stack.enter_context(_replaced(dict((*_containers(world), *_files(world), *_connections(world.network)))))
         yield
 
 
@@ -176,7 +178,7 @@ def _containers(world):
     yield traffic.has_sent_data, has_sent_data
 
 
-def _files():
+def _files(world):
     def files_in(path):
         return {str(each.relative_to(path)): each.read_bytes() for each in sorted(path.rglob("*")) if each.is_file()}
 
@@ -191,6 +193,9 @@ def _files():
 
     async def capture_together(targets, quiesce, *arguments):
         await asyncio.sleep(COPY_TIME)
+        if (host := world.current_host()).failing_captures:
+            host.failing_captures -= 1
+            raise ResourceExhausted("the disk is full")
         async with quiesce():
             for source, target in targets.items():
                 shutil.copytree(source, target)
@@ -199,4 +204,5 @@ def _files():
     yield upgrades.fingerprint, fingerprint
     yield disk.tree_sizes, tree_sizes
     yield capture.capture_together, capture_together
+    yield restic.Restic, partial(storage.Restic, world.storage)
     yield capture.has_reflinks, lambda *paths: False
