@@ -200,7 +200,7 @@ class Manager:
                     ReleaseSnapshots(self._control.releases, Agents(self._channels.to_agent)).run, supervisor
                 ),
                 "restores of stacks": partial(
-                    StackRestores(self._control.releases, self._channels.to_agent).run, supervisor
+                    StackRestores(self._control.releases, self._channels.to_agent, self._rng).run, supervisor
                 ),
                 "image updates": partial(self._control.follow_images, supervisor),
                 "leader event": self._record_leadership,

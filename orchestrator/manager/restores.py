@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,7 +18,8 @@ from typing import TypeVar
 from swarm.audit.calls import acting_for
 from swarm.errors import Conflict, DeadlineExceeded, OutcomeUnknown, SwarmError, Unavailable
 from swarm.host.restic import DATA_TIMEOUT
-from swarm.rpc.cancellation import carried_through, first_failure
+from swarm.rpc.cancellation import carried_through, first_failure, raise_if_cancelled
+from swarm.rpc.retry import Backoff, retry
 from swarm.rpc.streams import converse
 from swarm.supervision import Supervisor
 from swarm.v1.control_pb2 import VolumeTransfer
@@ -38,7 +40,7 @@ from orchestrator.store.threads import in_thread
 
 log = logging.getLogger(__name__)
 
-RETRY_DELAYS = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0)  # seconds; they outlast the reboot of a node
+RETRIES = Backoff(first=1.0, maximum=60.0, attempts=9)  # they outlast the reboot of a node
 STEP_TIMEOUT = 1800.0  # seconds for the tasks to stop, or for another step without data
 CHECK_INTERVAL = 0.25  # seconds
 _PASSING = (Unavailable, OutcomeUnknown, Conflict)
@@ -49,6 +51,7 @@ T = TypeVar("T")
 class StackRestores:
     carrier: Carrier
     agent_channel: AgentChannel
+    rng: random.Random
 
     async def run(self, supervisor: Supervisor) -> None:
         """Runs until cancelled."""
@@ -57,7 +60,7 @@ class StackRestores:
     def _jobs(self, snapshot: Snapshot) -> Iterator[Job]:
         for stack in snapshot.table(kinds.STACK):
             if is_running(stack.restore):
-                job = _Restore(self.carrier, self.agent_channel, stack)
+                job = _Restore(self.carrier, self.agent_channel, self.rng, stack)
                 yield Job(f"restore of stack {stack.spec.name}", job.run, stack.restore.id)
 
 
@@ -65,23 +68,28 @@ class StackRestores:
 class _Restore:
     carrier: Carrier
     agent_channel: AgentChannel
+    rng: random.Random
     began_with: Stack
 
     async def run(self) -> None:
         with suppress(*_PASSING), acting_for(self.began_with.restore.actor):  # the job then runs again
             try:
-                await self._attempt_with_retries()
+                # Each attempt has its own task, because its task group may lose or fake a cancellation.
+                await retry(
+                    lambda: asyncio.ensure_future(self._attempt()),
+                    backoff=RETRIES,
+                    rng=self.rng,
+                    on=_PASSING,
+                    sleep=self._pause,
+                )
             except SwarmError as error:
+                raise_if_cancelled()
                 log.warning("the restore of stack %s failed: %s", self.began_with.spec.name, error)
                 await self._write(partial(steps.give_up, error=error))
 
-    async def _attempt_with_retries(self) -> None:
-        for delay in RETRY_DELAYS:
-            with suppress(*_PASSING):
-                return await self._attempt()
-            await self._write(steps.resume)
-            await asyncio.sleep(delay)
-        return await self._attempt()
+    async def _pause(self, seconds: float) -> None:
+        await self._write(steps.resume)
+        await asyncio.sleep(seconds)
 
     async def _attempt(self) -> None:
         now, ids = self.carrier.clock.wall, self.carrier.ids

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 import threading
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator, Coroutine
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
@@ -37,7 +37,23 @@ class _Agent:
 
         return call
 
-    unary_stream = stream_unary = stream_stream = unary_unary
+    unary_stream = stream_unary = unary_unary
+
+    def stream_stream(self, path: str, **_: Any) -> Any:
+        """The world's method gets the requests, and yields the responses."""
+        name = f"agent_{path.rpartition('/')[2].lower()}"
+        return lambda requests, **_: _Stream(getattr(self.log.world, name)(self.node, requests))
+
+
+class _Stream:
+    def __init__(self, responses: AsyncIterator[Any]) -> None:
+        self.responses = responses
+
+    def __aiter__(self) -> AsyncIterator[Any]:
+        return self.responses
+
+    def cancel(self) -> None:
+        """Its responses have ended."""
 
 
 class _WorldLog(LocalConsensus):

@@ -11,6 +11,7 @@ import pytest
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition
 from swarm.v1.control_pb2 import Backup, BackupRepository
+from swarm.v1.node_pb2 import BackUpTogetherResponse
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.controllers.volumes.backups import RETRY
@@ -33,6 +34,13 @@ class BackupWorld(CopyingWorld):
         if request.plan.target in self.full:
             raise FailedPrecondition("no space left on device")
         return Backup(contents_at=timestamp(self.now))
+
+    async def agent_backuptogether(self, node: Node, requests):
+        (repository,) = (await anext(requests)).repositories
+        yield BackUpTogetherResponse(waits=True)
+        at = (await anext(requests)).set.at
+        self.agent_backup(node, repository)
+        yield BackUpTogetherResponse(results=[{"volume": repository.volume, "backup": Backup(contents_at=at)}])
 
 
 class Restic:

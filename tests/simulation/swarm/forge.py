@@ -239,7 +239,7 @@ def partial_sets(seed):
     """A repository fails, a host is off, and a capture fails. Each time the rest is backed up, and a complete set follows."""
 
     async def until_complete(forge):
-        await forge.until(lambda: forge.sets()[-1].is_complete, "no complete set follows")
+        await forge.until(lambda: any(each.is_complete for each in forge.sets()[-1:]), "no complete set follows")
         await asyncio.sleep(30)
 
     async def expect_partial(forge, count, volumes):

@@ -15,7 +15,7 @@ import pytest
 from swarm.clock import SystemClock
 from swarm.errors import ResourceExhausted, Unavailable
 from swarm.names import superseded_volume
-from swarm.v1.node_pb2 import CloneVolumesRequest
+from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 
 from agent.host.layout import Directories
 from agent.volumes.replication import cloning, together
@@ -122,7 +122,10 @@ async def test_containers_wait_for_other_nodes_but_not_for_ever(
 
     try:
         async for each in together.together(
-            lambda it: cloning.clone(store, REQUEST, it, SystemClock()), frozen, signals()
+            lambda it: cloning.clone(store, REQUEST, it, SystemClock()),
+            frozen,
+            signals(),
+            CloneVolumesResponse(waits=True),
         ):
             if each.waits:
                 asked.release()

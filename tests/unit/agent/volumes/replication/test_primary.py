@@ -10,15 +10,14 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from swarm.clock import SystemClock
 from swarm.errors import Unavailable
-from swarm.host import restic
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import BackupRepository
+from swarm.v1.control_pb2 import Backup, BackupRepository
 
 from agent.host.layout import Directories
 from agent.services import volumes as service
-from agent.volumes.replication import rounds
+from agent.volumes.replication import backups, rounds
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.primary import PrimaryVolumes
 from agent.volumes.store import SwarmHooks, VolumeStore
@@ -89,10 +88,12 @@ async def test_a_backup_is_not_ahead_of_a_copy_that_may_take_over(
         events.append("copy")
         return Mock(problems=problems, froze=0.0, ahead=())
 
-    repository = AsyncMock(**{"backups.return_value": [], "back_up.side_effect": lambda *_: events.append("backup")})
+    repository = AsyncMock(
+        **{"backups.return_value": [], "back_up.side_effect": lambda *_: events.append("backup") or Backup()}
+    )
     monkeypatch.setattr(rounds, "copy_round", copy_round)
-    monkeypatch.setattr(restic, "Restic", lambda _: repository)
-    monkeypatch.setattr(service, "snapshot", lambda *_: nullcontext(captured.set()))
+    monkeypatch.setattr(backups, "Restic", lambda _: repository)
+    monkeypatch.setattr(backups, "snapshots", lambda *_: nullcontext(captured.set() or {"data": tmp_path}))
     data = volume(1, keeps_own=True)
     if fails_over:
         data.spec.copies.failover.FromSeconds(30)
