@@ -17,6 +17,7 @@ from pathlib import Path
 from swarm.specs.storage.backup_sets import sets_in
 from swarm.v1.stacks_pb2 import StackRestore
 
+from orchestrator.controllers.volumes.backups import RETRY
 from orchestrator.queries.restores import is_running
 from orchestrator.store import kinds
 from tests.simulation.swarm.faults import Faults, NoSuchCommit
@@ -253,7 +254,7 @@ def partial_sets(seed):
         await until_complete(forge)
         count, world.storage.broken = len(forge.sets()), {FILES}
         await forge.swarmctl(*backup)
-        await asyncio.sleep(700)  # the retries leave the other volume alone
+        await asyncio.sleep(RETRY + 30)  # the retries leave the other volume alone
         await expect_partial(forge, count, [ROWS])
         world.storage.broken = set()
         await until_complete(forge)
@@ -268,7 +269,7 @@ def partial_sets(seed):
 
         count, host.failing_captures = len(forge.sets()), 1
         await forge.swarmctl(*backup)
-        await asyncio.sleep(700)
+        await asyncio.sleep(RETRY + 30)
         await expect_partial(forge, count, [FILES, ROWS])
         await forge.follow_advice("backup-partial")
         await until_complete(forge)
