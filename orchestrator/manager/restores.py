@@ -26,6 +26,7 @@ from swarm.v1.control_pb2 import VolumeTransfer
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.stacks_pb2 import Stack, StackRestore
 
+from orchestrator.api.calls import CONFLICTS
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.api.restores import steps
 from orchestrator.controllers.volumes.backups import repository_of
@@ -134,7 +135,7 @@ class _Restore:
                 raise Unavailable("its node has not finished the restore")
         except SwarmError as error:
             raise type(error)(f"volume {entry.name}: {error}") from error
-        await self._write(lambda _, stack: steps.replaced(stack, entry.name, last.aside))
+        await self._write(partial(steps.replaced, name=entry.name, kept_as=last.aside, now=self.carrier.clock.wall()))
 
     def _stack(self) -> Stack:
         """Raises Conflict if this restore is over. The job is then about to be cancelled."""
@@ -148,9 +149,12 @@ class _Restore:
         return await in_thread(self.carrier.store.snapshot(), lambda snapshot: decide(snapshot, stack))
 
     async def _write(self, decide: Callable[[Snapshot, Stack], Commits]) -> None:
-        async with self.carrier.writing:
-            commits = await self._decided(decide)
-            await carried_through(self.carrier.commit(list(filter(None, commits))))  # the write may end this job
+        async def attempt() -> None:
+            commits = list(filter(None, await self._decided(decide)))
+            await carried_through(self.carrier.commit(commits))  # the write may end this job
+
+        async with self.carrier.writing:  # the control loop writes services and volumes without this lock
+            await retry(attempt, backoff=CONFLICTS, rng=self.rng, on=(Conflict,))
 
     async def _until(self, is_done: Callable[[Snapshot, Stack], bool], otherwise: str) -> None:
         deadline = self.carrier.clock.monotonic() + STEP_TIMEOUT

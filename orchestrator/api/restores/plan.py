@@ -22,6 +22,7 @@ from orchestrator.queries.clones import stack_named
 from orchestrator.queries.lookup import find_node
 from orchestrator.queries.restores import is_half_restored
 from orchestrator.releases.contents import captured, drift, services_of, stack_of
+from orchestrator.scheduler.volumes.contents import awaited_node
 from orchestrator.scheduler.volumes.placement import copies_of, is_lost, report_of, to_allow_users, users_of
 from orchestrator.scheduler.volumes.primaries import has_single_slot
 from orchestrator.scheduler.volumes.remedies import volume_named
@@ -36,6 +37,10 @@ def plan_restore(snapshot: Snapshot, request: RestoreStackRequest) -> StackResto
     features.check_writable(BACKUP_SETS, features.level_of(snapshot.cluster), "the restore of a stack")
     if not services_of(snapshot, name):
         raise NotFound(f'stack "{name}" has no services; deploy it first')
+    if node := awaited_node(snapshot):
+        raise FailedPrecondition(
+            f'node "{node_name(node)}" has not reported since the swarm was restored; repeat in a minute'
+        )
     own = {each.spec.name for each in volumes_with_backups(snapshot, name)}
     if not chosen or not own.issuperset(chosen) or not all(backup.id for backup in chosen.values()):
         raise InvalidArgument(f"volumes: name a backup for some of {some_of(sorted(own)) or 'none'}")

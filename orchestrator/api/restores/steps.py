@@ -7,16 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.clock import timestamp
 from swarm.errors import Conflict, SwarmError, kind_named
 from swarm.ids import IdSource
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.control_pb2 import PromoteVolumeRequest
 from swarm.v1.stacks_pb2 import Release, Stack, StackRestore
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service, Volume
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Rewind, Service, Volume
 
 from orchestrator.api.restores.plan import differs, needs_promotion
 from orchestrator.api.volumes.moves import promote
 from orchestrator.controllers.modes.stopped import starts_at, with_stopped
+from orchestrator.objects.backups import backed_up
 from orchestrator.objects.volumes import services_using
 from orchestrator.releases.contents import services_of
 from orchestrator.releases.history import MAX_ERROR, Commits
@@ -92,11 +94,12 @@ def primary_for(snapshot: Snapshot, entry: StackRestore.Volume, node_id: str) ->
     return volume if volume.home.node_id else Volume()
 
 
-def replaced(stack: Stack, name: str, kept_as: str) -> Commits:
-    changed = copy_of(stack)
+def replaced(snapshot: Snapshot, stack: Stack, name: str, kept_as: str, now: float) -> Commits:
+    changed, volume = copy_of(stack), copy_of(backed_up(snapshot, name))
     entry = next(each for each in changed.restore.volumes if each.name == name)
     entry.is_replaced, entry.kept_as = True, kept_as
-    return [[Update(changed)]]
+    volume.rewind.CopyFrom(Rewind(to=entry.contents_at, at=timestamp(now)))
+    return [[Update(changed), Update(volume)]]
 
 
 def begin_starting(stack: Stack) -> Commits:

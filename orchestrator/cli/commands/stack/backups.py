@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import typer
+from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.advice import swarmctl
 from swarm.errors import Conflict, FailedPrecondition, NotFound, kind_named
 from swarm.feature_levels import BACKUP_SETS, FINISH_UPGRADE
@@ -27,7 +28,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.plans import is_confirmed, show
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import Managers, session
+from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings
 from orchestrator.cli.startup.lazy import takes
@@ -112,7 +113,12 @@ class RestoreFlags(WaitFlags):
 
 
 @takes(RestoreFlags)
-def restore(context: typer.Context, name: StackName, *, options: RestoreFlags) -> None:
+def restore(
+    context: typer.Context,
+    names: Annotated[list[str], typer.Argument(metavar="STACK…", help="Names of stacks")],
+    *,
+    options: RestoreFlags,
+) -> None:
     """Return all volumes of a stack to one set of backups, with the release that belongs to it.
 
     The services run until all files have arrived. The replaced files are kept. The restore continues if you interrupt
@@ -120,6 +126,10 @@ def restore(context: typer.Context, name: StackName, *, options: RestoreFlags) -
     """
     until = None if options.at == "latest" else moment(options.at, "--at", time.time())
     managers, deadline = session(context).control(), Deadline(options)
+    for_each(names, lambda name: _restore(managers, name, until, options, deadline))
+
+
+def _restore(managers: Managers, name: str, until: Timestamp | None, options: RestoreFlags, deadline: Deadline) -> None:
     found = _list(managers, _volumes(managers, name), options.node)
     chosen = choose(found) if until is None else choose(found, until.seconds)
     if not chosen:
