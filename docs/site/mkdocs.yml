@@ -58,6 +58,7 @@ nav:
           - guides/upgrading.md
           - guides/troubleshooting.md
           - guides/recovery.md
+          - guides/total-loss.md
   - Reference:
       - Commands: reference/commands.md
       - Limits: reference/limits.md

@@ -16,7 +16,7 @@ from tests.support.lab import TestLab, temporary_lab
 from tests.support.waiting import eventually
 
 PAGE = "docs/guides/total-loss.md#bring-the-sites-back"
-# `web` stores a file, and then asks `db` on another node to store its row.
+# `web` stores a file, and then asks `db` on another node to store its row. At its start, it drops a file without a row.
 COMPOSE = """
 services:
   web:
@@ -25,8 +25,10 @@ services:
     entrypoint: [sh, -c]
     command:
       - |
-        echo $$(cat /files/all | wc -l) $$(wget -qO- http://db/cgi-bin/count) {version} >/found
-        while :; do echo file >>/files/all; until wget -qO- http://db/cgi-bin/add; do sleep 1; done; usleep 50000; done
+        until rows=$$(wget -qO- http://db/cgi-bin/count); do sleep 1; done; touch /files/all
+        echo $$(wc -l </files/all) $$rows {version} >/found
+        sed -i "$$((rows + 1)),\\$$d" /files/all
+        while echo file >>/files/all && wget -qO- http://db/cgi-bin/add; do usleep 50000; done
     depends_on: [db]
     volumes: ["files:/files", "cache:/cache"]
   db:
@@ -104,8 +106,8 @@ def test_rows_keep_their_files_through_a_restore_and_the_loss_of_all_hosts(
         assert install.startswith("apt-get") and len(commands) <= 4
         said = ""
         for line in commands:
-            line = line.replace("s3:https://s3.example.com", host).replace("vault.txt", str(vault))
-            said += lab.swarmctl(*shlex.split(line)[1:], node="w2", timeout=300)
+            words = shlex.split(line.replace("s3:https://s3.example.com", host).replace("vault.txt", str(vault)))
+            said += lab.swarmctl(*words[1:], node="w2", timeout=300)
         assert set(without_times(manual.text_of(PAGE).split("```")[3].strip())) <= set(without_times(said))
         files, rows, version = found_at_start(lab, "w2")
-        assert rows > 0 and files - rows in (0, 1, 2) and version == 3  # the first restore may have added one file
+        assert rows > 0 and files - rows in (0, 1) and version == 3
