@@ -49,7 +49,7 @@ NOT_FOUND = {
 }
 NOT_THEIRS = {  # a refusal of the name
     "Control": """CreateService CreateNetwork CreateObject CheckStack DeployStack StageReleaseFile RollBackStack
-        ApproveStack ForgetStack AbandonDeployment
+        ApproveStack ForgetStack AbandonDeployment RestoreStack
         CheckImages PublishImage UnpublishImage RemoveVolume ListBackups RequestBackup DecryptDataKey""",
     "BuildHost": "Solve Inspect Tag Push PushIndex Remove",
 }

@@ -1,0 +1,60 @@
+"""Sets of backups: how they are read from restic's tags, which one a restore takes, and which ones stay."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from swarm.clock import timestamp
+from swarm.specs.storage.backup_sets import as_tags, choose, is_one_moment, kept_sets, set_of, sets_in
+from swarm.v1.control_pb2 import Backup
+from swarm.v1.types_pb2 import BackupPlan, BackupSet
+
+DAY = 86400
+
+
+def backup(at: int, *volumes: str, is_partial: bool = False) -> Backup:
+    """Without volumes, it is from before feature level 9."""
+    label = BackupSet(at=timestamp(at), volumes=volumes, is_partial=is_partial)
+    return Backup(id=str(at), contents_at=label.at, tags=as_tags(label) if volumes else ["contents=AA=="])
+
+
+def times(chosen: dict[str, Backup]) -> dict[str, int]:
+    return {name: each.contents_at.seconds for name, each in chosen.items()}
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_tags_describe_a_set_whatever_else_a_user_of_restic_adds(seed: int) -> None:
+    rng = random.Random(seed)
+    label = BackupSet(at=timestamp(rng.randrange(1, 2**31)), volumes=rng.sample(["a_b", "set", "c.d-1", "partial"], 2))
+    label.has_drift, label.is_partial = rng.random() < 0.5, rng.random() < 0.5
+    if rng.random() < 0.5:
+        label.release, label.release_id = rng.randrange(1, 10**6), "id"
+    foreign = rng.sample(["", "=", "release=x", "release=²", f"release={'9' * 30}", "keep", "a=b=c"], 3)
+    assert set_of(Backup(contents_at=label.at, tags=[*foreign, *as_tags(label)])) == label
+
+
+def test_a_restore_takes_the_newest_complete_set() -> None:
+    both = [backup(at, "files", "rows") for at in (10, 20, 30)]
+    listed = {"files": both[:2], "rows": [*both, backup(40, "rows", is_partial=True)]}  # one upload has failed at 30
+    assert [each.is_complete for each in sets_in(listed)] == [True, True, False, False]
+    assert times(choose(listed)) == {"files": 20, "rows": 20}
+    assert times(choose(listed, 19)) == {"files": 10, "rows": 10}
+    assert is_one_moment(choose(listed))
+    assert not choose(listed, 9)
+
+
+def test_earlier_backups_are_restored_but_never_pass_for_one_moment() -> None:
+    listed = {"files": [backup(10), backup(20)], "rows": [backup(20)]}
+    assert times(choose(listed)) == {"files": 20, "rows": 20}
+    assert not is_one_moment(choose(listed))
+
+
+def test_a_volume_that_has_left_the_stack_breaks_no_set() -> None:
+    assert [each.is_complete for each in sets_in({"rows": [backup(10, "files", "rows")]})] == [True]
+
+
+def test_the_retention_keeps_the_last_set_of_each_period() -> None:
+    sets = [BackupSet(at=timestamp(at)) for at in range(0, 4 * DAY, DAY // 2)]
+    kept = kept_sets(BackupPlan(keep_last=2, keep_daily=3), sets)
+    assert [each.at.seconds / DAY for each in kept] == [1.5, 2.5, 3, 3.5]
