@@ -29,6 +29,7 @@ from orchestrator.stacks.states import has_served
 from orchestrator.store import Create, Update, copy_of, kinds
 from tests.simulation.control_plane.pods import PodWorld
 from tests.simulation.control_plane.stacks import OWN, shop, version_of
+from tests.unit.volumes.test_backup_sets import backup
 
 REHEARSE = stacks.RehearsalSpec(check_service="web", check_command=["check"])
 
@@ -53,6 +54,8 @@ class CloneWorld(PodWorld):
         self.user = self.team = ""  # who deploys
         self.broken: set[str] = set()
         self.clone_error: SwarmError | None = None
+        self.backups: dict[str, list[Backup]] = {}  # by volume
+        self.fetched: dict[str, str] = {}  # the ids of backups, by volume
         self.leader.nodes = self
         self.leader.restart()
         self.deploy(with_database("A", **images))
@@ -98,6 +101,7 @@ class CloneWorld(PodWorld):
         self, node: types.Node, request: CloneVolumesRequest, on_progress: OnProgress
     ) -> CloneVolumesResponse:
         await self._reach(node)
+        self.fetched |= {each.source: each.backup_id for each in request.volumes}
         await on_progress(CloneVolumesResponse(copied_bytes=120 << 20, size_bytes=1 << 30))
         if self.clone_error:
             raise self.clone_error
@@ -109,7 +113,7 @@ class CloneWorld(PodWorld):
 
     async def list_backups(self, node: types.Node, repository: BackupRepository) -> list[Backup]:
         await self._reach(node)
-        return []
+        return self.backups.get(repository.volume, [])
 
     async def ask_route(self, node: types.Node, task_id: str, check: types.RouteCheck) -> int:
         await self._reach(node)
@@ -310,6 +314,25 @@ def test_a_scheduled_rehearsal_reports_backups_that_do_not_restore(world: CloneW
         world.until_alone()
         problems = [each.problem for each in findings.clone_findings(world.snapshot, world.now)]
         assert ["a pack is missing" in each for each in problems] == [True] * bool(error), problems
+
+
+@pytest.mark.parametrize("has_set", [True, False])
+def test_a_proof_restores_one_set_or_says_that_it_mixes_moments(world: CloneWorld, has_set: bool) -> None:
+    world._api([Create(types.Secret(id="restic", number=1, spec={"name": "restic", "data": b"RESTIC_PASSWORD=x"}))])
+    stack, names = with_database("A"), ("shop_data", "shop_files")
+    for name in names:
+        stack.volumes.append(types.VolumeSpec(name=name, backups={"target": "/backups", "secret": "restic"}))
+        world.backups[name] = [backup(10, *names) if has_set else backup(10)]
+    world.backups["shop_data"].append(backup(20, "shop_data", is_partial=True))
+    stack.services[-1].task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="shop_files", target="/files")
+    world.submit(stack, scheduled=stacks.ScheduledRehearsal(cron="* * * * *", spec=REHEARSE))
+    for _ in range(30):
+        world.run(5)
+        if world.fetched:
+            break
+    assert world.fetched == {"shop_data": "10" if has_set else "20", "shop_files": "10"}
+    steps = world.snapshot.releases.rehearsals_of("shop")[-1].steps
+    assert any("different moments" in line for line in steps) != has_set
 
 
 @pytest.mark.slow

@@ -236,6 +236,33 @@ def restore_losing_leader(number):
     return _simulate(0, play)
 
 
+def failing_restores(seed):
+    """A backup cannot be fetched. Then a host dies when the other one has replaced its volume."""
+
+    async def play(forge):
+        found, restore = await forge.after_a_migration()
+        forge.world.storage.broken, servers = {ROWS}, forge.world.containers()
+        await forge.swarmctl(*restore, may_fail=True)  # already its list fails
+        forge.world.storage.broken = set()
+        await forge.swarmctl(*restore, "--detach")
+        forge.world.storage.broken = {ROWS}
+        await forge.until(lambda: forge.restore.error, "it does not fail")
+        if forge.world.containers() != servers or await forge.findings("restore-unfinished"):
+            forge.world.fail(RETURNS, "a restore without its files has touched the site")
+        forge.world.storage.broken, host, before = set(), forge.host_of(FILES), forge.world.loop.time()
+        async with host.volumes.activation_lock(FILES):  # its volume stays as it is
+            await forge.swarmctl(*restore, "--detach")
+            await forge.until(lambda: any(each.is_replaced for each in forge.restore.volumes), "nothing is replaced")
+            await host.cut_power()
+        await forge.until(lambda: forge.restore.error, "it does not fail")
+        if forge.versions():
+            forge.world.fail(ONE_MOMENT, "the site serves with half of its volumes restored")
+        await forge.follow_advice("restore-unfinished", "--yes")
+        await forge.check_restored(found, before)
+
+    return _simulate(seed, play)
+
+
 def partial_sets(seed):
     """A repository fails, a host is off, and a capture fails. Each time the rest is backed up, and a complete set follows."""
 

@@ -100,7 +100,7 @@ class Host:
         self.paths = ManagerPaths(self.options.state, self.options.run)
         self.directories = Directories(self.options.state, self.options.run)
         self.runtime, self.images = Runtime(self), Images(world.registry)
-        self.data_plane = self.proxy = self.member = self.manager = None
+        self.data_plane = self.proxy = self.member = self.manager = self.volumes = None
         self.processes = {}  # by program
         self.is_on, self.failing_captures = False, 0
 
@@ -166,6 +166,7 @@ class Host:
         clock, rng, directories = SystemClock(), random.Random(), self.directories
         supervisor = WatchedSupervisor("swarmd", self.world)
         volumes, freezer = VolumeStore(directories), Freezer(self.runtime, self.options.run / "frozen")
+        self.volumes = volumes
         backends = Backends(
             runtime=self.runtime,
             images=self.images,

@@ -93,5 +93,6 @@ PLAYS = {
     "long": long_run,
     "data": forge.restore_with_faults,
     "restore": forge.restore_losing_leader,
+    "failing-restores": forge.failing_restores,
     "partial-sets": forge.partial_sets,
 }

@@ -49,6 +49,10 @@ def test_rows_keep_their_files_through_faults_in_backups_and_restores(seed):
     assert_passes("--play", "data", seed)
 
 
+def test_a_failed_restore_changes_nothing_or_says_how_to_finish_it():
+    assert_passes("--play", "failing-restores", 0)
+
+
 def test_a_complete_set_follows_each_partial_one():
     assert_passes("--play", "partial-sets", 0)
 

@@ -12,11 +12,13 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition
 from swarm.host.process import kill_group, run
 from swarm.host.restic import Restic
+from swarm.specs.storage.backup_sets import as_tags, set_of
 from swarm.v1.control_pb2 import BackupRepository
-from swarm.v1.types_pb2 import BackupPlan
+from swarm.v1.types_pb2 import BackupPlan, BackupSet
 
 from agent.network.kernel import namespaces
 from tests.support import s3
@@ -236,3 +238,17 @@ async def test_the_lock_of_a_lost_host_fails_no_backup(target: Path, content: Pa
     made = await restic(target).back_up(content, 1000.0)
     await restic(target).remove_old()
     assert await restic(target).backups() == [made]
+
+
+async def test_a_partial_backup_does_not_displace_a_complete_set(tmp_path: Path) -> None:
+    complete, partial = (BackupSet(at=timestamp(DAY + hour * 3600), volumes=["data"]) for hour in (1, 2))
+    request = BackupRepository(plan={"target": str(tmp_path), "keep_daily": 1}, volume="data", secret=SECRET.encode())
+    request.cluster_id = "ours"
+    request.kept_sets.append(complete)
+    repository, content = Restic(request), tmp_path / "scratch" / "content"
+    content.mkdir(parents=True)
+    await repository.prepare()
+    for label in (BackupSet(at=timestamp(DAY), volumes=["data"]), complete, partial):
+        await repository.back_up(content, label.at.seconds, as_tags(label))
+    await repository.remove_old()
+    assert list(map(set_of, await repository.backups()))[-2:] == [complete, partial]

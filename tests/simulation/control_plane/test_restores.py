@@ -1,0 +1,89 @@
+"""Which release a restore returns to. `tests/simulation/swarm/forge.py` plays whole restores, with real agents."""
+
+from __future__ import annotations
+
+import pytest
+from swarm.clock import timestamp
+from swarm.errors import InvalidArgument
+from swarm.specs.storage.backup_sets import as_tags
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import Backup, RestoreStackRequest
+from swarm.v1.stacks_pb2 import StackRestore
+
+from orchestrator.api.restores import steps
+from orchestrator.api.restores.plan import plan_restore
+from orchestrator.queries.clones import stack_named
+from orchestrator.releases.history import KEPT_RELEASES
+from orchestrator.store import Create, Update, copy_of, kinds
+from tests.simulation.control_plane.stacks import OWN, StackWorld
+
+
+@pytest.fixture
+def world() -> StackWorld:
+    made = StackWorld(1)
+    spec = types.VolumeSpec(name="shop_data", labels=OWN, backups={"target": "/backups", "secret": "vault"})
+    made._api([Create(types.Volume(id="data", spec=spec))])
+    made.release("A")
+    return made
+
+
+def back_up(world: StackWorld, *, has_drift: bool = False) -> RestoreStackRequest:
+    release, volume = world.releases[-1], copy_of(world.snapshot.table(kinds.VOLUME)["data"])
+    label = volume.backup.sets.add(at=timestamp(int(world.now)), release_id=release.id)
+    world._api([Update(volume)])
+    label.MergeFrom(types.BackupSet(release=release.number, volumes=["shop_data"], has_drift=has_drift))
+    backup = Backup(id="1", contents_at=label.at, tags=as_tags(label))
+    return RestoreStackRequest(name="shop", volumes=[{"name": "shop_data", "backup": backup}])
+
+
+def change_by_hand(world: StackWorld) -> None:
+    world.update_service(world.service("worker").id, lambda spec: spec.task.container.env.append("TUNED=1"))
+    world.run(60)
+
+
+def test_the_release_of_a_set_outlives_the_history_and_returns_without_its_migration(world: StackWorld) -> None:
+    request = back_up(world)
+    for number in range(KEPT_RELEASES + 1):
+        world.release(f"B{number}")
+    assert [each.number for each in world.releases][:2] == [1, 3]
+    stack = copy_of(stack_named(world.snapshot, "shop"))
+    stack.restore.CopyFrom(plan_restore(world.snapshot, request))
+    world._api([Update(stack)])
+    tasks = {task.id for task in world.snapshot.tasks.of_service(world.service("migrate").id)}
+    for step in (
+        steps.stop,
+        lambda _, stack: steps.begin_starting(stack),
+        lambda snapshot, stack: steps.return_to_release(snapshot, stack, world.now, world.new_id),
+        steps.finish,
+    ):
+        world._write(step(world.snapshot, stack_named(world.snapshot, "shop")))
+        world.run(60)
+    assert world.versions() == {"A"} and len(world.task_ids("web")) == 2
+    assert {task.id for task in world.snapshot.tasks.of_service(world.service("migrate").id)} <= tasks
+
+
+def test_a_manual_change_is_undone_only_if_it_came_after_the_set(world: StackWorld) -> None:
+    before = back_up(world)
+    assert plan_restore(world.snapshot, before).release == 0, "it runs already"
+    change_by_hand(world)
+    after = back_up(world, has_drift=True)
+    assert [plan_restore(world.snapshot, each).release for each in (before, after)] == [1, 0]
+    world.release("B")  # this adopts the change as release 2
+    assert [plan_restore(world.snapshot, each).release for each in (before, after)] == [1, 2]
+
+
+def test_the_plan_warns_if_the_swarm_is_older_than_the_set(world: StackWorld) -> None:
+    request = back_up(world)
+    request.volumes[0].backup.tags.extend(["release=5", "release-id=unknown"])
+    plan = plan_restore(world.snapshot, request)
+    assert (plan.stage, plan.release) == (StackRestore.STAGE_FETCHING, 0)
+    assert plan.warnings == [
+        "the services may not fit these backups, because the swarm cannot return to their release 5"
+    ]
+
+
+def test_the_volume_of_another_stack_is_refused(world: StackWorld) -> None:
+    request = back_up(world)
+    request.volumes[0].name = "blog_data"
+    with pytest.raises(InvalidArgument, match="shop_data"):
+        plan_restore(world.snapshot, request)
