@@ -56,7 +56,7 @@ from agent.network.bridge.networks import StandaloneNetworks
 from agent.network.firewall.keeper import Firewall
 from agent.network.host.notifications import Change
 from agent.network.plane import LinuxDataPlane
-from agent.node import children, shutdown
+from agent.node import children, shutdown, updates
 from agent.node.docker_socket import DockerSocket
 from agent.node.host_usage import host_usage
 from agent.node.member import Member
@@ -219,9 +219,16 @@ class Daemon:
         self._local = LocalNodeService(self.membership, parts.images)
         self._audit = AuditQueue(self._report_audit, clock)
         self._stopped = asyncio.Event()
+        self.restarts = False  # after `run`: another `swarmd` should follow at once
 
-    def stop(self) -> None:
+    def stop(self, *, restart: bool = False) -> None:
+        self.restarts = restart and not self._stopped.is_set()
         self._stopped.set()
+
+    async def _restart_after_updates(self) -> None:
+        work = [self._options.state / name for name in (*_TEMPORARY, "build-work")]
+        restart, rng = partial(self.stop, restart=True), random.Random(self._options.hostname)
+        await updates.restart_after_updates(lambda: self.membership.member, work, restart, rng)
 
     async def run(self) -> bool:
         """Returns whether it stopped with its host, and so stopped all containers.
@@ -243,7 +250,7 @@ class Daemon:
         endpoint = await self._metrics.serve(self.membership, self._runtime)
         loops = asyncio.create_task(self._supervisor.run(self._loops(abandoned)))
         failure = asyncio.create_task(self.membership.until_failed())
-        failure.add_done_callback(lambda _: self.stop())
+        failure.add_done_callback(lambda _: self._stopped.set())
         log.info("swarmd listens on %s; state in %s", self._options.node_socket, self._options.state)
         with_host = False
         try:
@@ -277,6 +284,7 @@ class Daemon:
             "audit log": self._audit.run,
             "IPv6 relay": self._data_plane.watch_ipv6,
             "version checks": self._versions.watch,
+            "library updates": self._restart_after_updates,
             "traffic meter": self._meter.run,
             "usage history": self._usage.run,
             "access log": self._access_log.run,

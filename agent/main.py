@@ -48,17 +48,20 @@ def main(arguments: Sequence[str] | None = None) -> None:
         become_subreaper()
         raise_open_files()
         with lock, kept_in_unit(options.cgroup_parent) if unit else nullcontext():
-            with_host = loop.run(_run(options))
+            with_host, restarts = loop.run(_run(options))
             if with_host and unit == systemd.MAIN_UNIT:
                 shutdown.NOTE.unlink(missing_ok=True)
-            elif unit and not with_host:
+            elif unit and not with_host and not restarts:
                 DockerSocket(options).leave_stand_in()
+        if restarts:
+            os.execv(sys.executable, sys.orig_argv)
     except SwarmError as error:
         print(f"swarmd: {logs.one_line(str(error))}", file=sys.stderr)  # noqa: T201 – also if the log is a file
         raise SystemExit(error.exit_code) from error
 
 
-async def _run(options: Options) -> bool:
+async def _run(options: Options) -> tuple[bool, bool]:
+    """Returns whether the daemon stopped with its host, and whether it should start again."""
     from swarm.clock import SystemClock
     from swarm.host import stalls
     from swarm.identity.peers import TlsFiles
@@ -101,7 +104,8 @@ async def _run(options: Options) -> bool:
         peers=images.peers,
     )
     with stalls.reported(asyncio.get_running_loop()):
-        return await daemon.run()
+        with_host = await daemon.run()
+    return with_host, daemon.restarts and not with_host
 
 
 if __name__ == "__main__":

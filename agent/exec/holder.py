@@ -42,6 +42,7 @@ DRAIN_TIMEOUT = 0.5  # seconds without output after the command's exit; backgrou
 MAX_ERROR_BYTES = 4096  # bytes of the runtime's error message
 CANNOT_RUN, NOT_FOUND = 126, 127  # exit codes
 _PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
+_RESET = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGPIPE)  # a command would inherit that we ignore them
 
 
 class CannotStart(Exception):
@@ -115,9 +116,11 @@ class Command:
             set_size(self.stdin, rows, columns)
 
     def signal(self, number: int) -> None:
-        """Sends a signal to the command's process group, as a terminal does."""
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self.pid, number)
+        """Sends a signal to the command's process group, as a terminal does. Call it only before `exit_code` has one.
+
+        The command may not lead its group: without a terminal, crun leaves it in that of the runtime."""
+        with contextlib.suppress(PermissionError):
+            os.killpg(os.getpgid(self.pid), number)
 
 
 class Holder:
@@ -309,7 +312,9 @@ def _start_here(orders: Orders) -> Command:
     name = os.ttyname(other)
     # The first terminal that a new session opens becomes its controlling terminal.
     actions = [(os.POSIX_SPAWN_OPEN, 0, name, os.O_RDWR, 0), *((os.POSIX_SPAWN_DUP2, 0, number) for number in (1, 2))]
-    pid = os.posix_spawnp(orders.command[0], orders.command, os.environ, file_actions=actions, setsid=True)
+    pid = os.posix_spawnp(
+        orders.command[0], orders.command, os.environ, file_actions=actions, setsid=True, setsigdef=_RESET
+    )
     os.close(other)
     return Command(pid, ours, {ours: talk.OUTPUT}, terminal=True)
 
@@ -344,7 +349,7 @@ def _spawn(command: list[str], descriptors: tuple[int, int, int]) -> int:
     """Starts a program in a new session and closes our copies of its descriptors. Raises CannotStart."""
     actions = [(os.POSIX_SPAWN_DUP2, descriptor, number) for number, descriptor in enumerate(descriptors)]
     try:
-        return os.posix_spawnp(command[0], command, os.environ, file_actions=actions, setsid=True)
+        return os.posix_spawnp(command[0], command, os.environ, file_actions=actions, setsid=True, setsigdef=_RESET)
     except OSError as error:
         raise CannotStart(f"exec: {command[0]}: {(error.strerror or str(error)).lower()}") from error
     finally:

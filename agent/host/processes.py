@@ -18,6 +18,7 @@ import ctypes
 import errno
 import logging
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -33,6 +34,7 @@ log = logging.getLogger(__name__)
 _PIDFD_GETFD = 438  # number of the system call on all architectures
 _LOAD_TIMEOUT, _LOAD_POLL = 10.0, 0.001  # seconds
 _MIN_LIFETIME = 0.2  # seconds between two starts of a process that keeps crashing
+_DELETED_CODE = re.compile(rb"^\S+ r-xp [^/\n]*(/(?!memfd:).*) \(deleted\)$", re.MULTILINE)
 _VSIZE, _ENV_END = 20, 48  # fields of /proc/PID/stat, counted from the state
 
 
@@ -294,6 +296,14 @@ def command_line(pid: int) -> list[str]:
             raise InternalError(f"process {pid} cannot be inspected: it is still starting")
         time.sleep(_LOAD_POLL)
     return (words or _content(path)).decode(errors="replace").split("\0")
+
+
+def replaced_files(pid: int) -> list[str]:
+    """The program and libraries of the process that were replaced or removed since it loaded them."""
+    with contextlib.suppress(OSError):
+        if b" (deleted)" in (maps := Path(f"/proc/{pid}/maps").read_bytes()):
+            return sorted(set(map(os.fsdecode, _DELETED_CODE.findall(maps))))
+    return []
 
 
 def options_of(pid: int) -> dict[str, str]:

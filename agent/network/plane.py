@@ -32,6 +32,7 @@ from swarm.v1.containers_pb2 import LocalEndpoint
 
 from agent.host import processes
 from agent.host.disk import text_or_empty
+from agent.host.kernel_limits import raise_limits
 from agent.host.layout import Owner
 from agent.network.attachments import SwarmAttachments
 from agent.network.bridge import devices as bridge_devices
@@ -105,6 +106,7 @@ class LinuxDataPlane:
         self._overlay_plane = OverlayPlane(self._tools, self._containers, self.bridges, self._mesh)
         self._view: NetworkView | None = None
         self._applied: NetworkView | None = None
+        self._has_raised_limits = False
 
     # --------------------------------------------------------------------------------------------------life cycle
 
@@ -128,6 +130,7 @@ class LinuxDataPlane:
         verification.remove_copies(self._tools.contexts)
         self._forwarding.enable(IPV4)
         devices.unfilter_our_bridges()
+        raise_limits()
 
     async def clear(self) -> None:
         """See `DataPlane`."""
@@ -228,6 +231,9 @@ class LinuxDataPlane:
             await self._overlay_plane.fit_mtus(list(self._containers.attached))
         self._overlay_plane.balance(view)
         await self._overlay_plane.program_host_table(view)
+        if not self._has_raised_limits:  # at the start, no rule may have loaded conntrack yet
+            self._has_raised_limits = True
+            await self._threads.run(raise_limits)
         errors = await self._containers.program(list(self._containers.attached), self._rules_of)
         await self._overlay_plane.flush_flows()
         await self._resolver.set_networks(network_records(view))

@@ -54,8 +54,9 @@ def missing_programs() -> Iterator[Finding]:
 
 def missing_controllers() -> Iterator[Finding]:
     for name in cgroups.missing_controllers(cgroups.hierarchies()):
-        problem = f"the cgroup controller {name} is off, so containers with a {name} limit cannot start"
-        yield finding("cgroups", problem, f"boot the kernel with cgroup_enable={name}")
+        problem = f"the cgroup controller {name} is off, so containers that ask for a {name} limit cannot start"
+        advice = f"boot the kernel with cgroup_enable={name}; on a Raspberry Pi, add it to /boot/firmware/cmdline.txt"
+        yield finding("cgroups", problem, advice)
 
 
 def port_findings(conflicts: Mapping[PortKey, str], silenced: Mapping[PortKey, str]) -> Iterator[Finding]:

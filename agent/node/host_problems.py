@@ -18,6 +18,7 @@ from swarm.names import DISK_FILLING, DISK_FULL
 from swarm.v1.types_pb2 import HostProblem
 
 from agent.host.disk import reserve
+from agent.host.kernel_limits import Table
 from agent.network.firewall.problems import FIREWALL
 from agent.node.manager_process import ManagerProcess
 from agent.proxy.floating.keeper import FLOATING
@@ -32,6 +33,7 @@ MANAGER_ENDED = "manager-ended"
 FILLING_SHARE = 0.1
 FILLING_BYTES = 20 << 30
 WAITING_SHARE = 10.0  # percent of a minute in which all processes waited for memory
+FILLED_SHARE = 0.8  # of a table of the kernel
 MAX_SKEW = 5.0  # seconds
 LATE_SHARE = 0.25  # a certificate that was not renewed is reported if less of its lifetime is left
 HYSTERESIS = 1.2  # a reported problem is gone when its figure is better than the limit by this factor
@@ -80,6 +82,18 @@ def memory_problems(
             problem=f"is short of memory: its programs waited for it in {waited:.0f} % of the last minute",
             advice="set --limit-memory and --reserve-memory for its services, or add memory or nodes",
         )
+
+
+def kernel_table_problems(tables: Iterable[Table], known: Collection[str] = ()) -> Iterator[HostProblem]:
+    for table in tables:
+        kind = f"many-{table.name}"
+        if table.used >= table.limit * FILLED_SHARE / (HYSTERESIS if kind in known else 1.0):
+            yield HostProblem(
+                kind=kind,
+                problem=f"has {table.used:,} {table.entries}, and its kernel refuses more than {table.limit:,}",
+                advice=f"if that is ordinary load, run there: sysctl {table.sysctl}={2 * table.limit}; "
+                "to keep that after a reboot, add it to /etc/sysctl.d",
+            )
 
 
 def clock_problems(ahead: float) -> Iterator[HostProblem]:

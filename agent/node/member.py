@@ -35,6 +35,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.containers.listeners import read_listeners
+from agent.host import kernel_limits
 from agent.images.keeping import ImageKeeper
 from agent.logs.last_line import last_line
 from agent.network.firewall.addresses import PeerAddresses
@@ -46,6 +47,7 @@ from agent.node.host_problems import (
     certificate_problems,
     clock_problems,
     disk_problems,
+    kernel_table_problems,
     manager_problems,
     memory_problems,
 )
@@ -180,7 +182,8 @@ class Member:
         self.is_shutdown_confirmed = False  # the managers have stored `is_shutting_down`, and replace the tasks
         self._port_conflicts: dict[PortKey, str] = {}
         self._host_problems = HostProblems()
-        self._defaults_level = 0
+        self.defaults_level = 0
+        self._restart: asyncio.Event | None = None  # while one is announced; it is set when a manager confirms it
         self._routing = Routing()
         self._paths = PathWatch(self.session.describe)
         self._fitness = FitnessWatch(self.record.node_id, self.session, self.assigned, self.proxy)
@@ -205,7 +208,7 @@ class Member:
         hooks = SwarmHooks(
             node_id=self.record.node_id,
             epoch=lambda: self.assigned.mirror.epoch,
-            defaults_level=lambda: self._defaults_level,
+            defaults_level=lambda: self.defaults_level,
             declared=self.assigned.objects.volume_named,
             changed=self._volumes_changed,
             admit=self._leases.admit,
@@ -344,7 +347,7 @@ class Member:
     def described(self) -> types.NodeDescription:
         description = self.description()
         self.role.describe(description)
-        description.shutting_down = self.is_shutting_down
+        description.shutting_down, description.restarting = self.is_shutting_down, self._restart is not None
         description.attachments.extend(self.data_plane.attachments.requests())
         description.volumes.extend(self.primaries.held())
         description.used_volumes.extend(self.primaries.used)
@@ -364,6 +367,17 @@ class Member:
             description.last_repair.CopyFrom(self._repair)
         description.contents.extend(self.volumes.contents())
         return description
+
+    async def announce_restart(self, timeout: float) -> bool:
+        """Whether the managers will wait for the next `swarmd`, and not replace the tasks."""
+        self._restart = confirmed = asyncio.Event()
+        self.session.describe()
+        try:
+            await asyncio.wait_for(confirmed.wait(), timeout)
+        except TimeoutError:
+            self._restart = None
+            self.session.describe()
+        return self._restart is not None
 
     def report_repair(self, reason: str) -> None:
         """Tells the managers that the host's network was restored. They emit the event."""
@@ -427,6 +441,8 @@ class Member:
                 for problem in found:
                     log.warning("this host %s", problem.problem)
                 self.session.reopen()
+            for worker in self.tasks.running():
+                await worker.report_memory_kills()
             await self._parts.sleep(HOST_CHECK_INTERVAL)
 
     def _neighbours(self, tunnel_port: int) -> list[list[Port]]:
@@ -451,6 +467,7 @@ class Member:
         known = self._host_problems.kinds
         found = [*disk_problems(self._options.state, known), *memory_problems(known=known), *self._routing.problems]
         found += [*manager_problems(self.role.manager), *self.firewall.problems, *self.versions.problems]
+        found += kernel_table_problems(kernel_limits.tables(), known)
         if self.role.renewal.failed is not None:
             with contextlib.suppress(SwarmError):
                 found += certificate_problems(self.tls.read().peer, self.clock.wall())
@@ -467,11 +484,13 @@ class Member:
             self._parts.use_registry(self.record.default_registry)
         self._parts.images.verifier.use(settings.trust)
         self._parts.images.logins.use(settings.logins)
-        self._defaults_level = settings.defaults_level
+        self.defaults_level = settings.defaults_level
         self.plugins.use(settings.plugins)
         self.role.settings(settings)
         self._fitness.take_verdict(is_unfit=is_out_of_service(settings.node))
         self.firewall.use(settings.firewall)
+        if self._restart is not None and settings.node.description.restarting:
+            self._restart.set()
         self.is_shutdown_confirmed = settings.node.description.shutting_down
         self.data_plane.attachments.answered(settings.node.attachments)
 

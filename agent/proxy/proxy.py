@@ -78,13 +78,6 @@ def _bind(address: str, port: int) -> int:
     return 0
 
 
-def _runs_deleted_program(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/exe").readlink().name.endswith(" (deleted)")
-    except OSError:  # it has exited
-        return False
-
-
 def _stop_surplus(retired: Sequence[process.Process]) -> None:
     for oldest in retired[:-MAX_RETIRED]:
         log.warning("too many replaced HAProxy processes still have connections; stopping pid %d", oldest.pid)
@@ -345,8 +338,8 @@ class Proxy:
             await callback()
 
     async def _follow_upgrade(self) -> None:
-        """Reloads HAProxy if its package was upgraded, or security fixes would wait for a change of the routes."""
-        if self._process is not None and _runs_deleted_program(self.pid):
+        """Reloads HAProxy if it or a library was upgraded, or security fixes would wait for a change of the routes."""
+        if self._process is not None and processes.replaced_files(self.pid):
             await self._renew()
 
     async def _renew(self) -> None:

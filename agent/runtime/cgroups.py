@@ -105,13 +105,13 @@ def counters(path: Path) -> dict[str, int]:
     return {pair[0]: int(pair[1]) for pair in pairs if len(pair) == 2 and pair[1].isdigit()}
 
 
-def killed_for_memory(host: Hierarchies, parent: str, name: str) -> bool:
-    """Whether the kernel killed a process of the container for lack of memory."""
+def memory_kills(host: Hierarchies, parent: str, name: str) -> int:
+    """How many processes of the container the kernel has killed for lack of memory."""
     group = group_of(host, "memory", parent, name)
     if group is None:
-        return False
+        return 0
     events = group / ("memory.events" if host.version_2_only else "memory.oom_control")
-    return counters(events).get("oom_kill", 0) > 0
+    return counters(events).get("oom_kill", 0)
 
 
 def processes(host: Hierarchies, parent: str, name: str) -> set[int]:

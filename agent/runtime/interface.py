@@ -71,6 +71,9 @@ class ContainerSettings:
     memory_swappiness: int = -1  # 0 to 100; -1: the host's setting
     pids: int = 0  # limit; 0: none
     team_limits: tuple[str, ...] = ()  # of `pids` and `memory`: those that its team has, even if it asks for none
+    default_limits: tuple[
+        str, ...
+    ] = ()  # of the same: those that nobody chose; they go if the host cannot enforce them
     cpu_shares_nano: int = 0  # reservation in billionths of a CPU, used as a weight
     yields: bool = False  # it gets little CPU time while other containers need it
     read_only: bool = oci("root.readonly", False)
@@ -257,6 +260,10 @@ class Runtime(Protocol):
         ...
 
     async def stats(self, container_id: str) -> ContainerStats: ...
+
+    async def memory_kills(self, container_id: str) -> int:
+        """How many of its processes the kernel has killed for memory. Those that it has counted explain no later exit."""
+        ...
 
     async def running_processes(self, container_id: str) -> list[ContainerProcess]: ...
 

@@ -3,7 +3,7 @@
 This process keeps no state about containers in memory. A restarted agent finds everything on disk and in the kernel:
 
 * STATE/containers/ID/bundle: the container's configuration, and its exit code after it has exited
-* RUN/containers/ID: pid files
+* RUN/containers/ID: pid files, and the kills for memory that were seen
 * RUN/runc: the OCI runtime's own state
 * the container's cgroups
 
@@ -25,6 +25,7 @@ from swarm.errors import (
 )
 
 from agent.host import processes
+from agent.host.disk import text_or_empty
 from agent.host.layout import Directories, Owner
 from agent.runtime import cgroups, usage
 from agent.runtime.interface import (
@@ -37,6 +38,8 @@ from agent.runtime.interface import (
 from agent.runtime.monitor import MonitorFiles
 
 KILLED = 128 + signal.SIGKILL
+RECENT_KILL = 10.0  # seconds within which a kill for memory explains an exit
+_SEEN_KILLS = "memory-kills"  # their number; the time of the file says when the last one was seen
 MONITOR_LOST = "the container's monitor ended without recording an exit code (killed, or the host restarted)"
 
 
@@ -48,6 +51,10 @@ class Roots:
     run: Path
     runtime: Path  # the OCI runtime's own state
     cgroup: str
+
+
+def _number_in(path: Path) -> int:
+    return int(text_or_empty(path) or 0)
 
 
 def no_container(container_id: str) -> NotFound:
@@ -107,9 +114,7 @@ class Observation:
         try:
             path = files.exit_code_in_memory if files.exit_code_in_memory.exists() else files.exit_code(container_id)
             ended_at, text = path.stat().st_mtime, path.read_text().strip()
-            memory = (files.bundle / "oom").exists() or cgroups.killed_for_memory(
-                cgroups.hierarchies(), self._parent(container_id), container_id
-            )
+            memory = self._was_killed_for_memory(container_id, since=ended_at - RECENT_KILL)
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -130,6 +135,21 @@ class Observation:
             ended_at=ended_at,
             before_boot=not files.run.exists(),
         )
+
+    def _was_killed_for_memory(self, container_id: str, since: float) -> bool:
+        """A kill that `memory_kills` has not seen counts as recent."""
+        files = self._files(container_id)
+        count = cgroups.memory_kills(cgroups.hierarchies(), self._parent(container_id), container_id)
+        if not (seen := files.run / _SEEN_KILLS).exists():
+            return bool(count) or (files.bundle / "oom").exists()
+        return count > _number_in(seen) or seen.stat().st_mtime >= since
+
+    async def memory_kills(self, container_id: str) -> int:
+        count = cgroups.memory_kills(cgroups.hierarchies(), self._parent(container_id), container_id)
+        with contextlib.suppress(OSError):
+            if count and count > _number_in(seen := self._files(container_id).run / _SEEN_KILLS):
+                seen.write_text(str(count))
+        return count
 
     async def stats(self, container_id: str) -> ContainerStats:
         pid = processes.read_pid(self._files(container_id).container_pid)

@@ -35,9 +35,10 @@ class TaskCounters:
         self.oom_kills: Counter[ServiceKey] = Counter()
 
     def drop_unused(self, present: Container[ServiceKey]) -> None:
-        """Drops the zeros of services without a task on this node. Each rehearsal has services with new names."""
-        for service in [each for each, kills in self.oom_kills.items() if not kills and each not in present]:
-            del self.oom_kills[service]
+        """Drops the series of services without a task on this node. Each rehearsal has services with new names."""
+        for counter in (self.failed_probes, self.oom_kills):
+            for service in [each for each in counter if each not in present]:
+                del counter[service]
 
 
 class NetworkGate(Protocol):

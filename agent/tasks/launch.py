@@ -182,6 +182,8 @@ class TaskLaunch(Launch):
             common = replace(common, yields=True, cpu_shares_nano=0, oom_score_adj=1000)
         if task.team_limits.pids:
             common = replace(common, team_limits=("pids",))
+        if task.team_limits.pids_by_default and not self._service.task.limits.pids:
+            common = replace(common, default_limits=("pids",))
         return replace(common, environment=environment, labels=common.labels | labels, stdin=stdin, stdin_once=stdin)
 
     def cdi_devices(self) -> list[tuple[str, str]]:

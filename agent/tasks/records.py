@@ -14,6 +14,7 @@ import json
 import logging
 import os
 import signal
+from copy import deepcopy
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -39,6 +40,12 @@ class TaskRecord:
     status: types.TaskStatus
     stop_signal: int = signal.SIGTERM
     health: HealthCheck | None = None
+
+
+def with_memory_kills(before: types.TaskStatus, count: int, now: float) -> types.TaskStatus:
+    status = deepcopy(before)
+    status.memory_kills.CopyFrom(types.MemoryKills(count=count, last_at=timestamp(now)))
+    return status
 
 
 def next_status(before: types.TaskStatus, report: Report, now: float, container_id: str) -> types.TaskStatus:
@@ -138,6 +145,7 @@ def _encode(record: TaskRecord) -> dict[str, object]:
         "check": _encode_check(record.health) if record.health else None,
         "data": int(status.data),
         "open_ports": list(status.open_ports),
+        "memory_kills": [status.memory_kills.count, seconds_of(status.memory_kills.last_at)],
         "running_since": seconds_of(status.running_since) if status.HasField("running_since") else None,
         "container": {
             "id": status.container.container_id,
@@ -182,6 +190,8 @@ def _decode(value: dict[str, object]) -> TaskRecord:
         status.running_since.CopyFrom(timestamp(_seconds(value["running_since"])))
     if isinstance(ports := value.get("open_ports"), list):
         status.open_ports.extend(ports)
+    if isinstance(kills := value.get("memory_kills"), list) and kills[0]:
+        status.memory_kills.CopyFrom(types.MemoryKills(count=kills[0], last_at=timestamp(kills[1])))
     check = value["check"]
     health = HealthCheck(**{**check, "arguments": tuple(check["arguments"])}) if isinstance(check, dict) else None
     return TaskRecord(str(value["task"]), status, int(_seconds(value["stop_signal"])), health)

@@ -51,7 +51,7 @@ from agent.tasks.ports import AwaitedPorts
 from agent.tasks.pre_start import StepLaunch, Steps, step_spec, wait_for_turn
 from agent.tasks.pre_stop import run_pre_stop
 from agent.tasks.readiness import Readiness
-from agent.tasks.records import TaskRecord, next_status
+from agent.tasks.records import TaskRecord, next_status, with_memory_kills
 from agent.tasks.route_checks import RouteChecks
 from agent.volumes import guard
 
@@ -311,13 +311,19 @@ class TaskWorker:
 
     async def _watch_exit(self) -> None:
         state = await self.container.wait()
-        self._host.counters.oom_kills[self.service] += state.out_of_memory
+        await self.report_memory_kills(at_least=int(state.out_of_memory))
         last_line = await self._last_line() if state.exit_code else ""
         exit_code = state.exit_code if state.exit_code is not None else -1
         is_guarded = exit_code == KILLED and guard.has_expired(self._backends.directories.run, self.task_id)
         reason = LEASE_EXPIRED if is_guarded else state.reason
         by_host = is_guarded or (bool(reason) and not state.out_of_memory)  # see `ContainerState.reason`
         self._post(events.Exited(exit_code, last_line, state.out_of_memory, reason, state.before_boot, by_host))
+
+    async def report_memory_kills(self, at_least: int = 0) -> None:
+        count = max(await self._backends.runtime.memory_kills(self.task_id), at_least)
+        if (new := count - self.status.memory_kills.count) > 0:
+            self._host.counters.oom_kills[self.service] += new
+            await self._note(with_memory_kills(self.status, count, self._backends.clock.wall()))
 
     async def _last_line(self) -> str:
         try:

@@ -60,6 +60,8 @@ class CheckTimes(NamedTuple):
 
 
 DEFAULT_TIMES = CheckTimes()
+# A vanished client loses its place after 60 s of silence and 4 probes.
+_KEEPALIVE = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 15, socket.TCP_KEEPCNT: 4}
 
 
 class TlsListener:
@@ -75,6 +77,9 @@ class TlsListener:
         self._clients: set[asyncio.Task[Any] | None] = set()  # Python frees tasks that only the loop knows
 
     async def start(self, listening: socket.socket) -> None:
+        listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # the connections inherit these
+        for option, value in _KEEPALIVE.items():
+            listening.setsockopt(socket.IPPROTO_TCP, option, value)
         self._listener = await asyncio.start_server(self._accept, sock=listening, limit=PIECE)
 
     def stop(self) -> None:

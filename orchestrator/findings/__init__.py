@@ -20,6 +20,7 @@ from orchestrator.findings.images import image_findings
 from orchestrator.findings.leaderless import leaderless_findings
 from orchestrator.findings.listeners import listener_findings
 from orchestrator.findings.managers import manager_findings
+from orchestrator.findings.memory import memory_findings
 from orchestrator.findings.nodes import node_findings
 from orchestrator.findings.paths import path_findings, reported_paths
 from orchestrator.findings.plugins import plugin_findings
@@ -52,6 +53,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *path_findings(snapshot, reported_paths(snapshot, now)),
         *encryption_findings(snapshot, now),
         *service_findings(snapshot, now),
+        *memory_findings(snapshot, now),
         *release_findings(snapshot, now),
         *source_findings(snapshot),
         *clone_findings(snapshot, now),

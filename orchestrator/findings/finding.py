@@ -34,7 +34,7 @@ Kind = Literal[
     "paused", "plain-ingress", "plugin-failed", "pools-exhausted", "proxy-dns", "rehearsal", "restarting",
     "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
-    "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
+    "out-of-memory", "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 

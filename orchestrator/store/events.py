@@ -154,10 +154,12 @@ def _of_task(old: types.Task | None, new: types.Task | None, snapshot: Snapshot)
         yield "start", task_attributes(new, snapshot)
     if after.health == types.HEALTH_STATE_UNHEALTHY != before.health:
         yield "health_status: unhealthy", task_attributes(new, snapshot)
-    if not is_ended(new) or (old is not None and is_ended(old)):
-        return
-    if after.container.out_of_memory:
+    has_ended = is_ended(new) and not (old is not None and is_ended(old))
+    is_uncounted = has_ended and after.container.out_of_memory and not after.memory_kills.count  # by an older agent
+    if after.memory_kills.count > before.memory_kills.count or is_uncounted:
         yield "oom", task_attributes(new, snapshot)
+    if not has_ended:
+        return
     attributes = task_attributes(new, snapshot) | {"exitCode": str(after.container.exit_code)}
     if after.error:
         attributes["error"] = after.error

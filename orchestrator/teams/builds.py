@@ -133,10 +133,13 @@ def _limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildIn
         raise PermissionDenied(f"only administrators may build with --network {options.network[:80]}")
     for team in teams:
         check_settings(team, options)
+    is_chosen = options.memory_bytes and not options.memory_by_default
+    options.memory_by_default = not is_chosen and not teams[0].limits.HasField("build_memory_bytes")
     options.memory_bytes = limited_memory(snapshot, teams[0], options.memory_bytes, "--memory")
     of_tasks = task_limits(snapshot.cluster, teams[0])
     limits = BuildLimits(
         pids=of_tasks.pids,
+        pids_by_default=of_tasks.pids_by_default,
         egress=of_tasks.egress if of_tasks.HasField("egress") else None,
         cache=ids_of(snapshot, teams),
         images=image_rights(snapshot, teams),

@@ -93,9 +93,10 @@ def limited_build(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
     source, request = deploying(snapshot, peer), BuildInput.FromString(data)
     check_pushed_settings(source, [request.options])
     team = team_of(snapshot, source)
-    # A team's 0 counts too: a host without the memory controller builds only without a limit.
+    # A team's 0 counts too.
     limits = team.limits if team and team.limits.HasField("build_memory_bytes") else DEFAULT_LIMITS
     request.options.memory_bytes = source.spec.build_memory_bytes or limits.build_memory_bytes
+    request.options.memory_by_default = not source.spec.build_memory_bytes and limits is DEFAULT_LIMITS
     return bytes(request.SerializeToString())
 
 

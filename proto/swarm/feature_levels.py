@@ -46,6 +46,9 @@ DATA_UPGRADES = 8  # `Task.upgrade`, `Task.hostname` and `ReleasedService.role`
 RELEASE_RULES = 9  # requests store their state; as defaults: see the five rules in the reference on releases
 KEPT_REPLICAS = 9  # as a default: a deployment keeps a replica count that its files do not state
 COPY_SETS = 9  # `Volume.copy_set` and `rewind`; as a default: the volumes of a set are promoted at one time
+MEMORY_KILLS = 9  # as a default: repeated kills for memory are a problem, and not only a note
+LIBRARY_RESTARTS = 9  # as a default: `swarmd` restarts after an update of its libraries
+DEFAULT_PIDS = 9  # `TaskLimits.pids_by_default`
 EXPECTED_PATHS = 9  # as a default: a task waits for a directory of the host that was removed after its first use
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
 

@@ -16,17 +16,19 @@ from pathlib import Path
 import pytest
 from swarm.errors import AlreadyExists, CommandNotFound, DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
 from swarm.host.process import run
+from swarm.rpc import conversation as talk
 
 from agent.exec.debugger import debugger
 from agent.host import mounting, processes
 from agent.logs.files import size_and_time
 from agent.logs.last_line import last_line
 from agent.runtime import cgroups, usage
-from agent.runtime.interface import BindMount, ContainerPhase, Runtime, TmpfsMount
+from agent.runtime.interface import BindMount, ContainerPhase, ExecSettings, Runtime, Terminal, TmpfsMount
 from agent.runtime.observation import MONITOR_LOST
 from agent.runtime.oci import OciRuntime
 from tests.cluster.runtime_bench import Bench, opened, printed
 from tests.support.waiting import idle
+from tests.unit.agent.exec.test_sessions import ID, Client
 
 pytestmark = [
     pytest.mark.cluster,
@@ -195,6 +197,47 @@ async def test_limits_are_enforced_and_running_out_of_memory_is_reported(
     assert (await bench.runtime.state("c")) == ended
     # conmon's note about this is in the container's directory, not in the agent's working directory.
     assert list(Path.cwd().iterdir()) == []
+
+
+@pytest.mark.parametrize("is_recent", [True, False])
+async def test_only_a_recent_kill_for_memory_explains_an_exit(bench: Bench, is_recent: bool) -> None:
+    hog = "dd if=/dev/zero of=/dev/null bs=200M count=1"
+    settings = bench.settings("c", "sh", "-c", f"{hog}; {hog}; until [ -e /end ]; do sleep 0.1; done; exit 1")
+    await bench.runtime.create(replace(settings, memory_bytes=16 << 20))
+    await bench.runtime.start("c")
+    async with asyncio.timeout(60):
+        while await bench.runtime.memory_kills("c") < 2:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        seen = bench.base / "run/containers/c/memory-kills"
+        os.utime(seen, (0, seen.stat().st_mtime + (60 if is_recent else -60)))
+        (settings.rootfs / "end").touch()
+        ended = await bench.restarted().wait("c")
+    assert (ended.exit_code, ended.out_of_memory) == (1, is_recent)
+
+
+@pytest.mark.parametrize("has_terminal", [False, True])
+@pytest.mark.parametrize("hangs_up", [False, True])
+async def test_a_command_of_exec_gets_signals_and_ends_without_its_client(
+    bench: Bench, has_terminal: bool, hangs_up: bool
+) -> None:
+    await bench.runtime.create(bench.settings("c", "sleep", "600"))
+    await bench.runtime.start("c")
+    client = Client(bench.base)
+    wanted = ExecSettings(("sh", "-c", "sh -c 'echo ready; exec sleep 600'; exit 3"), terminal=has_terminal)
+    program, terminal = bench.runtime.program("c", wanted), Terminal(24, 80) if has_terminal else None
+    client.reader, client.writer = await client.sessions.begin(ID, program, stdin=False, terminal=terminal)
+    client.talk.connected()
+    await client.until(b"ready")
+    if hangs_up:
+        client.talk.say(talk.HANG_UP)
+        client.writer.write(client.talk.outgoing)
+    else:
+        client.talk.say(talk.SIGNAL, bytes([signal.SIGTERM]))
+        assert await client.code() == 128 + signal.SIGTERM
+    async with asyncio.timeout(60):
+        while sum("600" in each.command for each in await bench.runtime.running_processes("c")) > 1:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+    client.writer.close()
 
 
 async def test_rlimits_that_the_host_refuses_do_not_stop_a_container(bench: Bench) -> None:

@@ -1,6 +1,7 @@
 """Replaces every long-lived process that runs other code than this `swarmd`.
 
-The children of `swarmd` inherit the variable MARK, which names its code. A process with another value is outdated.
+The children of `swarmd` inherit the variable MARK, which names its code. A process with another value is outdated. So is one
+whose program or libraries were replaced, except a manager with autolock, which would stay locked.
 
 * The manager and Docker's API are stopped. `swarmd` starts them again, and their clients wait meanwhile.
 * The resolver and the lease guard must never be missing, so a successor starts first. It can do so because the predecessor's
@@ -24,6 +25,7 @@ from pathlib import Path
 
 from swarm.errors import SwarmError
 from swarm.host.python import python
+from swarm.identity.peers import TlsFiles
 from swarm.version import VERSION
 
 from agent.host import processes
@@ -36,6 +38,7 @@ log = logging.getLogger(__name__)
 
 MARK = "SWARMD_CODE"
 THIS_CODE = f"{VERSION} {Path(__file__).parents[3]}"
+OLD_LIBRARIES = "old libraries"
 MANAGER, API = "orchestrator.manager", "orchestrator.docker_api"
 RESOLVER, GUARD = protocol.MODULE, guard.MODULE
 START_TIMEOUT = 60.0  # seconds
@@ -48,7 +51,7 @@ Succeed = Callable[[processes.Handle], Awaitable[None]]
 async def replace_outdated(run: Path, state: Path, interpreter: str = "") -> None:
     """Successors run with `interpreter`, or with this one. A failure is only logged: an outdated process beats none."""
     run, start = run.absolute(), python(interpreter=interpreter)
-    running = await asyncio.to_thread(_running, run)
+    running = await asyncio.to_thread(_running, run, TlsFiles(state / "certificates").locked_manager.exists())
 
     async def replace(module: str, succeed: Succeed | None, stop_timeout: float) -> None:
         marks = running.get(module, {})
@@ -61,7 +64,7 @@ async def replace_outdated(run: Path, state: Path, interpreter: str = "") -> Non
                 if process is None:
                     continue
                 with process:
-                    log.info("%s (process %d) runs another version and is replaced", module, pid)
+                    log.info("%s (process %d) is outdated and is replaced", module, pid)
                     if module == RELAY:
                         process.send(signal.SIGTERM)
                         continue
@@ -125,15 +128,16 @@ def _is_listening(sock: socket.socket) -> bool:
     return sock.type == socket.SOCK_DGRAM or bool(sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN))
 
 
-def _running(run: Path) -> dict[str, dict[int, str | None]]:
-    """The long-lived processes of this run directory: module → pid → the value of MARK."""
+def _running(run: Path, has_autolock: bool) -> dict[str, dict[int, str | None]]:
+    """The long-lived processes of this run directory: module → pid → the value of MARK, or OLD_LIBRARIES."""
     found: dict[str, dict[int, str | None]] = {}
     for path in Path("/proc").glob("[0-9]*"):
         with suppress(SwarmError, OSError):  # it has exited, or belongs to another user
             if module := _module_of(int(path.name), run):
                 variables = os.fsdecode((path / "environ").read_bytes()).split("\0")
                 marks = (each.removeprefix(f"{MARK}=") for each in variables if each.startswith(f"{MARK}="))
-                found.setdefault(module, {})[int(path.name)] = next(marks, None)
+                is_old = processes.replaced_files(int(path.name)) and not (module == MANAGER and has_autolock)
+                found.setdefault(module, {})[int(path.name)] = OLD_LIBRARIES if is_old else next(marks, None)
     return found
 
 

@@ -9,7 +9,7 @@ InvalidArgument.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
@@ -237,7 +237,7 @@ def _rlimits(settings: ContainerSettings, host: HostFacts, warnings: list[str]) 
 
 def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[str]) -> dict[str, Any]:
     """Returns `linux.resources`: the limits, and which devices may be used."""
-    _check_controllers(settings, host)
+    settings = _enforceable(settings, host, warnings)
     devices: list[dict[str, Any]] = [{"allow": False, "access": "rwm"}]
     for kind, major, minor in _DEVICES:
         rule = {"allow": True, "type": kind, "major": major, "access": "rwm"}
@@ -284,13 +284,18 @@ def _cpu(settings: ContainerSettings, host: HostFacts) -> dict[str, int]:
     return cpu
 
 
-def _check_controllers(settings: ContainerSettings, host: HostFacts) -> None:
+def _enforceable(settings: ContainerSettings, host: HostFacts, warnings: list[str]) -> ContainerSettings:
+    """Without the default limits that the host cannot enforce. Raises FailedPrecondition for the other ones."""
     limits = {
         "cpu": settings.nano_cpus or settings.cpu_shares_nano,
         "memory": settings.memory_bytes,
         "pids": settings.pids,
     }
-    if name := next(filter(limits.get, host.missing_controllers), ""):
+    for name in filter(limits.get, host.missing_controllers):
+        if name in settings.default_limits:
+            warnings.append(f"the default {name} limit does not apply, because the cgroup controller {name} is off")
+            settings = replace(settings, pids=0) if name == "pids" else replace(settings, memory_bytes=0)
+            continue
         way = "remove the limit"
         if name in settings.team_limits:
             flag = "--limit-pids" if name == "pids" else "--limit-build-memory"
@@ -299,6 +304,7 @@ def _check_controllers(settings: ContainerSettings, host: HostFacts) -> None:
             f"this host cannot enforce a {name} limit, because its cgroup controller {name} is off; {way}, or "
             f"boot the kernel with cgroup_enable={name}"
         )
+    return settings
 
 
 def _sysctls(settings: ContainerSettings) -> dict[str, str]:

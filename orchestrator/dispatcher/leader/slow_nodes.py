@@ -23,7 +23,7 @@ class SlowNodes:
         self.gone: set[str] = set()  # the nodes of the last call whose hosts do not answer at all
 
     def among(self, silent: Iterable[types.Node], now: float = 0.0, period: float = 1.0) -> set[str]:
-        """The ids of the silent nodes whose agents are alive, as far as we know. Call it repeatedly while they are silent.
+        """The ids of the silent nodes whose agents are alive or restart, as far as we know. Call it repeatedly.
 
         A node that is alive is probed again after `period` seconds, the others at once."""
         nodes = {node.id: node for node in silent}
@@ -43,4 +43,5 @@ class SlowNodes:
                 results[node_id] = now, lives
                 (self.gone.discard if lives or probe.refused else self.gone.add)(node_id)
                 del self._probes[node_id]
-        return {node_id for node_id, (at, lives) in results.items() if lives or at + FAILURE_TTL < now}
+        restarting = {node.id for node in nodes.values() if node.description.restarting}
+        return restarting | {node_id for node_id, (at, lives) in results.items() if lives or at + FAILURE_TTL < now}

@@ -70,6 +70,8 @@ class SettingsSource:
             settings.node.ClearField("meta")
             if node.description.shutting_down:  # confirms that the managers will replace its tasks
                 settings.node.description.shutting_down = True
+            if node.description.restarting:
+                settings.node.description.restarting = True
             if is_out_of_service(node):
                 settings.node.status.cause = node.status.cause
         return settings

@@ -25,7 +25,7 @@ from orchestrator.servers.installation import layout, units
 
 GROUPS = (SOCKET_GROUP, "docker")
 START_TIMEOUT = 300.0  # seconds for systemctl, and then for swarmd
-# Ubuntu runs needrestart unattended. The manager outlives a restart with its old libraries, so each run would restart again.
+# Ubuntu runs needrestart unattended. `swarmd` tells the managers before it restarts by itself, and needrestart would not.
 NO_AUTOMATIC_RESTART = r"""# Installations replace this file. A slow restart makes the swarm replace this host's tasks.
 $nrconf{override_rc}{qr(^swarmd(-shutdown)?\.service$)} = 0;
 """

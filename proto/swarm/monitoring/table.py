@@ -158,7 +158,7 @@ IMAGE_SOURCES = _agent.counter(
 )
 FAILED_PROBES = _agent.counter("swarm_service_failed_probes", "Failed health checks on this node.", *SERVICE)
 OOM_KILLS = _agent.counter(
-    "swarm_service_oom_kills", "Tasks on this node that were killed because they ran out of memory.", *SERVICE
+    "swarm_service_oom_kills", "Processes of tasks on this node that the kernel killed for lack of memory.", *SERVICE
 )
 VIRTUAL_IP_CONNECTIONS = _agent.gauge(
     "swarm_virtual_ip_connections",

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.clock import timestamp
 from swarm.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.sources_pb2 import Source
@@ -70,6 +71,21 @@ def a_rollback_waits() -> World:
     world.run(30)
     lose(lose(world, "n2"), "n3").roll_back(web)
     return world
+
+
+@case("service:out-of-memory", "--limit-memory 64m")
+def workers_are_killed_at_their_limit(limit: int = 32 << 20) -> World:
+    world, spec = swarm(), service_spec(1)
+    spec.task.limits.memory_bytes = limit
+    web = start(world, spec)
+    (task,) = world.snapshot.tasks.of_service(web)
+    change(world, task, status={"memory_kills": {"count": 3, "last_at": timestamp(world.now)}})
+    return world
+
+
+@case("service:out-of-memory", "--reserve-memory", SIZE="64m")
+def workers_without_a_limit_are_killed() -> World:
+    return workers_are_killed_at_their_limit(0)
 
 
 @case("service:stopped", "service start")

@@ -90,6 +90,7 @@ class FakeRuntime:
         self.start_error: SwarmError | None = None
         self.delete_errors: list[SwarmError] = []
         self.probe_results: list[int] = []
+        self.kills = 0  # for memory, in each container
         self.log: list[str] = []
 
     async def create(self, settings: ContainerSettings) -> tuple[str, ...]:
@@ -165,6 +166,9 @@ class FakeRuntime:
 
     async def stats(self, container_id: str) -> ContainerStats:
         return ContainerStats(0.0, 0, 0)
+
+    async def memory_kills(self, container_id: str) -> int:
+        return self.kills
 
     async def running_processes(self, container_id: str) -> list[ContainerProcess]:
         return []

@@ -76,6 +76,7 @@ class Runner:
                 swap_bytes=self.settings.swap_bytes,
                 pids=self.settings.limits.pids,
                 team_limits=("pids", "memory") if self.settings.limits.cache else (),
+                default_limits=self.settings.default_limits,
                 access=self.settings.cpu_limits,
                 ulimits=self.settings.ulimits,
                 capabilities_drop=self.settings.capabilities_drop,

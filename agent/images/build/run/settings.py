@@ -27,6 +27,7 @@ class StepSettings:
     cpu_limits: HostAccess
     capabilities_drop: tuple[str, ...]
     limits: BuildLimits  # of a team
+    default_limits: tuple[str, ...] = ()  # as in `ContainerSettings`
 
     @property
     def in_key(self) -> object:
@@ -66,6 +67,7 @@ def step_settings(options: BuildOptions, network: Path | None) -> StepSettings:
         cpu_limits,
         dropped,
         options.limits,
+        ("memory",) * options.memory_by_default + ("pids",) * options.limits.pids_by_default,
     )
 
 

@@ -33,7 +33,9 @@ from orchestrator.wording.words import plural
 @dataclass
 class RebootFlags(MaintenanceFlags):
     all_: Annotated[bool, typer.Option("--all", help="Reboot every node")] = False
-    if_required: Annotated[bool, typer.Option("--if-required", help="Only hosts with /run/reboot-required")] = False
+    if_required: Annotated[
+        bool, typer.Option("--if-required", help="Only hosts that would load an updated kernel or library")
+    ] = False
     force: Annotated[
         bool, typer.Option("--force", help="Reboot while replicas or managers are down, and skip unreachable hosts")
     ] = False

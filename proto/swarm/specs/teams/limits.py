@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from swarm.feature_levels import DEFAULT_PIDS
 from swarm.specs.teams.egress import egress_of
 from swarm.specs.teams.quotas import at_least
 from swarm.v1.teams_pb2 import Quota, TeamLimits, TeamSpec
@@ -56,4 +57,7 @@ def task_limits(cluster: Cluster | None, team: TeamSpec) -> TaskLimits:
     egress = egress_of(team, has_defaults=has_defaults(cluster))
     if cluster is not None and egress is not None and egress.closes_private:
         egress.proxy_addresses.extend(address for address in cluster.spec.proxy.addresses if ":" not in address)
-    return TaskLimits(pids=limits.pids, volume_bytes=limits.volume_bytes, egress=egress)
+    made = TaskLimits(pids=limits.pids, volume_bytes=limits.volume_bytes, egress=egress)
+    if limits.pids and not team.limits.HasField("pids"):
+        made.pids_by_default = cluster is not None and cluster.feature_level >= DEFAULT_PIDS
+    return made

@@ -18,6 +18,7 @@ from agent.proxy.proxy import this_host
 from agent.proxy.snapshot import ProxySnapshot, backend_name
 from tests.integration.agent.proxy.support import Node, certificate, service, snapshot, task
 from tests.support.https.load import Requests, load, web_socket
+from tests.support.libraries import preloadable
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.root
@@ -57,6 +58,19 @@ def test_an_upgraded_program_takes_over(node: Node, one: int, tmp_path: Path, mo
     before = node.proxy.pid
     (tmp_path / "newer").replace(tmp_path / "haproxy")
     eventually(lambda: node.proxy.pid != before, timeout=120)
+    assert node.site("shop.test").request().status == 200
+
+
+def test_an_upgraded_library_is_loaded(node: Node, one: int, tmp_path: Path) -> None:
+    library = preloadable(tmp_path)
+    (tmp_path / "haproxy").write_text(f'#!/bin/sh\nLD_PRELOAD={library} exec /usr/sbin/haproxy "$@"\n')
+    (tmp_path / "haproxy").chmod(0o755)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+        node.apply(shop(one))
+        before = node.proxy.pid
+        preloadable(tmp_path)
+        eventually(lambda: node.proxy.pid != before, timeout=120)
     assert node.site("shop.test").request().status == 200
 
 

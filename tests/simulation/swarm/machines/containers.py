@@ -111,6 +111,9 @@ class Runtime:
         if container := self.held.pop(container_id, None):
             container.exit(128 + signal.SIGKILL)
 
+    async def memory_kills(self, container_id):
+        return 0
+
     async def pause(self, container_id):
         self._get(container_id).is_paused = True
 

@@ -106,6 +106,11 @@ async def test_a_signal_reaches_the_command_and_what_it_started(tmp_path: Path) 
     assert client.output[talk.OUTPUT] == b"ready\n"
 
 
+async def test_a_command_ignores_no_signal_that_the_holder_ignores(tmp_path: Path) -> None:
+    client = await Client(tmp_path).begin("sh", "-c", "kill -PIPE $$")
+    assert await client.code() == 128 + signal.SIGPIPE
+
+
 async def test_a_session_outlives_the_agent_and_loses_nothing(tmp_path: Path) -> None:
     client = await Client(tmp_path).begin("sh", "-c", "while read line; do echo got $line; done; exit 4")
     expected = b""

@@ -41,9 +41,9 @@ def test_usage_of_version_2(tmp_path: Path) -> None:
     found = Hierarchies(unified=tmp_path)
     used = usage.stats(found, "/swarm", "abc", 0)
     assert used is not None and (used.cpu_seconds, used.memory_bytes, used.pids) == (2.5, 3000, 3)
-    assert cgroups.killed_for_memory(found, "/swarm", "abc")
+    assert cgroups.memory_kills(found, "/swarm", "abc") == 1
     assert usage.stats(found, "/swarm", "other", 0) is None
-    assert not cgroups.killed_for_memory(found, "/swarm", "other")
+    assert not cgroups.memory_kills(found, "/swarm", "other")
 
 
 @pytest.mark.parametrize(

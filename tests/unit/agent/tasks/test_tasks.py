@@ -416,6 +416,25 @@ async def test_a_task_can_name_its_node(agents: Agents) -> None:
     assert host.data_plane.extra_hosts == ("192.0.2.7 node", "10.0.0.1 host-gateway")
 
 
+async def test_each_kill_for_memory_counts_once_until_the_service_is_gone(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    tasks.apply(world(make_task()))
+    await host.sink.until("t1", RUNNING)
+    for host.runtime.kills in (2, 2, 3):
+        await tasks.workers["t1"].report_memory_kills()
+    assert host.counters.oom_kills == {("web", ""): 3} and host.sink.last("t1").memory_kills.count == 3
+    tasks = await agents.start()
+    tasks.apply(world(make_task()))
+    host.runtime.kills += 1
+    host.runtime.end("t1", 0)
+    assert (await host.sink.until("t1", types.TASK_STATE_COMPLETE)).memory_kills.count == 4
+    assert host.counters.oom_kills == {("web", ""): 4}
+    host.counters.failed_probes["web", ""] = 1
+    tasks.apply(mirror_of(index=2))
+    await until(lambda: not tasks.workers)
+    assert not host.counters.oom_kills and not host.counters.failed_probes
+
+
 async def test_an_unhealthy_task_fails(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     host.runtime.probe_results = [0] + [1] * 3

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from swarm.errors import Unavailable
@@ -263,3 +264,13 @@ async def test_a_user_who_logged_in_loses_connections_with_the_rights(
             with suppress(ConnectionError):
                 await reader.read()
         assert status in await api.ask(files, "GET /_ping")
+
+
+async def test_the_kernel_probes_a_silent_client(tmp_path: Path) -> None:
+    files = TlsFiles(tmp_path)
+    listener, listening = TlsListener(Mock(), Mock(), files, files.ca), socket.create_server(("127.0.0.1", 0))
+    await listener.start(listening)
+    with socket.create_connection(listening.getsockname()), listening.accept()[0] as accepted:
+        assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 60
+    listener.stop()

@@ -15,6 +15,7 @@ from swarm.v1.overview_pb2 import Finding
 from agent.runtime.observation import MONITOR_LOST
 from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.findings import Observed, all_findings
+from orchestrator.findings.memory import memory_findings
 from orchestrator.findings.nodes import losses
 from orchestrator.findings.services import service_findings
 from orchestrator.findings.volumes import volume_findings
@@ -223,6 +224,19 @@ def test_a_task_that_waits_for_a_directory_of_its_host_says_how_to_start_empty()
     (found,) = of_service(service(), waiting)
     assert (found.kind, found.severity) == ("waits-for-data", "critical")
     assert found.problem.endswith("/pg is missing on m1") and "mkdir -p" in found.advice
+
+
+@pytest.mark.parametrize(
+    ("count", "age", "defaults", "severities"),
+    [(3, 60, 9, ["warning"]), (2, 60, 9, ["note"]), (3, 60, 8, ["note"]), (3, 4000, 9, [])],
+)
+def test_only_repeated_kills_for_memory_are_a_problem(
+    count: int, age: int, defaults: int, severities: list[str]
+) -> None:
+    running, cluster = task("t1", types.TASK_STATE_RUNNING), types.Cluster(id="c", spec={"defaults_level": defaults})
+    running.status.memory_kills.CopyFrom(types.MemoryKills(count=count, last_at=timestamp(NOW - age)))
+    found = memory_findings(swarm(cluster, *three(), service(), running), NOW)
+    assert [each.severity for each in found] == severities
 
 
 def test_a_task_that_never_gets_ready_is_no_longer_just_starting() -> None:

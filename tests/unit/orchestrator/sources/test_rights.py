@@ -82,6 +82,16 @@ def test_each_build_has_a_memory_limit_unless_an_administrator_removed_it() -> N
     assert limit(state(building("t"), team(memory=0))) == 0
 
 
+def test_the_builder_learns_whether_somebody_chose_the_memory_limit() -> None:
+    def is_default(*objects: object) -> bool:
+        return BuildInput.FromString(limited_build(state(*objects), CERTIFIED, b"")).options.memory_by_default
+
+    chosen = building()
+    chosen.spec.build_memory_bytes = 4 << 30
+    assert is_default(building()) and is_default(building("t"), team())
+    assert not is_default(chosen) and not is_default(building("t"), team(memory=4 << 30))
+
+
 def test_a_stack_of_no_team_needs_an_allowance_to_reach_the_hosts() -> None:
     source, request = building(), DeployStackRequest(name="shop")
     request.contents.services.add().task.container.privileged = True

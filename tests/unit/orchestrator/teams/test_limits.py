@@ -15,6 +15,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildInput
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
+from agent.images.build.run.settings import step_settings
 from orchestrator.controllers.core import ControlCore
 from orchestrator.findings.team_limits import team_limit_findings
 from orchestrator.store import Create, Snapshot, Update, copy_of, features
@@ -87,6 +88,12 @@ def test_an_upgraded_swarm_has_no_limits_and_is_offered_them() -> None:
         assert any("--team-limits" in each.advice and each.note for each in team_limit_findings(state)) == is_offered
 
 
+@pytest.mark.parametrize(("level", "limits", "is_default"), [(9, {}, True), (9, {"pids": 4096}, False), (8, {}, False)])
+def test_nodes_learn_whether_somebody_chose_the_limit_of_processes(level: int, limits: Any, is_default: bool) -> None:
+    swarm = types.Cluster(feature_level=level, spec={"team_limits": True})
+    assert task_limits(swarm, TeamSpec(limits=limits)).pids_by_default == is_default
+
+
 def test_builds_get_the_limits_of_their_team() -> None:
     def build(name: str, **options: Any) -> Any:
         request = BuildInput(options=options).SerializeToString()
@@ -96,6 +103,8 @@ def test_builds_get_the_limits_of_their_team() -> None:
     options = build("w1")
     assert (options.memory_bytes, options.limits.pids, options.limits.egress.closes_private) == (4 << 30, 4096, True)
     assert build("w1", memory_bytes=1 << 30).memory_bytes == 1 << 30
+    assert step_settings(options, None).default_limits[0] == "memory"
+    assert not build("w1", memory_bytes=1 << 30).memory_by_default
     for name, more, problem in (
         ("m1", {}, "constraint"),
         ("old", {}, "too old"),

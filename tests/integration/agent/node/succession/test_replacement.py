@@ -23,6 +23,7 @@ from agent.network.dns.protocol import PID, RESOLVER_ADDRESS, RESOLVER_PORT, STA
 from agent.network.kernel import namespaces
 from agent.node.succession.replacement import API, GUARD, MANAGER, MARK, RESOLVER, replace_outdated
 from agent.volumes import guard
+from tests.support.libraries import preloadable
 from tests.support.releases import RELEASES, unpack
 from tests.support.waiting import eventually
 
@@ -170,6 +171,26 @@ async def test_the_manager_and_the_api_are_stopped_and_other_processes_stay(
     assert len(processes_of(run)) == 3
     await replace_outdated(run, tmp_path)
     assert processes_of(run) == {recovery}
+
+
+@pytest.mark.parametrize("has_autolock", [False, True])
+async def test_processes_with_replaced_libraries_are_replaced_unless_they_would_stay_locked(
+    run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_autolock: bool
+) -> None:
+    monkeypatch.setenv(MARK, "same")
+    monkeypatch.setenv("LD_PRELOAD", str(preloadable(tmp_path)))
+    ready = "import os, signal, sys; os.write(int(sys.argv[-1]), b'ready'); signal.pause()"
+    manager = await start(run, sys.executable, "-c", ready, MANAGER, "run", str(run))
+    guarding = await start(run, sys.executable, "-m", GUARD, str(run))
+    if has_autolock:
+        (tmp_path / "certificates").mkdir()
+        (tmp_path / "certificates/manager.locked").touch()
+    await replace_outdated(run, tmp_path)
+    assert processes_of(run) == {manager, guarding}
+    assert [str(preloadable(tmp_path))] == processes.replaced_files(manager)
+    await replace_outdated(run, tmp_path)
+    (successor,) = processes_of(run) - {manager}
+    assert successor != guarding and (manager in processes_of(run)) == has_autolock
 
 
 async def test_a_resolver_may_exit_just_before_it_is_replaced(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:

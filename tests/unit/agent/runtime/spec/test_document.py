@@ -97,6 +97,20 @@ def test_the_limit_of_a_team_without_its_controller_names_the_command_that_remov
         document(host, memory_bytes=64 << 20, team_limits=("pids",))
 
 
+def test_a_default_limit_without_its_controller_only_warns() -> None:
+    host = replace(HOST, missing_controllers=("pids", "memory"))
+    settings = replace(SETTINGS, pids=4096, memory_bytes=4 << 30, default_limits=("pids", "memory"))
+    made = specification(settings, ROOT, host, "/swarm/abc")
+    assert set(made.document["linux"]["resources"]) == {"devices"}
+    assert [each.partition(" does not apply")[0] for each in made.warnings] == [
+        "the default pids limit",
+        "the default memory limit",
+    ]
+    with pytest.raises(FailedPrecondition, match="cannot enforce a memory limit"):
+        document(host, pids=4096, memory_bytes=4 << 30, default_limits=("pids",))
+    assert document(pids=4096, default_limits=("pids",))["linux"]["resources"]["pids"] == {"limit": 4096}
+
+
 def test_limits() -> None:
     resources = document(nano_cpus=1_500_000_000, cpu_shares_nano=500_000_000, memory_bytes=64 << 20, pids=9)["linux"][
         "resources"

@@ -28,6 +28,7 @@ def test_a_host_whose_agent_restarts_is_not_gone() -> None:
     nodes = SlowNodes(lambda _: Probe(f"127.0.0.1:{port}", lambda: 0.0))
     eventually(lambda: not nodes.among([types.Node(id="n")]), timeout=20, period=0.01)
     assert nodes.gone == set()
+    assert nodes.among([types.Node(id="n", description={"restarting": True})]) == {"n"}
 
 
 def test_thousands_of_silent_nodes_are_probed_in_batches_and_once_in_a_period() -> None:

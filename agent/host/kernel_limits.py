@@ -1,0 +1,58 @@
+"""The kernel's tables that ordinary use can fill. If one is full, connections or starts fail, and only `dmesg` says why."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+PROC = Path("/proc")
+CONNECTIONS = "net.netfilter.nf_conntrack_max"
+MAX_CONNECTIONS = 262_144  # what Linux gives hosts with more than 4 GiB
+MEMORY_PER_CONNECTION = 8192  # bytes of the host's memory; an entry takes about 320, so a full table takes 4 %
+NEIGHBOURS = 8192  # all network namespaces share this table, and Linux allows 1,024 entries
+
+
+class Table(NamedTuple):
+    name: str
+    entries: str  # what they are, in words
+    sysctl: str
+    used: int
+    limit: int
+
+
+def raise_limits(memory_bytes: int = 0, proc: Path = PROC) -> None:
+    """Never lowers one. In a container or a lab they belong to the machine, and the kernel refuses the change.
+
+    The sysctls of conntrack exist only after a rule has loaded its module."""
+    memory_bytes = memory_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    connections = min(MAX_CONNECTIONS, memory_bytes // MEMORY_PER_CONNECTION)
+    wanted = {CONNECTIONS: connections, "net.netfilter.nf_conntrack_buckets": connections // 4}
+    for family in ("ipv4", "ipv6"):
+        wanted[f"net.{family}.neigh.default.gc_thresh2"] = NEIGHBOURS // 2
+        wanted[f"net.{family}.neigh.default.gc_thresh3"] = NEIGHBOURS
+    for name, value in wanted.items():
+        with suppress(OSError):
+            if _read(proc, name) < value:
+                _path(proc, name).write_text(str(value))
+
+
+def tables(proc: Path = PROC) -> Iterator[Table]:
+    """Those that this host can read."""
+    with suppress(OSError):
+        used = _read(proc, "net.netfilter.nf_conntrack_count")
+        yield Table("connections", "tracked connections", CONNECTIONS, used, _read(proc, CONNECTIONS))
+    with suppress(OSError):
+        used = int((proc / "loadavg").read_text().split()[3].partition("/")[2])
+        limit, sysctl = min((_read(proc, name), name) for name in ("kernel.pid_max", "kernel.threads-max"))
+        yield Table("threads", "processes and threads", sysctl, used, limit)
+
+
+def _path(proc: Path, sysctl: str) -> Path:
+    return proc.joinpath("sys", *sysctl.split("."))
+
+
+def _read(proc: Path, sysctl: str) -> int:
+    return int(_path(proc, sysctl).read_text())
