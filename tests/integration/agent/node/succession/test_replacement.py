@@ -181,16 +181,16 @@ async def test_processes_with_replaced_libraries_are_replaced_unless_they_would_
     monkeypatch.setenv("LD_PRELOAD", str(preloadable(tmp_path)))
     ready = "import os, signal, sys; os.write(int(sys.argv[-1]), b'ready'); signal.pause()"
     manager = await start(run, sys.executable, "-c", ready, MANAGER, "run", str(run))
-    guarding = await start(run, sys.executable, "-m", GUARD, str(run))
+    resolver = await start(run, sys.executable, "-m", RESOLVER, "--run-dir", str(run), "--resolv-conf", os.devnull)
     if has_autolock:
         (tmp_path / "certificates").mkdir()
         (tmp_path / "certificates/manager.locked").touch()
     await replace_outdated(run, tmp_path)
-    assert processes_of(run) == {manager, guarding}
+    assert processes_of(run) == {manager, resolver}
     assert [str(preloadable(tmp_path))] == processes.replaced_files(manager)
     await replace_outdated(run, tmp_path)
     (successor,) = processes_of(run) - {manager}
-    assert successor != guarding and (manager in processes_of(run)) == has_autolock
+    assert successor != resolver and (manager in processes_of(run)) == has_autolock
 
 
 async def test_a_resolver_may_exit_just_before_it_is_replaced(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
