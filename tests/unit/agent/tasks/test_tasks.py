@@ -435,6 +435,16 @@ async def test_each_kill_for_memory_counts_once_until_the_service_is_gone(agents
     assert not host.counters.oom_kills and not host.counters.failed_probes
 
 
+@pytest.mark.parametrize(("own", "defaults"), [(0, ("pids",)), (100, ())])
+async def test_the_limit_of_a_service_is_no_default(agents: Agents, own: int, defaults: tuple[str, ...]) -> None:
+    host, tasks, task, revision = agents.host, await agents.start(), make_task(), make_revision()
+    task.team_limits.CopyFrom(types.TaskLimits(pids=4096, pids_by_default=True))
+    revision.spec.task.limits.pids = own
+    tasks.apply(mirror_of(revision, task))
+    await host.sink.until("t1", RUNNING)
+    assert host.runtime.held["t1"].settings.default_limits == defaults
+
+
 async def test_an_unhealthy_task_fails(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     host.runtime.probe_results = [0] + [1] * 3
