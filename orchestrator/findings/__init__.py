@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.findings.backups import backup_findings
+from orchestrator.findings.backups import backup_findings, restore_findings, set_findings
 from orchestrator.findings.clones import clone_findings, without_alerts_of_clones
 from orchestrator.findings.data import anonymous_data_findings
 from orchestrator.findings.encryption import encryption_findings
+from orchestrator.findings.faults import fault_findings
 from orchestrator.findings.finding import Observed, most_urgent_first
 from orchestrator.findings.fitness import fitness_findings
 from orchestrator.findings.floating import floating_findings
@@ -49,6 +50,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *manager_findings(snapshot, observed, now),
         *leaderless_findings(snapshot, observed.answers),
         *node_findings(snapshot, observed, now),
+        *fault_findings(snapshot, observed.faults),
         *plugin_findings(snapshot),
         *path_findings(snapshot, reported_paths(snapshot, now)),
         *encryption_findings(snapshot, now),
@@ -68,6 +70,8 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *volume_findings(snapshot, now),
         *anonymous_data_findings(snapshot),
         *backup_findings(snapshot, now),
+        *set_findings(snapshot),
+        *restore_findings(snapshot),
         *team_limit_findings(snapshot),
         *subnet_findings(snapshot),
         *unfinished_findings(snapshot),

@@ -51,6 +51,7 @@ LIBRARY_RESTARTS = 9  # as a default: `swarmd` restarts after an update of its l
 DEFAULT_PIDS = 9  # `TaskLimits.pids_by_default`
 EXPECTED_PATHS = 9  # as a default: a task waits for a directory of the host that was removed after its first use
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
+BACKUP_SETS = 9  # volumes are backed up together, and stacks restored; as a default: a release backs up the state
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 BUSYBOX_IMAGES = 8  # agents make the image of `doctor --full`
