@@ -37,12 +37,8 @@ Kind = Literal[
     "paused", "plain-ingress", "plugin-failed", "pools-exhausted", "proxy-dns", "rehearsal", "restarting",
     "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
-<<<<<<< HEAD
     "out-of-memory", "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
-=======
-    "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
     "set-aside",
->>>>>>> fa0f0659758aaa7f7a8f652b3cc627c9cd77c87b
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
 
