@@ -37,6 +37,21 @@ def check_same(wanted: VolumeSpec, existing: VolumeSpec) -> None:
         )
 
 
+async def mount_volume(spec: VolumeSpec, target: Path, image: Path | None) -> None:
+    """Does nothing if it is mounted. Fills an empty one from `image`. Raises FailedPrecondition."""
+    options = dict(spec.options)
+    if is_mounted(target):
+        return
+    try:
+        await mount(options, target)
+    except FailedPrecondition as error:
+        raise FailedPrecondition(
+            f"the volume {spec.name} ({options['type']} {options['device']}) cannot be mounted on this node: {error}"
+        ) from error
+    if image is not None:
+        await fill_if_empty(image, target)
+
+
 async def mount(options: Mapping[str, str], target: Path, timeout: float = MOUNT_TIMEOUT) -> None:
     """Mounts `device` with the file system `type` and the mount options `o` at `target`.
 
