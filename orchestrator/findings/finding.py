@@ -24,6 +24,7 @@ SEVERITIES = (CRITICAL, WARNING, NOTE)
 # `tests/simulation/advice/test_kinds.py` says for each kind how its advice is tried.
 Kind = Literal[
     "address-doubled", "address-excluded", "address-unheld", "anonymous-data", "backup-failed", "backup-missing",
+    "backup-partial", "restoring",
     "backups-elsewhere", "ca-expiring", "ca-rotation", "canary", "canary-failed", "cannot-encrypt", "certificate-expired",
     "cloned", "contents-conflict", "contents-set-aside", "copies-late", "copies-slow", "copies-unusable", "copy-failed",
     "copy-in-use", "crashing", "crowded", "data-elsewhere", "deploy-unfinished", "deployment-failed", "down", "drained",
@@ -36,7 +37,7 @@ Kind = Literal[
     "paused", "plain-ingress", "plugin-failed", "pools-exhausted", "proxy-dns", "rehearsal", "restarting",
     "restore-unfinished", "rolled-back", "server-errors", "size-limit", "stalled", "standby", "starting", "stopped",
     "superseded", "team-constraint", "unconnected", "unfit", "unreachable", "unstable", "untrusted-image", "update-paused",
-    "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
+    "out-of-memory", "upgrade-running", "upgrade-unfinished", "waits-for-data", "wireguard-go", "without-vote",
     "set-aside",
 ]  # fmt: skip
 OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports

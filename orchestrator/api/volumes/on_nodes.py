@@ -33,6 +33,7 @@ from orchestrator.objects.backups import backed_up
 from orchestrator.objects.in_use import check_removable
 from orchestrator.objects.volumes import check_dispensable, check_idle, mounts_volume, services_using, tasks_using
 from orchestrator.queries.lookup import find_node, name_of_task
+from orchestrator.queries.standby import may_serve_original
 from orchestrator.scheduler.volumes.contents import candidates, on_node
 from orchestrator.scheduler.volumes.placement import NEEDS, copies_of, is_gone, is_lost, report_of
 from orchestrator.store import Snapshot, features, kinds
@@ -197,7 +198,8 @@ class NodeVolumes:
     ) -> control_pb2.ListBackupsResponse:
         """Lists the backups in the volume's repository through a node. `own_id`: this manager's node. Raises SwarmError."""
         volume = backed_up(snapshot, request.volume)
-        node = find_node(snapshot, request.node or (own_id if is_lost(snapshot, volume) else volume.home.node_id))
+        is_away = is_lost(snapshot, volume) or may_serve_original(snapshot, snapshot.nodes[volume.home.node_id])
+        node = find_node(snapshot, request.node or (own_id if is_away else volume.home.node_id))
         place = repository(snapshot, volume.spec.backups, volume.spec.name)
         return await call_agent(node, lambda node: self._agent(node).ListBackups(place, timeout=METADATA_TIMEOUT))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO
 
@@ -37,8 +37,8 @@ app = typer.Typer(
 )
 
 
-def _decrypted(file: Path) -> Path:
-    if file.name.endswith(ENCRYPTED):
+def _decrypted(file: Path | None) -> Path | None:
+    if file is not None and file.name.endswith(ENCRYPTED):
         raise InvalidArgument(f"{file} is encrypted with the unlock key; decrypt it first:\n{decryption(file)}")
     return file
 
@@ -138,9 +138,18 @@ def inspect(
 @app.command()
 def restore(
     context: typer.Context,
-    file: File,
+    file: Annotated[
+        Path | None, typer.Argument(metavar="[FILE]", callback=_decrypted, help="A snapshot on this host")
+    ] = None,
     force: Annotated[bool, typer.Option("--force", "-f", help="On a manager: discard its current state")] = False,
     *,
+    target: Annotated[
+        str, typer.Option("--from", metavar="TARGET", help="Instead of FILE: the latest backup at this `--backup-to`")
+    ] = "",
+    secret: Annotated[
+        Path | None,
+        typer.Option("--secret-file", metavar="FILE", help="With --from: the content of its `--backup-secret`"),
+    ] = None,
     images: Annotated[
         Path | None,
         typer.Option("--images", metavar="ARCHIVE", help="The saved images (default: FILE.images, if it exists)"),
@@ -149,22 +158,30 @@ def restore(
     data_path_addr: DataPath = "",
     listen_addr: Listen = "",
 ) -> None:
-    """Initialize a swarm on this host from a snapshot.
+    """Initialize a swarm on this host from a snapshot, or from its scheduled backup.
 
     This host becomes its only manager. Its workers find it at the address of one of the managers that they know.
     On a new host, the swarm is on standby until `swarmctl swarm resume`.
     """
+    if (file is None) != bool(target) or (secret is None) == bool(target):
+        raise InvalidArgument("name a snapshot's FILE, or a backup with both --from TARGET and --secret-file FILE")
     client = session(context)
-    caller = client.local()
-    state = caller.call(lambda stub: stub.GetState, node.GetStateRequest())
-    if state.node_id and not force:
+    if client.local().call(lambda stub: stub.GetState, node.GetStateRequest()).node_id and not force:
         raise FailedPrecondition("this host is part of a swarm, whose state would be replaced; use --force to do that")
     request = node.RestoreRequest(
-        path=str(file.absolute()),
-        advertise_address=advertise_addr,
-        data_path_address=data_path_addr,
-        listen_address=listen_addr,
+        advertise_address=advertise_addr, data_path_address=data_path_addr, listen_address=listen_addr
     )
+    with ExitStack() as cleanup:
+        if file is None:
+            from orchestrator.cli.commands.swarm.fetching import fetched_snapshot
+
+            assert secret is not None
+            file = cleanup.enter_context(fetched_snapshot(target, secret))
+        _restore(client, request, file, images)
+
+
+def _restore(client: Session, request: node.RestoreRequest, file: Path, images: Path | None) -> None:
+    caller, request.path = client.local(), str(file.absolute())
 
     def call(method: Callable[[Any], Any]) -> Any:
         try:
@@ -201,7 +218,8 @@ def restore(
     if restored.standby:
         output.note(
             "The swarm is on standby: it makes no backups, sends no notifications and orders no certificates. "
-            "Unless this is a rehearsal, run `swarmctl swarm resume`."
+            "If volumes were lost, run `swarmctl stack restore STACK`. Then, unless this is a rehearsal, run "
+            "`swarmctl swarm resume`."
         )
 
 
