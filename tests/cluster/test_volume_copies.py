@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from swarm.clock import duration
@@ -11,19 +12,20 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
+from agent.volumes.blocks.files import opened, path_of
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 
 COUNT = "i=$(wc -l < /data/log 2>/dev/null || echo 0); while :; do i=$((i+1)); echo $i >> /data/log; sleep 0.05; done"
 
 
-def create(lab: TestLab, name: str) -> str:
+def create(lab: TestLab, name: str, script: str = COUNT) -> str:
     """Starts a service that counts in a file of its volume. Returns its host once another one has a copy."""
     spec = types.VolumeSpec(name=name, copies=types.VolumeCopies(count=1, every=duration(2)))
     with open_blocking_local(lab.host("m1").control_socket) as channel:
         ControlStub(channel).CreateObject(control.CreateObjectRequest(kind="volume", spec=packed(spec)))
     mount = f"type=volume,source={name},target=/data"
-    lab.swarmctl("service", "create", "--name", name, "--mount", mount, "--entrypoint", "/bin/sh", "web", "-c", COUNT)
+    lab.swarmctl("service", "create", "--name", name, "--mount", mount, "--entrypoint", "/bin/sh", "web", "-c", script)
     primary = lab.running(name)[0].node
     eventually(lambda: copies_on(lab, name) - {primary})
     return primary
@@ -60,6 +62,37 @@ def test_a_drained_host_hands_on_its_volume_without_losing_a_write(lab: TestLab)
         assert after[: len(before)] == before
     finally:
         lab.swarmctl("node", "update", "--availability", "active", primary)
+
+
+# Each number goes into a page of a large file, and then into the log.
+PAGES = """
+yes | head -c 33554432 > /data/table; i=0
+while usleep 50000; do
+  i=$((i+1)); echo $i | dd of=/data/table bs=8k seek=$((i * 7 % 4096)) conv=notrunc 2>/dev/null; echo $i >> /data/log
+done
+"""
+
+
+def test_a_large_file_is_copied_by_its_changed_blocks(lab: TestLab) -> None:
+    primary = create(lab, "pages", PAGES)
+    (other,) = copies_on(lab, "pages") - {primary}
+    place, seen = lab.host(other).state_directory / "volumes/.copies/pages", {}
+
+    def has_five_patched_copies() -> bool:
+        with opened(str(place / "complete/content"), os.O_RDONLY) as copy:  # a round may exchange it meanwhile
+            last = len(Path(path_of(copy), "log").read_text().split())
+            table = Path(path_of(copy), "table").read_bytes()
+        numbers = {table[start : start + 8].split()[0] for start in range(0, len(table), 8192)} - {b"y"}
+        if list(place.glob("spares/*")):
+            seen[last] = sorted(map(int, numbers))
+        return len(seen) >= 5
+
+    try:
+        eventually(has_five_patched_copies, timeout=90, period=0.5)
+    finally:
+        lab.swarmctl("service", "rm", "pages")
+    for last, numbers in seen.items():
+        assert numbers in (list(range(1, last + 1)), list(range(1, last + 2)))
 
 
 # The application stores a file, and then the database stores the row that names it. Each first records what it found.

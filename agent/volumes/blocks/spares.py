@@ -31,7 +31,7 @@ MAX_FREE = 2  # versions of a file: one for the next round, and one for when a c
 MAX_MISSED = 200_000  # ranges; a version that has missed more is not worth their memory
 
 
-@dataclass
+@dataclass(eq=False)
 class _Version:
     link: Path
     inode: int
@@ -55,10 +55,8 @@ class Spares:
     def tidy(self) -> None:
         """Removes the versions that no patch will use."""
         for path, (newest, *older) in list(self._versions.items()):
-            useful = [each for each in older if len(each.missed) < MAX_MISSED]
-            kept = [each for each in useful if each.links() > 1] + [each for each in useful if each.links() == 1][
-                :MAX_FREE
-            ]
+            surplus = [each for each in older if each.links() == 1][MAX_FREE:]
+            kept = (each for each in older if each.links() and each not in surplus and len(each.missed) < MAX_MISSED)
             self._versions[path] = [newest, *kept]
             if newest.links() < 2:  # the file is gone, or rsync has replaced it
                 del self._versions[path]

@@ -36,7 +36,7 @@ class Trace:
         _check(place.name, self._disk)
         with ExitStack() as stack:
             self._open(stack)
-            self._seen = self._counted()  # sectors
+            self._seen = self._last_count = self._counted()  # sectors
             self.close = stack.pop_all().close
 
     def _open(self, stack: ExitStack) -> None:
@@ -67,6 +67,9 @@ class Trace:
     def read(self) -> Ranges:
         """The bytes of all writes that have completed since the last call, unsorted."""
         counted, written = self._counted(), []
+        if counted < self._last_count:
+            raise OSError(f"{self._disk.name} was attached again")
+        self._last_count = counted
         for wait in COMMIT_WAITS:
             time.sleep(wait)
             for kind, sector, count in _EVENT.findall(self._text()):
