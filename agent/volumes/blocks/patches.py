@@ -13,27 +13,30 @@ import secrets
 import stat
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from swarm.v1.copies_pb2 import FilePatch
 
 from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes
-from agent.volumes.blocks.changes import ChangedBlocks, follow
+from agent.volumes.blocks.changes import ChangedBlocks, Changes, follow
 from agent.volumes.blocks.ranges import Ranges, common, union
 from agent.volumes.listing import GONE, Tree, split
 
 IN_MEMORY = 32 << 20  # bytes of a round's patches; more go to the disk
+BUSY_ROUNDS = 250  # after so many without a change, rsync looks at a file again, and its spares are removed
 
 
 @dataclass
 class _File:
     blocks: ChangedBlocks
-    status: os.stat_result  # when it was first seen
+    status: os.stat_result  # at the start of the round
+    last: Changes
+    settled_ctime: int = 0  # `last` is current while the file has this ctime
     unsent: Ranges = field(default_factory=list)  # changes that rounds have taken, but not delivered
     is_sent: bool = False  # the last complete round had it
-    is_busy: bool = False  # it has changed at some time
+    busy_for: int = 0  # further rounds
 
 
 class Baseline:
@@ -57,16 +60,17 @@ class Baseline:
         if not stat.S_ISREG((status := os.fstat(handle)).st_mode):
             return
         if known is not None and known.blocks.is_known and known.status.st_ino == status.st_ino:
-            known.is_busy |= known.status.st_ctime_ns != status.st_ctime_ns
+            known.busy_for = known.busy_for - 1 if known.status.st_ctime_ns == status.st_ctime_ns else BUSY_ROUNDS
+            known.status = status
             self.files[path] = known
         elif (blocks := follow(source)) is not None:
             with files.opened(files.path_of(handle), os.O_RDONLY) as file:
-                if blocks.take(file, status.st_size) is not None:
-                    self.files[path] = _File(blocks, status)
+                if (everything := blocks.take(file, status.st_size)) is not None:
+                    self.files[path] = _File(blocks, status, everything)
 
     def busy(self) -> list[bytes]:
         """The files that rsync can leave out, for a node that has completed the round `moment`."""
-        return [path for path, file in self.files.items() if file.is_sent and file.is_busy]
+        return [path for path, file in self.files.items() if file.is_sent and file.busy_for > 0]
 
     def advance(self, moment: str) -> None:
         """Call this when a node has completed a round with `Patches`."""
@@ -88,19 +92,24 @@ class Patches:
     def follows(self, path: bytes) -> bool:
         return path in self._baseline.files
 
-    def add(self, path: bytes, handle: int, status: os.stat_result, check: Callable[[int], None]) -> bool:
+    def add(
+        self, path: bytes, handle: int, status: os.stat_result, check: Callable[[int], None], settled_at: float
+    ) -> bool:
         """Adds what has changed in a file since the last call. Returns False if the file must be sent in another way.
 
-        Blocks, and raises OSError. `check` gets the size of each part."""
+        Blocks, and raises OSError. `check` gets the size of each part. `settled_at`: see `capture.settle`."""
         known = self._baseline.files.pop(path, None)  # so an error cannot lose changes
         if known is None or not stat.S_ISREG(status.st_mode) or status.st_nlink != 1:
             return False
         if status.st_ino != known.status.st_ino:  # all its blocks are new, but rsync may find them in the old file
             return False
         with files.opened(files.path_of(handle), os.O_RDONLY | os.O_DIRECT) as file:
-            if (changes := known.blocks.take(file, status.st_size)) is None:
+            is_same = status.st_ctime_ns == known.settled_ctime
+            changes = replace(known.last, changed=[]) if is_same else known.blocks.take(file, status.st_size)
+            if changes is None:
                 return False
-            known.unsent, known.is_busy = union(known.unsent, changes.changed), True
+            known.last, known.unsent = changes, union(known.unsent, changes.changed)
+            known.settled_ctime = status.st_ctime_ns if status.st_ctime < settled_at else 0
             wanted = changes.changed if path in self._parts else common(known.unsent, changes.data)
             self._store(path, files.read(file, wanted), check)
         holes = [edge for hole in changes.holes for edge in hole]

@@ -23,7 +23,7 @@ from swarm.v1.copies_pb2 import FilePatch
 
 from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes, write_attributes, write_times
-from agent.volumes.blocks.patches import digest_at
+from agent.volumes.blocks.patches import BUSY_ROUNDS, digest_at
 from agent.volumes.blocks.ranges import Ranges, common, paired, union
 from agent.volumes.listing import GONE, Tree, split
 
@@ -35,6 +35,7 @@ MAX_MISSED = 200_000  # ranges; a version that has missed more is not worth thei
 class _Version:
     link: Path
     inode: int
+    passes: int = 0  # since it became the newest version
     missed: Ranges = field(default_factory=list)  # where it differs from the newest version
 
     def links(self) -> int:
@@ -53,12 +54,13 @@ class Spares:
         self._versions: dict[bytes, list[_Version]] = {}  # the newest comes first
 
     def tidy(self) -> None:
-        """Removes the versions that no patch will use."""
+        """Removes the versions that no patch will use. Call this before each pass."""
         for path, (newest, *older) in list(self._versions.items()):
             surplus = [each for each in older if each.links() == 1][MAX_FREE:]
             kept = (each for each in older if each.links() and each not in surplus and len(each.missed) < MAX_MISSED)
             self._versions[path] = [newest, *kept]
-            if newest.links() < 2:  # the file is gone, or rsync has replaced it
+            newest.passes += 1
+            if newest.links() < 2 or newest.passes > 2 * BUSY_ROUNDS:  # the file is gone, replaced, or at rest
                 del self._versions[path]
         for link in set(self._directory.glob("*")) - {each.link for each in chain(*self._versions.values())}:
             link.unlink(missing_ok=True)

@@ -105,7 +105,9 @@ class Pool:
         followed = set()
         for path, handle, status in found:
             settled = status.st_ctime < self._settled_at
-            if self._patches is not None and self._patches.add(path, handle, status, self._check_write):
+            if self._patches is not None and self._patches.add(
+                path, handle, status, self._check_write, self._settled_at
+            ):
                 followed.add(path)
             elif not stat.S_ISDIR(status.st_mode) and (settled or status.st_size >= self._limits.large_bytes):
                 with ignoring(errno.ENODATA):
@@ -121,7 +123,9 @@ class Pool:
             self._directories.pop(path, None)
         for path, handle, status in self._visit(self._changed, with_new=True):
             self._changed[path] = status
-            if self._patches is not None and self._patches.add(path, handle, status, self._check_write):
+            if self._patches is not None and self._patches.add(
+                path, handle, status, self._check_write, self._settled_at
+            ):
                 self._patches.complete(path, handle, status)
             else:
                 self._note(path, handle, status)

@@ -18,7 +18,7 @@ from swarm.errors import Conflict, DeadlineExceeded, InvalidArgument, ResourceEx
 from swarm.host.process import run
 from swarm.v1.copies_pb2 import CopyTransfer, FilePatch
 
-from agent.volumes.blocks import changes, files, spares
+from agent.volumes.blocks import changes, files, patches, spares
 from agent.volumes.replication import capture, rounds, transfer
 from tests.integration.agent.volumes.replication.test_capture import TICK, described, times
 from tests.integration.agent.volumes.replication.test_copies import Copying, copying
@@ -179,6 +179,25 @@ async def test_a_later_round_writes_each_changed_block_twice(
     written.clear()
     os.utime(patched)
     assert (await copy(copying)).sent < PAGE and not written
+
+
+async def test_a_file_that_has_come_to_rest_costs_nothing_and_loses_its_spares(
+    copying: Copying, table: Path, written: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Like an upload. Its last block is not full."""
+    for module in (patches, spares):
+        monkeypatch.setattr(module, "BUSY_ROUNDS", 2)
+    await copy(copying)
+    os.truncate(table, SIZE + 1)
+    with table.open("ab") as file:
+        file.write(b"the end")
+    await asyncio.sleep(2 * TICK)
+    await copy(copying)
+    assert list(copying.copied.parents[1].glob("spares/*"))
+    written.clear()
+    for _ in range(3):
+        assert (await copy(copying)).sent < 1000
+    assert not written and not list(copying.copied.parents[1].glob("spares/*"))
 
 
 async def test_a_capture_keeps_up_while_it_waits_and_is_frozen_only_for_the_rest(
