@@ -21,17 +21,20 @@ markdown_extensions:
 nav:
   - Home: index.md
   - Guides:
-      - Start:
+      - Your first year:
           - guides/lab.md
+          - guides/going-live.md
+          - guides/releasing.md
+          - guides/troubleshooting.md
+          - guides/total-loss.md
+      - Start:
           - guides/daily.md
           - guides/tutorial.md
-          - guides/going-live.md
           - guides/servers.md
           - guides/moving.md
       - Deploy:
           - guides/stacks.md
           - guides/git.md
-          - guides/rehearsals.md
           - guides/previews.md
           - guides/kubernetes.md
           - guides/services.md
@@ -56,13 +59,12 @@ nav:
           - guides/monitoring.md
           - guides/backups.md
           - guides/upgrading.md
-          - guides/troubleshooting.md
           - guides/recovery.md
-          - guides/total-loss.md
   - Reference:
       - Commands: reference/commands.md
       - Limits: reference/limits.md
       - Metrics: reference/metrics.md
+      - reference/promises.md
       - reference/exit-codes.md
       - reference/docker.md
       - reference/grpc.md

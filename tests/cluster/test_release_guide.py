@@ -22,7 +22,6 @@ services:
         printf '#!/bin/sh\\necho; echo $$QUERY_STRING >/data/schema\\n' >cgi-bin/migrate; chmod +x cgi-bin/migrate
         exec httpd -f -p 5432
     volumes: ["data:/data"]
-    deploy: {{placement: {{constraints: [node.role==worker]}}}}
   migrate:
     <<: *app
     command: ["until wget -qO- db:5432/cgi-bin/migrate?{schema}; do sleep 1; done"]
@@ -52,7 +51,7 @@ def test_the_guides_show_the_real_output(provide_web_image: Callable[[TestLab], 
     def write(version: int, *, start: str = "true", schema: int = 1, policy: str = "") -> None:
         (tmp_path / "compose.yaml").write_text(FILE.format(version=version, start=start, schema=schema) + policy)
 
-    with temporary_lab(1, 2) as lab:
+    with temporary_lab(3, 0) as lab:
         provide_web_image(lab)
         page, policy = Page(RELEASING, lab, tmp_path), block_of(f"{RELEASING}#rehearse-a-release")
         write(1)
@@ -71,7 +70,23 @@ def test_the_guides_show_the_real_output(provide_web_image: Callable[[TestLab], 
         page.example(10)
         eventually(lambda: "later writes" in " ".join(lab.run("status").stdout.split()), timeout=60, period=1)
         eventually(lambda: len(lab.services()) == 3, timeout=60, period=1)  # the clone is gone
-        commands = " ".join(page.example().split()).partition("later writes: swarmctl ")[2].partition(" If ")[0]
+        commands = " ".join(page.example().split()).partition("later writes: swarmctl ")[2]
         assert page.is_done()
         lab.shell(commands.replace("swarmctl ", f"{SWARMCTL} "))
         lab.wait_running("shop_web", 2)
+
+        lab.swarmctl(
+            "volume", "rm", *(each for each in lab.swarmctl("volume", "ls", "-q").split() if ".before-" in each)
+        )
+        lab.use_default_heartbeat()
+        page, (database,) = Page(TROUBLE, lab, tmp_path), lab.running("shop_db")
+        eventually(lambda: lab.json("volume", "inspect", "shop_data")[0]["copies"], timeout=120, period=1)
+        lab.kill(database.node)
+        eventually(lambda: "waits for its data" in " ".join(lab.run("status").stdout.split()), timeout=120, period=1)
+        eventually(
+            lambda: len(lab.running("shop_web")) == 2 and "shop_web" not in lab.run("status").stdout, timeout=120
+        )
+        page.example(1)
+        page.example()
+        assert page.is_done()
+        lab.wait_running("shop_db", 1)

@@ -1,4 +1,4 @@
-"""What the README promises, and the table of how each promise held."""
+"""What docs/reference/promises.md promises, and the table of how each promise held."""
 
 from __future__ import annotations
 

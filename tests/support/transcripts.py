@@ -1,7 +1,7 @@
 """Runs the examples of the manual in a lab, and compares their output with the page.
 
 An example is a block `console` whose lines with `$` are commands. Ids, times, sizes, node names and line breaks may differ.
-With SWARM_WRITE_MANUAL=1, the page gets the output instead.
+Pages leave out the lines of progress, and the forecast. With SWARM_WRITE_MANUAL=1, the page gets the output instead.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ from tests import ROOT
 from tests.support.lab import SWARMCTL, TestLab
 
 _BLOCK = re.compile(r"^( *)```console\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
-_PROGRESS = re.compile(r"^ *(overall progress|job progress|verify):.*\n", re.MULTILINE)
+_PROGRESS = re.compile(
+    r"^( *(overall progress|job progress|verify|Forecast):.*|Waiting for service .*| +\S+B of \S+B)\n", re.MULTILINE
+)
 _VARYING = re.compile(
-    r"\b(?=[a-z]*\d)[0-9a-z]{25}\b|@[0-9a-f]{7,}|-rehearsal-\w+|\d{4}-\d\d-\d\d[T ][\d:]+( UTC|Z)?|\b[mw]\d\b"
+    r"\b[0-9a-z]{25}\b|--all \w{12}|@[0-9a-f]{7,}|-rehearsal-\w+|\d{4}-\d\d-\d\d[T ][\d:]+( UTC|Z)?|\b[mw]\d\b"
     r"|(less than a|about an?|[\d.]+) ?(second|minute|hour|s|[KM]i?B|B)s?\b( ago)?|\b\d+m\d+s\b"
 )
 
@@ -48,7 +50,8 @@ class Page:
                 f"exec 2>&1; {command}", shell=True, cwd=self._directory, env=self._environment, text=True, timeout=400,
                 stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False,
             )  # fmt: skip
-            said, code = f"{said}$ {command}\n{_PROGRESS.sub('', done.stdout)}", done.returncode
+            output = re.sub(r"\broot@\S+", lambda user: "ann".ljust(len(user[0])), _PROGRESS.sub("", done.stdout))
+            said, code = f"{said}$ {command}\n{output}", done.returncode
         assert code == exit_code, said
         if os.environ.get("SWARM_WRITE_MANUAL"):
             self._file.write_text(page[: block.start(2)] + textwrap.indent(said, block[1]) + page[block.end(2) :])

@@ -202,8 +202,8 @@ def test_the_table_has_the_worst_figure_and_passes_nothing_untried():
     assert promises.untried(promised, trials) == [Promise.ADVICE]
 
 
-def test_the_readme_promises_the_rows_of_the_table_with_their_limits():
-    section = (ROOT / "README.md").read_text().partition("## What it promises")[2].partition("\n## ")[0]
+def test_the_manual_promises_the_rows_of_the_table_with_their_limits():
+    section = (ROOT / "docs/reference/promises.md").read_text().partition("## What it promises")[2].partition("\n## ")[0]
     rows = [line for line in section.splitlines() if line.startswith("|")][2:]
     assert [row.split("|")[1].strip() for row in rows] == [each.words for each in Promise]
     seconds = {
