@@ -79,9 +79,11 @@ def neighbour_ports(
     return [list(ports(peer)) for peer in neighbours_of(node_id, peers)]
 
 
-def neighbours_of(node_id: str, peers: Iterable[NodePeer]) -> list[NodePeer]:
+def neighbours_of(node_id: str, peers: Iterable[NodePeer], *, reverse: bool = False) -> list[NodePeer]:
+    """The next nodes by id. With `reverse`, the nodes that have this one as a neighbour."""
     others = (peer for peer in peers if peer.node_id != node_id)
-    return heapq.nsmallest(NEIGHBOURS, others, key=lambda peer: (peer.node_id < node_id, peer.node_id))
+    choose = heapq.nlargest if reverse else heapq.nsmallest
+    return choose(NEIGHBOURS, others, key=lambda peer: (peer.node_id < node_id, peer.node_id))
 
 
 class PathWatch:

@@ -25,6 +25,7 @@ MONITORING_SERVER_NAME = "swarm-metrics"  # in the certificate of that port
 MONITORING_STACK = "swarm-monitoring"
 PROMETHEUS_SERVICE, PROMETHEUS_PORT = f"{MONITORING_STACK}_prometheus", 9090
 
+BRIDGE_MAC_PREFIX = "02:53:57:"
 OLDEST_KERNEL = (5, 16)  # of Linux; published ports need it
 NEXT_ADDRESS_DELAY = 0.25  # seconds after which a host's next address is tried too, as IPv6 may be broken (RFC 8305)
 
@@ -148,7 +149,7 @@ def bridge_mac(node_number: int) -> str:
     through."""
     if not 0 < node_number < 1 << 24:
         raise ValueError(f"node number {node_number} is not in 1 … 2**24-1")
-    return "02:53:57:" + ":".join(f"{byte:02x}" for byte in node_number.to_bytes(3, "big"))
+    return BRIDGE_MAC_PREFIX + ":".join(f"{byte:02x}" for byte in node_number.to_bytes(3, "big"))
 
 
 def task_name(service_name: str, slot: int, node_id: str) -> str:

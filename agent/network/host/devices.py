@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.names import BRIDGE_MAC_PREFIX
+
 from agent.network.ipv6 import addresses as ipv6
 from agent.network.kernel import iproute, rtnetlink
 from agent.network.kernel.namespaces import write_sysctl
@@ -264,7 +266,8 @@ def _entry_requests(changes: HostChanges, indexes: dict[str, int]) -> Iterable[R
         what = f"add an entry for {mac} via {end} to {tunnel_name(vni)}"
         if end != LEARNED:
             yield rtnetlink.add_tunnel_entry(index, mac, end, what)
-        yield rtnetlink.add_port_entry(index, mac, what)
+        # A container that forges the MAC of another host's bridge must not get the frames for that host.
+        yield rtnetlink.add_port_entry(index, mac, what, sticky=mac.startswith(BRIDGE_MAC_PREFIX))
     for vni, address, mac in changes.added_neighbours:
         index = _index(indexes, vni)
         yield rtnetlink.add_neighbour(index, address, mac, f"add the neighbour {address} to {tunnel_name(vni)}")

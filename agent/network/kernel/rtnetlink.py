@@ -41,7 +41,7 @@ IFF_UP = 1
 
 NDA_DST, NDA_LLADDR = 1, 2
 NUD_REACHABLE, NUD_NOARP, NUD_PERMANENT = 0x02, 0x40, 0x80
-NTF_SELF, NTF_MASTER = 0x02, 0x04
+NTF_SELF, NTF_MASTER, NTF_STICKY = 0x02, 0x04, 0x40
 
 IFA_ADDRESS, IFA_LOCAL, IFA_FLAGS, IFA_F_NOPREFIXROUTE = 1, 2, 8, 0x200
 IFA_F_NODAD = 2  # an IPv6 address works at once, without a search for duplicates
@@ -203,9 +203,12 @@ def _forward(index: int, mac: str, flags: int, destination: str = "", *, static:
     return head + attribute(NDA_DST, socket.inet_aton(destination)) if destination else head
 
 
-def add_port_entry(index: int, mac: str, what: str) -> Request:
-    """Adds a forwarding entry to the bridge: `mac` is behind its port `index`."""
-    return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, _forward(index, mac, NTF_MASTER), what)
+def add_port_entry(index: int, mac: str, what: str, *, sticky: bool = False) -> Request:
+    """Adds a forwarding entry to the bridge: `mac` is behind its port `index`.
+
+    Unless it is `sticky`, a frame from `mac` moves the entry to the port of its sender."""
+    flags = NTF_MASTER | (NTF_STICKY if sticky else 0)
+    return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, _forward(index, mac, flags), what)
 
 
 def delete_port_entry(index: int, mac: str, what: str) -> Request:

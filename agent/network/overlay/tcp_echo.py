@@ -3,6 +3,8 @@
 A tunnel may lose only TCP, for example if a network card computes its checksums wrongly. Hosts cannot connect to each other
 there, because all bridges have one address. So a segment goes to the MAC of the other bridge, and leaves its checksum to the
 card, as the kernel's own do. It is a reset to a link-local multicast address, which no host tracks, forwards or answers.
+
+Containers and other hosts can send such segments too, until the socket drops the real ones. That must not look like silence.
 """
 
 from __future__ import annotations
@@ -11,14 +13,14 @@ import contextlib
 import ctypes
 import socket
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 MAX_FRAMES = 200  # in one read, so that a container that sends them cannot keep the agent busy
 _GROUP = socket.inet_aton("224.0.0.254")  # for experiments (RFC 4727)
 _ADDRESSES = bytes(4) + _GROUP
 _REQUEST, _REPLY = 1, 2  # destination ports
 _IPV4, _RESET = 0x0800, 0x04
-_SOL_PACKET, _PACKET_VNET_HDR, _SO_ATTACH_FILTER = 263, 15, 26
+_SOL_PACKET, _PACKET_STATISTICS, _PACKET_VNET_HDR, _SO_ATTACH_FILTER = 263, 6, 15, 26
 _NEEDS_CHECKSUM = 1
 _IP_AT, _TCP_AT, _TCP_BYTES = 14, 34, 20
 _OFFLOAD = struct.pack("=BBHHHH", _NEEDS_CHECKSUM, 0, 0, 0, _TCP_AT, 16)  # a `virtio_net_hdr`, before each frame
@@ -56,8 +58,14 @@ class TcpEcho:
     def close(self) -> None:
         self._socket.close()
 
-    def read(self, bridge: str) -> set[bytes]:
-        """Answers the requests that have arrived at the bridge. Returns the MACs that have answered ours."""
+    def read(self, bridge: str, askers: Callable[[], Iterable[bytes]] = tuple) -> set[bytes] | None:
+        """Answers the requests that have arrived at the bridge. Returns the MACs that have answered ours.
+
+        Returns None if segments were lost or must wait. It then answers all `askers`, whose requests may be among them."""
+        _, dropped = struct.unpack(
+            "II", self._socket.getsockopt(_SOL_PACKET, _PACKET_STATISTICS, 8)
+        )  # since the last call
+        is_flooded = dropped > 0
         answered: set[bytes] = set()
         asking: set[bytes] = set()
         with contextlib.suppress(OSError):  # all is read, or the bridge is gone
@@ -69,8 +77,9 @@ class TcpEcho:
                 is_intact = data[0] & _NEEDS_CHECKSUM or not _sum(_PSEUDO_HEADER + segment)  # virtual links need none
                 if kind == socket.PACKET_HOST and is_intact:
                     (asking if segment[3] == _REQUEST else answered).add(mac)
-        self._send(asking, _REPLY)
-        return answered
+            is_flooded = True
+        self._send({*askers(), *asking} if is_flooded else asking, _REPLY)
+        return None if is_flooded else answered
 
     def ask(self, macs: Iterable[bytes]) -> None:
         self._send(macs, _REQUEST)

@@ -24,8 +24,11 @@ class TunnelProbe:
         self._partner = b""
         self.targets: Collection[bytes] = ()  # of this round's probes
 
-    def round(self, answered: Collection[bytes]) -> HostFault | None:
-        """`answered` has the MACs that have answered since the last round."""
+    def round(self, answered: Collection[bytes] | None) -> HostFault | None:
+        """`answered` has the MACs that have answered since the last round. None if that is unknown, which is no fault."""
+        if answered is None:
+            self._silent_rounds = 0
+            return None
         self._silent_rounds = 0 if answered else self._silent_rounds + 1
         if self._partner and self._silent_rounds < ANSWER_ROUNDS and len(self.targets) == 1:
             return None

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 from swarm import names
@@ -55,14 +56,14 @@ class FitnessWatch:
                 await asyncio.sleep(INTERVAL)
                 of_tunnels = None
                 if echo is not None and (name := bridge()):
-                    of_tunnels = tunnels.round(echo.read(name))
+                    of_tunnels = tunnels.round(echo.read(name, partial(self._neighbours, reverse=True)))
                     echo.ask(tunnels.targets)
                 self._report(disk.round() or of_tunnels, state)
                 self._proxy.floating.hears_nobody = of_tunnels is not None and not self._session.connected_to
                 await self._obey()
 
-    def _neighbours(self) -> dict[bytes, str]:
-        nearest = neighbours_of(self._node_id, self._assigned.mirror.peers.values())
+    def _neighbours(self, *, reverse: bool = False) -> dict[bytes, str]:
+        nearest = neighbours_of(self._node_id, self._assigned.mirror.peers.values(), reverse=reverse)
         return {mac_bytes(names.bridge_mac(peer.number)): peer.node_id for peer in nearest}
 
     def _report(self, fault: HostFault | None, state: Path) -> None:

@@ -6,6 +6,7 @@ The newest intent for each node wins. It becomes an update only if the store hol
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cache, partial
 
 from swarm.clock import timestamp
 from swarm.names import HOST_SHUT_DOWN
@@ -83,10 +84,13 @@ class NodeIntents:
     def changes(self, snapshot: Snapshot, now: float) -> list[Update]:
         """The updates that bring the store in line with the intents. `now` is in seconds since the epoch."""
         changes = []
+        holders = cache(partial(_key_holders, snapshot))  # most reports have no new key
         for node_id in sorted({*self._states, *self._clones, *self._verdicts}):
             node = snapshot.nodes.get(node_id)
             if node is not None:
                 wanted = self._wanted(node, now, snapshot.cluster or types.Cluster())
+                if _mesh_keys(wanted) - _mesh_keys(node):
+                    _drop_keys_of_others(wanted, holders())
                 if wanted != node:
                     changes.append(Update(wanted))
         return changes
@@ -121,6 +125,22 @@ class NodeIntents:
         if wanted.status.state != node.status.state:
             wanted.status.since.CopyFrom(timestamp(now))
         return wanted
+
+
+def _mesh_keys(node: types.Node) -> set[bytes]:
+    return {key.public_key for key in node.description.mesh.peer.keys}
+
+
+def _key_holders(snapshot: Snapshot) -> dict[bytes, str]:
+    return {key: node.id for node in snapshot.nodes for key in _mesh_keys(node)}
+
+
+def _drop_keys_of_others(node: types.Node, holders: dict[bytes, str]) -> None:
+    """WireGuard has one peer for each key, so a second holder would cut the first one off. Adds the new keys to `holders`."""
+    keys = node.description.mesh.peer.keys
+    for index in reversed(range(len(keys))):
+        if holders.setdefault(keys[index].public_key, node.id) != node.id:
+            del keys[index]
 
 
 def _follow_verdict(node: types.Node) -> None:

@@ -12,9 +12,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.rpc.cancellation import cancelled
+from swarm.v1.dispatcher_pb2 import NodePeer
 from swarm.v1.types_pb2 import HostFault
 
-from agent.node.fitness import disks, watch
+from agent.node.fitness import disks, tunnels, watch
+from agent.node.paths import neighbours_of
 from agent.session.mirror_file import MirrorFile
 from tests.support.waiting import eventually, until
 from tests.unit.agent.fakes import assignments, make_revision, make_task
@@ -96,3 +98,17 @@ async def test_the_verdict_lapses_without_managers(tmp_path, monkeypatch) -> Non
     session.connected_to = ""
     await until(lambda: proxy.set_unfit.await_args.args == (False,))
     await cancelled(running)
+
+
+def test_rounds_whose_answers_may_be_lost_are_no_silence() -> None:
+    probe = tunnels.TunnelProbe(lambda: {b"a": "a", b"b": "b"})
+    probe.round({b"a"})
+    assert not any(probe.round(None if number % 3 else ()) for number in range(100))
+    assert [probe.round(()) for _ in range(tunnels.SILENT_ROUNDS)][-1].kind == HostFault.KIND_TUNNELS
+
+
+def test_a_node_knows_which_nodes_probe_it() -> None:
+    peers = [NodePeer(node_id=f"n{number:02}") for number in range(30)]
+    for each in peers:
+        askers = {other.node_id for other in peers if each in neighbours_of(other.node_id, peers)}
+        assert {other.node_id for other in neighbours_of(each.node_id, peers, reverse=True)} == askers

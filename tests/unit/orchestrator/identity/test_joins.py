@@ -54,6 +54,17 @@ def test_nodes_behind_nat_have_their_address_in_the_mesh_whatever_they_report() 
     assert (reported.address, reported.data_path_address) == ("240.0.0.2", "")
 
 
+def test_a_node_cannot_take_the_wireguard_key_of_another() -> None:
+    def reporting(*keys: bytes) -> dict[str, object]:
+        return {"peer": {"keys": [{"generation": number, "public_key": key} for number, key in enumerate(keys)]}}
+
+    snapshot = described(joined(joined(swarm(), "a", "192.0.2.7"), "b", "192.0.2.8"), "a", mesh=reporting(b"A"))
+    snapshot = described(snapshot, "b", mesh=reporting(b"B", b"A"))
+    snapshot = described(snapshot, "a", mesh=reporting(b"A", b"next"))
+    keys = [[key.public_key for key in snapshot.nodes[each].description.mesh.peer.keys] for each in "ab"]
+    assert keys == [[b"A", b"next"], [b"B"]]
+
+
 def test_only_nodes_behind_nat_call_other_agents_through_the_mesh() -> None:
     manager = swarm().nodes["m1"]
     assert agent_address(manager) == "192.0.2.1:7946"
