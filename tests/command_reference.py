@@ -13,6 +13,8 @@ import typer
 from swarm import names
 from swarm.monitoring import table
 from swarm.monitoring.exposition import Metric
+from swarm.rpc import bounds
+from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.specs import services
 from swarm.specs.containers import log_drivers
 from swarm.specs.containers.files import MAX_UNPACKED_BYTES
@@ -73,6 +75,15 @@ LIMITS = {
             f"{ports.MAX_CONTAINER_PORTS:,}; {setting.MAX_ITEMS:,}",
         ),
         ("GPUs", access.MAX_GPUS),
+    ),
+    "Any request to a manager or a node": (
+        ("size", _size(MAX_MESSAGE_BYTES)),
+        (
+            "entries of one list; of ports or files; of all lists",
+            f"{bounds.MAX_ENTRIES:,}; {bounds.MAX_LONG_LIST:,}; {bounds.MAX_ALL_ENTRIES:,}",
+        ),
+        ("a name, path, address or schedule", f"{bounds.MAX_TEXT:,} characters"),
+        ("a command, variable, label, option or credential", f"{bounds.MAX_LONG_TEXT:,} characters"),
     ),
     "Other objects": (
         ("labels of one object; together", f"{checks.MAX_LABELS}; {_size(checks.MAX_LABEL_BYTES)}"),

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import defaultdict
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -86,7 +88,12 @@ def scenarios(snapshot: Snapshot, request: ForecastRequest, consensus: Consensus
         node = find_node(snapshot, request.remove, to_remove=True)
         return [Scenario([node], remove_node(snapshot, node, consensus, now, force=request.force))]
     if set(request.without) - {EACH}:
-        nodes = {node.id: node for reference in request.without for node in _nodes(snapshot, reference)}
+        labelled = defaultdict(list)
+        for node in snapshot.nodes:
+            for key, value in node.spec.labels.items():
+                labelled[key, value].append(node)
+        named = (_nodes(snapshot, reference, labelled) for reference in dict.fromkeys(request.without))
+        nodes = {node.id: node for some in named for node in some}
         return [loss_of(list(nodes.values()), consensus, now)]
     if _work(snapshot) > MAX_WORK:
         raise FailedPrecondition("this swarm is too large for a forecast of each node; name a node or a label")
@@ -94,12 +101,14 @@ def scenarios(snapshot: Snapshot, request: ForecastRequest, consensus: Consensus
     return [loss_of([node], consensus, now) for node in sorted(alive, key=node_name)]
 
 
-def _nodes(snapshot: Snapshot, reference: str) -> list[types.Node]:
+def _nodes(
+    snapshot: Snapshot, reference: str, labelled: Mapping[tuple[str, str], list[types.Node]]
+) -> list[types.Node]:
     if reference == EACH:
         raise InvalidArgument("--without each takes the nodes in turn; give no other node with it")
     key, is_label, value = reference.partition("=")
     if not is_label:
         return [find_node(snapshot, reference)]
-    if found := [node for node in snapshot.nodes if node.spec.labels.get(key) == value]:
+    if found := labelled.get((key, value)):
         return found
     raise NotFound(f'no node has the label "{reference}"; `swarmctl node inspect NODE` shows the labels of a node')

@@ -7,7 +7,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import typer
-from swarm.escaping import is_word
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -113,6 +112,9 @@ def _names(client: Session, kind: str) -> Iterable[str]:
 
 
 def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], Iterable[str]]) -> list[str]:
+    """Only names that need no quotes, because bash inserts them as they are."""
+    import shlex
+
     from orchestrator.client.session import Session
     from orchestrator.client.target import Target
 
@@ -123,7 +125,7 @@ def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], Itera
         )
         client = Session(target.find(), failover_timeout=COMPLETION_TIMEOUT)
         try:
-            return sorted(name for name in fetch(client) if name.startswith(incomplete) and is_word(name))
+            return sorted(name for name in fetch(client) if name.startswith(incomplete) and shlex.quote(name) == name)
         finally:
             client.close()
     except Exception:  # noqa: BLE001 – a message would garble the user's command line

@@ -67,6 +67,21 @@ def write(name: str, context: Context) -> None:
     _replace(_file(name), json.dumps(context._asdict(), indent=2))
 
 
+def note_role(name: str, node_id: str, *, is_manager: bool, is_removed: bool = False) -> None:
+    """Keeps the hosts of a context that leads over ssh equal to the managers, because commands trust these hosts."""
+    old = read(name)
+    if node_id not in old.nodes:
+        return
+    nodes = {id_: each for id_, each in old.nodes.items() if id_ != node_id or not is_removed}
+    hosts, address = old.host.split(","), f"ssh://{old.nodes[node_id]}"
+    if is_manager and old.host.startswith("ssh://"):
+        hosts.append(address)
+    elif not any(each == old.nodes[node_id] for id_, each in nodes.items() if id_ != node_id):  # or it has joined again
+        hosts = [each for each in hosts if each != address] or hosts
+    if (new := old._replace(host=",".join(dict.fromkeys(hosts)), nodes=nodes)) != old:
+        write(name, new)
+
+
 def use(name: str) -> None:
     """Raises the errors of `read`."""
     read(name)

@@ -13,10 +13,12 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
+from swarm.audit.calls import record_renewal
+from swarm.audit.methods import ACCESS
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied, ResourceExhausted, Unauthenticated
 from swarm.identity.authorization import Action, allowed
@@ -27,6 +29,7 @@ from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import caller_address, current_peer
 from swarm.specs.networking.firewall import firewall_settings
 from swarm.v1 import enrolment_pb2, types_pb2
+from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.enrolment_pb2_grpc import CertificatesServicer, EnrolmentServicer
 
 from orchestrator.identity.authority import Subject
@@ -60,6 +63,7 @@ class EnrolmentService(EnrolmentServicer):
     clock: Clock
     ids: IdSource
     is_current: Callable[[], bool]  # whether the store has caught up with the leader's
+    live_managers: Callable[[], Collection[str]] = tuple  # the ids of the reachable members of Raft
 
     def __post_init__(self) -> None:
         self._adding = asyncio.Lock()  # each join changes the cluster object, so concurrent ones would only conflict
@@ -100,8 +104,11 @@ class EnrolmentService(EnrolmentServicer):
     async def Rejoin(self, request: enrolment_pb2.RejoinRequest, context: object) -> enrolment_pb2.JoinResponse:
         snapshot = self.store.snapshot()
         cluster = require_cluster(snapshot)
-        node_id, role = returning_node(snapshot, request, role_of_secret(cluster, request.secret))
+        token_role = role_of_secret(cluster, request.secret)
+        node_id, role = returning_node(snapshot, request, token_role, self.live_managers(), self.clock.wall())
         chain = await self._sign(cluster, request.csr_pem, node_id, role)
+        detail = f"with the {'managers' if token_role == types_pb2.NODE_ROLE_MANAGER else 'workers'}' join token"
+        await self.transactions.record(AuditRecord(type=ACCESS, action="node rejoin", target=node_id, detail=detail))
         log.info("node %s rejoined with a token", node_id)
         return self._response(cluster, node_id, role, chain)
 
@@ -182,6 +189,7 @@ class CertificatesService(CertificatesServicer):
             role = await self._take_role(caller)
         now, validity = self._clock.wall(), node_validity(cluster)
         chain = await sign(cluster, request.csr_pem, Subject.node(node_id, role), now=now, validity=validity)
+        record_renewal(caller, self._store.snapshot().nodes.name_of(node_id))
         return enrolment_pb2.RenewResponse(certificate_pem=chain, ca_pem=cluster.ca.certificate_pem, role=role)
 
     async def _note_own_certificate(self, manager: Peer) -> None:

@@ -2,22 +2,20 @@
 
 A current join token lets the host in. The old certificate only says what node it is, because a discarded disk has one too.
 The managers' token gives all rights anyway, so it needs no proof. The workers' token must not lead to the secrets of another
-node, so it needs that worker's newest key.
+node, so it needs that worker's newest key. No token gets the identity of a node that is alive.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Collection
 
-from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric import ec
 from swarm.clock import seconds_of
-from swarm.enrolment.rejoining import SIGNATURE
 from swarm.errors import PermissionDenied, Unauthenticated
-from swarm.identity.peers import Role, peer_from_certificate
+from swarm.identity.keys import is_signed_by_holder
+from swarm.identity.peers import Peer, Role, peer_from_certificate
+from swarm.task_causes import is_out_of_service
 from swarm.v1.enrolment_pb2 import RejoinRequest
-from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, NodeRole
+from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, NODE_STATE_READY, Node, NodeRole
 
 from orchestrator.identity.membership import require_cluster
 from orchestrator.store import Snapshot
@@ -26,9 +24,15 @@ _NEEDS_MORE = "it needs the token of `swarmctl swarm join-token manager`, which 
 
 
 def returning_node(
-    snapshot: Snapshot, request: RejoinRequest, token_role: NodeRole.ValueType
+    snapshot: Snapshot,
+    request: RejoinRequest,
+    token_role: NodeRole.ValueType,
+    live_managers: Collection[str],
+    now: float,
 ) -> tuple[str, NodeRole.ValueType]:
-    """The id and the role for the new certificate. Raises Unauthenticated and PermissionDenied."""
+    """The id and the role for the new certificate. `live_managers` has the ids of the reachable members of Raft.
+
+    Raises Unauthenticated and PermissionDenied."""
     peer = peer_from_certificate(request.certificate_pem)
     node = snapshot.nodes.get(peer.name)
     if node is None or not peer.is_node:
@@ -40,22 +44,24 @@ def returning_node(
         if NODE_ROLE_MANAGER in (node.role, node.spec.desired_role):
             raise PermissionDenied(f"node {node.id} is a manager; {_NEEDS_MORE}")
         is_newest = peer.expires_at >= seconds_of(node.description.certificate_expires_at)
-        if not is_newest or not _is_proven(request, require_cluster(snapshot).ca.certificate_pem):
+        ca_pem = require_cluster(snapshot).ca.certificate_pem
+        if not (is_newest and is_signed_by_holder(request.csr_pem, request.signature, request.certificate_pem, ca_pem)):
             raise PermissionDenied(
                 f"this host cannot prove that it is node {node.id}, because the CA or that node's key was replaced; "
                 f"{_NEEDS_MORE}"
             )
+    if node.id in live_managers or _has_session(node, peer, now):
+        raise PermissionDenied(
+            f"node {node.id} is alive, so no host can rejoin as that node; "
+            "if this is its host, repeat the command when `swarmctl node ls` shows it as down"
+        )
     # The agent of a locked manager must keep a worker's certificate. A promotion follows with the next renewal.
     return node.id, node.role if peer.role is Role.MANAGER else NODE_ROLE_WORKER
 
 
-def _is_proven(request: RejoinRequest, ca_pem: bytes) -> bool:
-    """Whether a trusted CA issued the certificate, and its key signed the request."""
-    certificate = x509.load_pem_x509_certificate(request.certificate_pem)
-    for authority in x509.load_pem_x509_certificates(ca_pem):
-        with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
-            certificate.verify_directly_issued_by(authority)
-            if isinstance(key := certificate.public_key(), ec.EllipticCurvePublicKey):
-                key.verify(request.signature, request.csr_pem, SIGNATURE)
-                return True
-    return False
+def _has_session(node: Node, peer: Peer, now: float) -> bool:
+    """Whether the holder of this kind of certificate has one. After the whole swarm was off, all nodes are still ready."""
+    if peer.role is Role.MANAGER and node.manager.has_own_certificate:
+        return False  # with autolock, the session is the agent's
+    has_expired = 0 < seconds_of(node.description.certificate_expires_at) <= now
+    return (node.status.state == NODE_STATE_READY or is_out_of_service(node)) and not has_expired

@@ -84,14 +84,16 @@ def _run(options: RunOptions) -> None:
 async def _manager(options: RunOptions) -> None:
     from swarm.host import stalls
     from swarm.supervision import Supervisor
+    from swarm.v1.audit_pb2 import AuditRecord
 
     from orchestrator.manager.autolock import wait_until_unlocked
     from orchestrator.manager.process import Manager
 
     with stalls.reported(asyncio.get_running_loop()):
-        keys, ready_fd = await wait_until_unlocked(options.paths, options.ready_fd)
+        unlocks: list[AuditRecord] = []
+        keys, ready_fd = await wait_until_unlocked(options.paths, options.ready_fd, unlocks.append)
         supervisor = Supervisor("manager", SystemClock(), random.Random())
-        await Manager(replace(options, ready_fd=ready_fd), keys, supervisor).run()
+        await Manager(replace(options, ready_fd=ready_fd), keys, supervisor).run(unlocks)
 
 
 def exit_code(error: SwarmError) -> int:

@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import grpc
+from swarm.audit.calls import Record
 from swarm.clock import Clock
 from swarm.enrolment.renewal import Renewal, renew_at
 from swarm.errors import FailedPrecondition, ManagerLocked, SwarmError
@@ -127,7 +128,9 @@ class AutoLock:
 # ------------------------------------------------------------------------------------------------------------- a locked start
 
 
-async def wait_until_unlocked(paths: ManagerPaths, ready_fd: int | None) -> tuple[ManagerKeys, int | None]:
+async def wait_until_unlocked(
+    paths: ManagerPaths, ready_fd: int | None, audit: Record
+) -> tuple[ManagerKeys, int | None]:
     """Waits until the keys of a starting manager are unlocked. Returns the keys and the remaining `ready_fd`.
 
     A manager that waits for the unlock key already reports that it is ready. `ready_fd` is then closed, and None is
@@ -135,7 +138,7 @@ async def wait_until_unlocked(paths: ManagerPaths, ready_fd: int | None) -> tupl
     """
     if not paths.certificates.locked_manager.exists():
         return ManagerKeys(paths), ready_fd
-    server, lock = RpcServer(), _Lock(paths)
+    server, lock = RpcServer(audit=audit), _Lock(paths)
     add_ManagerLockServicer_to_server(lock, server.server)
     server.server.add_generic_rpc_handlers((_RefuseAll(),))
     server.listen_unix(paths.control_socket)

@@ -17,6 +17,7 @@ import contextlib
 import logging
 import random
 import signal
+from collections.abc import Iterable
 from functools import partial
 
 import grpc
@@ -34,6 +35,7 @@ from swarm.names import MANAGER_PROBLEMS, MONITORING_PORT
 from swarm.rpc.probe import Probe
 from swarm.rpc.servers import RpcServer
 from swarm.supervision import Loop, Supervisor
+from swarm.v1.audit_pb2 import AuditRecord
 from swarm.v1.control_pb2_grpc import add_ManagerLockServicer_to_server
 from swarm.v1.dispatcher_pb2_grpc import add_SessionReadsServicer_to_server
 from swarm.v1.enrolment_pb2_grpc import add_CertificatesServicer_to_server, add_EnrolmentServicer_to_server
@@ -333,6 +335,7 @@ class Manager:
             clock=self._clock,
             ids=id_source(),
             is_current=self.consensus.is_current,
+            live_managers=lambda: [each.member.node_id for each in self.consensus.status().members if each.reachable],
         )
         renewing = CertificatesService(self.store, self._transactions, clock=self._clock)
         users = UsersService(self.store, self._transactions, clock=self._clock, ids=id_source())
@@ -421,8 +424,12 @@ class Manager:
 
     # ------------------------------------------------------------------------------------------------------------ running
 
-    async def run(self) -> None:
-        """Runs until stopped. Raises SwarmError if the manager cannot start or continue."""
+    async def run(self, earlier: Iterable[AuditRecord] = ()) -> None:
+        """Runs until stopped. Raises SwarmError if the manager cannot start or continue.
+
+        `earlier` are the records of the calls that it served while it was locked."""
+        for record in earlier:
+            self._audit.add(record)
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)

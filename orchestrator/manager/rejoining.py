@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from contextlib import suppress
 from typing import Any
 
 from swarm.enrolment import rejoining
 from swarm.enrolment.renewal import Files
-from swarm.errors import FailedPrecondition
+from swarm.errors import FailedPrecondition, PermissionDenied
 from swarm.identity.keys import new_key_and_request
 from swarm.v1.types_pb2 import Cluster
 
@@ -32,8 +33,10 @@ def rejoin(options: OfflineOptions, now: float) -> dict[str, Any]:
     token = sys.stdin.read().rpartition("\n")[2]
     places: list[Files] = [keys, paths.certificates] if keys.locked_at else [paths.certificates]
     if token:
-        for files in places:
-            managers = asyncio.run(rejoining.rejoin(token, options.join, files))
+        managers = asyncio.run(rejoining.rejoin(token, options.join, places[0]))
+        for files in places[1:]:
+            with suppress(PermissionDenied):  # the agent has a session, so its certificate works
+                asyncio.run(rejoining.rejoin(token, options.join, files))
         return {"managers": managers}
     store = Store()
     if has_log(paths):

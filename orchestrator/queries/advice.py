@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarm.advice import Origin
+from swarm.advice import Origin, node_word
 from swarm.names import STACK_LABEL
 from swarm.v1.types_pb2 import Node
 
 from orchestrator.store import Snapshot, kinds
-from orchestrator.store.tables import node_name
 
 
 def origin_of(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
@@ -22,7 +21,6 @@ def origin_of(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
 
 
 def reference(snapshot: Snapshot, node: Node) -> str:
-    """How a command names the node. A host that has joined again has the name of its earlier node, and a host can choose a
-    name that looks like a flag."""
-    name = node_name(node)
-    return name if len(snapshot.nodes.named(name)) == 1 and name and not name.startswith("-") else node.id
+    """As `node_word`, but also the id if the name could mean another node. A host that has joined again has two."""
+    name = node_word(node)
+    return name if len(snapshot.nodes.named(name)) == 1 else node.id

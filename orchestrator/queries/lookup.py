@@ -10,7 +10,9 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
+from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument, NotFound
+from swarm.ids import SHORT_ID_LENGTH
 from swarm.names import STACK_LABEL, some_of, task_name
 from swarm.v1 import types_pb2
 
@@ -20,6 +22,7 @@ from orchestrator.store.states import is_live
 from orchestrator.store.tables import Table
 
 MAX_LISTED = 5  # objects that the error about an ambiguous reference lists
+DETECTION = 300.0  # seconds; a host may have joined again before its old node counts as down
 # The command that lists a kind, if it is not `KIND ls`.
 _LISTED_BY = {"task": "service ps SERVICE", "login": "registry ls", "trust-rule": "trust ls"}
 _OF_STACKS = ("service", "secret", "config")
@@ -33,10 +36,21 @@ def find(snapshot: Snapshot, kind: Kind[ObjectT], reference: str) -> ObjectT:
 
 def find_node(snapshot: Snapshot, reference: str, *, to_remove: bool = False) -> types_pb2.Node:
     """A host that left and joined again has two nodes with its name, and the old one is down. The name means the other one,
-    or the old one if the node is `to_remove`."""
+    or the old one if the node is `to_remove`.
+
+    A host chooses its name itself. So a node gets neither the name of one that went down after it joined, nor a short id."""
     named = snapshot.nodes.named(reference)
-    fitting = [node for node in named if (node.status.state == types_pb2.NODE_STATE_DOWN) == to_remove]
-    return _find("node", reference, snapshot.nodes, fitting if len(fitting) == 1 else named)
+    if named and len(reference) >= SHORT_ID_LENGTH and snapshot.nodes.with_prefix(reference):
+        named = ()
+    down = [node for node in named if node.status.state == types_pb2.NODE_STATE_DOWN]
+    fitting = down if to_remove else [node for node in named if node not in down]
+    if len(fitting) == 1 and (to_remove or all(_has_followed(fitting[0], old) for old in down)):
+        named = tuple(fitting)
+    return _find("node", reference, snapshot.nodes, named)
+
+
+def _has_followed(new: types_pb2.Node, old: types_pb2.Node) -> bool:
+    return seconds_of(new.meta.created_at) + DETECTION >= seconds_of(old.status.since)
 
 
 def find_service(snapshot: Snapshot, reference: str) -> types_pb2.Service:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import secrets
 import shlex
 import time
 from collections import defaultdict
@@ -14,6 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import FailedPrecondition
+from swarm.identity.keys import is_signed_by_holder
+from swarm.identity.peers import peer_from_certificate
 from swarm.names import RUN_DIRECTORY, STATE_DIRECTORY
 from swarm.subnets import SHORTEST_ROUTE
 
@@ -79,6 +82,13 @@ patiently apt-get install --yes --no-remove --no-install-recommends --allow-down
     -o Dpkg::Options::=--force-confold "$package" || {{ cat "$log"; exit 1; }}
 """
 
+# Signs its input with the node's key. The signature is the first line, and the certificate follows.
+_PROOF = f"""
+cd {STATE_DIRECTORY}/certificates
+openssl dgst -sha256 -hex -sign node.key
+cat node.pem
+"""
+
 _ALL_USERS = ["0", "0", "4294967295"]  # uid_map outside a user namespace
 
 IpAddress = IPv4Address | IPv6Address
@@ -141,6 +151,20 @@ def facts(server: Server) -> Facts:
     asked = time.time()
     text = server.run(f"login={shlex.quote(server.user)}{_FACTS}", timeout=120.0).out
     return parse_facts(text, asked, time.time())
+
+
+def require_node(server: Server, node_id: str, ca_pem: bytes) -> None:
+    """Raises FailedPrecondition unless the server has that node's key. A host can report any id."""
+    challenge = secrets.token_hex().encode()
+    result = server.run(_PROOF, stdin=challenge, check=False)
+    first, _, certificate = result.out.encode().partition(b"\n")
+    signature = bytes.fromhex(found[1].decode()) if (found := re.search(rb"= ((?:[\da-f]{2})+)$", first)) else b""
+    if is_signed_by_holder(challenge, signature, certificate, ca_pem):
+        peer = peer_from_certificate(certificate)
+        if peer.is_node and peer.name == node_id:
+            return
+    why = result.reason if result.code else "it lacks a key of that node from the swarm's current CA"
+    raise FailedPrecondition(f"it says that it is node {node_id!r}, but cannot prove that: {why}")
 
 
 def parse_facts(text: str, asked: float, answered: float) -> Facts:

@@ -12,12 +12,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy
 from typing import Any
 
-from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.audit.methods import CHANGE
 from swarm.audit.queue import cut, share_of, shortened
 from swarm.names import some_of
 from swarm.v1 import stacks_pb2 as stacks
-from swarm.v1.audit_pb2 import Actor, AuditRecord
+from swarm.v1.audit_pb2 import AuditRecord
+from swarm.v1.store_pb2 import Command
 
 from orchestrator.store import kinds
 from orchestrator.store.snapshot import ObjectChange, Snapshot
@@ -25,6 +25,7 @@ from orchestrator.store.tables import node_name
 
 CHANGE_BYTES, OTHER_BYTES = 4 << 20, 512 << 10  # of the share for changes, and of each other share
 MAX_FIELDS = 8  # named in one record
+STACK_SETTINGS = 9  # the feature level from which they have records; all managers must derive the same ones
 # Users change these only by way of other objects.
 _IMPLIED = (
     kinds.REVISION,
@@ -69,12 +70,12 @@ class AuditLog:
         return [data for _, data in sorted(kept)]
 
 
-def records_of(changes: Sequence[ObjectChange], actor: Actor, at: Timestamp) -> Iterator[AuditRecord]:
-    """A record for each object that `actor` changed. It names fields, and never their values."""
-    described = (_describe(change) for change in changes if is_recorded(change.kind))
+def records_of(changes: Sequence[ObjectChange], entry: Command) -> Iterator[AuditRecord]:
+    """A record for each object that the entry's actor changed. It names fields, and never their values."""
+    described = (_describe(change, entry.schema) for change in changes if is_recorded(change.kind))
     for action, target, detail in dict.fromkeys(filter(None, described)):  # a secret is removed with all its versions
-        record = shortened(AuditRecord(type=CHANGE, actor=actor, action=action, target=target, detail=detail))
-        record.MergeFrom(AuditRecord(at=at, count=1))
+        record = shortened(AuditRecord(type=CHANGE, actor=entry.actor, action=action, target=target, detail=detail))
+        record.MergeFrom(AuditRecord(at=entry.at, count=1))
         yield record
 
 
@@ -92,7 +93,7 @@ def is_recorded(kind: kinds.Kind[Any]) -> bool:
     return kind not in _IMPLIED
 
 
-def _describe(change: ObjectChange) -> tuple[str, str, str] | None:
+def _describe(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
     kind = change.kind
     old: Any = change.old
     new: Any = change.new
@@ -103,13 +104,20 @@ def _describe(change: ObjectChange) -> tuple[str, str, str] | None:
     if new is None or getattr(new, "removing", False):
         return f"{noun} remove", name, ""
     if kind is kinds.STACK:
-        return None  # its release says more
+        return _of_stack(old or stacks.Stack(), new) if level >= STACK_SETTINGS else None
     if old is None:
         is_version = kind.versioned and new.number > 1
         return (f"{noun} update", name, f"version {new.number}") if is_version else (f"{noun} create", name, "")
     fields = [path for path in _changed_fields(old, new) if not path.startswith("meta.")]
     settings = [path.removeprefix("spec.") for path in fields if path.startswith("spec.")]
     return f"{noun} update", name, some_of(settings or fields, MAX_FIELDS)
+
+
+def _of_stack(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:
+    """Only the settings that no release describes."""
+    settings = {"x-release": old.policy != new.policy, "scheduled rehearsal": old.scheduled != new.scheduled}
+    changed = [name for name, differs in settings.items() if differs]
+    return ("stack update", new.spec.name, ", ".join(changed)) if changed else None
 
 
 def _of_release(release: stacks.Release) -> tuple[str, str, str] | None:

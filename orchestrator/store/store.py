@@ -113,10 +113,10 @@ class Store:
         self._publish(snapshot, effects)
         self.history.add(index, entry.at, [*events_of(effects, snapshot), *entry.events])
         self.audit.add(entry.audit)
-        if entry.HasField("actor"):
-            self.audit.add(records_of(effects, entry.actor, entry.at))
+        records = list(records_of(effects, entry)) if entry.HasField("actor") else []
+        self.audit.add(records)
         self._writes.wrote(len(effects))
-        return _result(index, written=written)
+        return _result(index, written=written, is_audited=bool(records))
 
     def capture(self) -> Callable[[], Iterable[bytes]]:
         """Returns a function that writes the current state. It may run later and on another thread."""
@@ -156,9 +156,14 @@ class Store:
 
 
 def _result(
-    index: int, *, written: tuple[Key, ...] = (), replayed: bool = False, error: SwarmError | None = None
+    index: int,
+    *,
+    written: tuple[Key, ...] = (),
+    replayed: bool = False,
+    is_audited: bool = False,
+    error: SwarmError | None = None,
 ) -> bytes:
-    result = CommandResult(schema=features.SUPPORTED, index=index, replayed=replayed)
+    result = CommandResult(schema=features.SUPPORTED, index=index, replayed=replayed, is_audited=is_audited)
     result.written.extend(wrap_key(key) for key in written)
     if error is not None:
         result.error_kind, result.error = error.kind, str(error)

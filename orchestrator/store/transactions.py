@@ -81,6 +81,14 @@ class Transactions:
             return self._replayed(result)
         return Result(result.index, tuple(self._as_stored(changes, result.index)))
 
+    async def record(self, record: AuditRecord) -> None:
+        """Stores the audit record of the current call now, and not in a batch that may be lost. Raises what `commit` raises."""
+        call = current_call()
+        if self.level() >= features.AUDIT:
+            record.MergeFrom(AuditRecord(actor=call.actor, at=timestamp(self._clock.wall()), count=1))
+            await self.commit((), audit=[record])
+        call.is_recorded = True
+
     async def _propose(self, changes: Sequence[Change], command: Command, timeout: float) -> CommandResult:
         at = timestamp(self._clock.wall())
         level = self.level()
@@ -100,7 +108,8 @@ class Transactions:
         result = CommandResult.FromString(committed.result)
         if result.error_kind:
             raise kind_named(result.error_kind)(result.error)
-        call.is_recorded |= actor is not None
+        call.has_written |= bool(changes)
+        call.is_recorded |= result.is_audited or result.replayed
         return result
 
     async def commit_in_parts(self, changes: Sequence[Change]) -> None:

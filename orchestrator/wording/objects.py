@@ -24,6 +24,11 @@ def name_of(node: types.Node) -> str:
     return node.spec.name or node.description.hostname
 
 
+def identity_of(node: types.Node) -> str:
+    """For a decision about its role. A host chooses its name itself."""
+    return f"node {node.id} at {node.description.address}"
+
+
 def short_line(event: types.Event) -> str:
     """The short form: `12-17 12:00:00  service web update (replicas 1 → 3)`."""
     return f"{datetime.fromtimestamp(event.at.seconds):%m-%d %H:%M:%S}  {event_text(event)}"

@@ -8,11 +8,18 @@ The next deployment of a stack undoes a manual change. So advice that changes a 
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Sequence
-from typing import LiteralString, NamedTuple
+from typing import TYPE_CHECKING, LiteralString, NamedTuple
+
+from swarm.ids import SHORT_ID_LENGTH
+
+if TYPE_CHECKING:
+    from swarm.v1.types_pb2 import Node
 
 Value = str | int | Sequence[str] | None
+_PLAIN_NAME = re.compile(rf"(?!self$|[a-z\d]{{{SHORT_ID_LENGTH},}}$)\w[\w.-]*", re.ASCII)
 
 
 def swarmctl(template: LiteralString, *values: Value) -> str:
@@ -34,6 +41,14 @@ def swarmctl(template: LiteralString, *values: Value) -> str:
             flag = [words.pop()] if words[-1].startswith("--") else []
             words += [part for each in value or () for part in (*flag, word.format(shlex.quote(each)))]
     return " ".join(words)
+
+
+def node_word(node: Node) -> str:
+    """How a command names the node: by its id if the name is unusual.
+
+    A host may call itself `a; b`, `--force`, `self`, or like the id of another node."""
+    name = node.spec.name or node.description.hostname
+    return name if _PLAIN_NAME.fullmatch(name) else node.id
 
 
 class Origin(NamedTuple):

@@ -10,6 +10,7 @@ import random
 from collections.abc import Callable
 
 ID_LENGTH = 25
+SHORT_ID_LENGTH = 12  # as lists show it
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
 _PAIRS = [first + second for first in _ALPHABET for second in _ALPHABET]
 _STOCK = 256  # ids

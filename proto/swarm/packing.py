@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.any_pb2 import Any
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 
 def packed(message: Message) -> Any:
@@ -24,3 +24,16 @@ def unpacked(carrier: Any) -> Message | None:
     message = message_factory.GetMessageClass(descriptor)()
     carrier.Unpack(message)
     return message
+
+
+def parsed_request(method: str, request: Message | bytes | None) -> Message | None:
+    """Managers forward and relay requests as bytes. None if these are damaged."""
+    if not isinstance(request, bytes):
+        return request
+    import swarm.v1.container_calls_pb2  # noqa: F401 – managers relay these calls without their stubs
+
+    descriptor = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", ".")).input_type
+    try:
+        return message_factory.GetMessageClass(descriptor).FromString(request)
+    except DecodeError:
+        return None

@@ -14,6 +14,7 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
 import grpc
+from swarm.advice import node_word
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, PermissionDenied, SwarmError
 from swarm.feature_levels import FINISH_UPGRADE
@@ -272,5 +273,5 @@ def _is_news(response: messages.ImageAdvice) -> bool:
 def _refusal(node: Node, reference: str) -> str:
     return (
         "it is one of the swarm's own images, and a worker gets only those of its tasks; "
-        f"run `swarmctl image pull {reference} --node {node_name(node)}` as an administrator"
+        f"run `swarmctl image pull {reference} --node {node_word(node)}` as an administrator"
     )

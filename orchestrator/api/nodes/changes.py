@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.advice import node_word, swarmctl
 from swarm.clock import seconds_of
 from swarm.errors import AlreadyExists, Conflict, FailedPrecondition
 from swarm.specs.scheduling.schedules import show_time
@@ -19,6 +20,7 @@ from orchestrator.controllers.volumes.removed_nodes import remember_volumes
 from orchestrator.identity.membership import require_cluster
 from orchestrator.identity.revocation import revoke
 from orchestrator.images import catalog
+from orchestrator.queries.advice import reference
 from orchestrator.scheduler.volumes.contents import candidates
 from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.scheduler.volumes.primaries import data_on
@@ -57,9 +59,8 @@ def remove_node(
     name = node_name(node)
     if _is_manager(node) or node.role == types_pb2.NODE_ROLE_MANAGER:
         if not force:
-            raise FailedPrecondition(
-                f'node "{name}" is a manager; demote it first with `swarmctl node demote {name}`, or use --force'
-            )
+            demote = swarmctl("node demote {}", reference(snapshot, node))
+            raise FailedPrecondition(f'node "{name}" is a manager; demote it first with `{demote}`, or use --force')
         if any(member.member.node_id == node.id for member in status.members):
             check_quorum_without(node, status, snapshot, doing="removing")
     elif is_out_of_service(node) and not force:
@@ -79,7 +80,9 @@ def check_can_lead(node: types_pb2.Node, status: ConsensusStatus) -> None:
     """Raises FailedPrecondition unless the node is a manager that votes and that the leader reaches."""
     name = node_name(node)
     if not _is_manager(node):
-        raise FailedPrecondition(f'node "{name}" is a worker; promote it first with `swarmctl node promote {name}`')
+        raise FailedPrecondition(
+            f'node "{name}" is a worker; promote it first with `swarmctl node promote {node_word(node)}`'
+        )
     member = next((member for member in status.members if member.member.node_id == node.id), None)
     if member is None or member.learner:
         raise FailedPrecondition(

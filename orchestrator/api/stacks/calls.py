@@ -169,7 +169,9 @@ class StackCalls(ServiceCalls):
         await self._read()
         wanted = stacks.Release(team=self._acting_team(request.name), actor=current_call().actor)
         decide = partial(approve, name=request.name, number=request.number, wanted=wanted)
-        return await self._submit(request.request_id, decide)
+        progress = await self._submit(request.request_id, decide)
+        current_call().is_recorded = False  # the record of its release does not show that it was an approval
+        return progress
 
     async def GetStack(self, request: control.GetRequest, context: Context) -> control.GetStackResponse:
         def show(snapshot: Snapshot) -> control.GetStackResponse:

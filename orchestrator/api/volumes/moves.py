@@ -23,6 +23,7 @@ from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volumes.copies import siblings
 from orchestrator.controllers.volumes.primaries import drain_target, take_promoted
 from orchestrator.objects.volumes import check_idle, check_one_primary, mounts_volume
+from orchestrator.queries.advice import reference
 from orchestrator.queries.lookup import find, find_node, find_service, find_task
 from orchestrator.scheduler.filters import Refusals, explain_one, whole_demand
 from orchestrator.scheduler.nodes import tally
@@ -139,15 +140,18 @@ def _check_can_be_primary(snapshot: Snapshot, volume: types_pb2.Volume, node: ty
 
 def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> list[types_pb2.Volume]:
     """The volume and its siblings, promoted to the node. Raises FailedPrecondition if their tasks could not run on the node."""
-    name, primary = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
+    name = volume.spec.name
     if allow := to_allow_users(snapshot, volume, node):
         raise FailedPrecondition(
             f'constraints keep the tasks of volume "{name}" off "{node_name(node)}"; first: {allow}'
         )
     if is_lost(snapshot, volume) and (other := left_behind(snapshot, volume, node)):
+        primary = snapshot.nodes.get(volume.home.node_id)
+        restore = swarmctl("volume restore --node {} {}", reference(snapshot, node), other)
+        remove = swarmctl("node rm {}", reference(snapshot, primary) if primary else volume.home.node_id)
         raise FailedPrecondition(
-            f'the tasks of volume "{name}" also need "{other}", which has no copy; first restore it: swarmctl volume '
-            f"restore --node {node_name(node)} {other} < ARCHIVE, or give it up with its node: swarmctl node rm {primary}"
+            f'the tasks of volume "{name}" also need "{other}", which has no copy; '
+            f"first restore it: {restore} < ARCHIVE, or give it up with its node: {remove}"
         )
     together = [copy_of(volume)]
     for sibling in siblings(snapshot, volume):  # a task needs all its volumes on one node

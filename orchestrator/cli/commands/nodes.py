@@ -9,6 +9,7 @@ from typing import Annotated, Any
 
 import typer
 from swarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
+from swarm.names import some_of
 from swarm.specs.syntax.fields import labels
 from swarm.task_causes import has_left, why_unfit
 from swarm.v1 import control_pb2 as control
@@ -37,9 +38,10 @@ from orchestrator.cli.invocation import (
 from orchestrator.cli.objects.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.startup.lazy import takes
+from orchestrator.client import contexts
 from orchestrator.client.calls import listed
 from orchestrator.client.objects import AVAILABILITIES, SELF, change_node, get_node, resolve_self, self_id
-from orchestrator.wording.objects import manager_statuses, name_of
+from orchestrator.wording.objects import identity_of, manager_statuses, name_of
 
 COLUMNS = ("ID", "HOSTNAME", "STATUS", "AVAILABILITY", "MANAGER STATUS", "ENGINE VERSION", "ADDRESS")
 DEMOTION_TIMEOUT = 30.0  # seconds to wait until a demoted manager is a worker
@@ -155,9 +157,9 @@ def update(context: typer.Context, node: Node, *, options: NodeFlags) -> None:
     """Change a node's availability, role, name or labels."""
     changed = _changer(options)
     managers = session(context).control()
-    found = change_node(managers, node, changed)
-    if options.role == "worker":
-        _until_worker(managers, found)
+    found = change_node(managers, _to_promote(managers, node) if options.role == "manager" else node, changed)
+    if options.role is not None:
+        _follow_role(context, managers, found)
     output.line(node)
 
 
@@ -212,12 +214,31 @@ def _set_role(context: typer.Context, nodes: list[str], role: int, done: str) ->
             before.append(spec.desired_role)
             spec.desired_role = role  # type: ignore[assignment]
 
-        found = change_node(managers, reference, set_role)
-        if role == types.NODE_ROLE_WORKER:
-            _until_worker(managers, found)
+        chosen = _to_promote(managers, reference) if role == types.NODE_ROLE_MANAGER else reference
+        _follow_role(context, managers, change_node(managers, chosen, set_role))
         output.line(f"Node {reference} is already a {already}." if before[-1] == role else f"Node {reference} {done}.")
 
     for_each(_own_last(managers, nodes) if role == types.NODE_ROLE_WORKER else nodes, change)
+
+
+def _to_promote(managers: Managers, reference: str) -> str:
+    """Shows the node, and returns its id. Raises InvalidArgument if two nodes have the name, because any host can take it."""
+    node = get_node(managers, resolve_self(managers, reference))
+    if node.spec.desired_role == types.NODE_ROLE_MANAGER:
+        return node.id
+    if not node.id.startswith(reference):
+        pages = listed(managers, lambda stub: stub.ListNodes)
+        if len(named := [identity_of(each) for page in pages for each in page.nodes if name_of(each) == reference]) > 1:
+            raise InvalidArgument(f'node "{reference}" is ambiguous; give the id of {some_of(named)}')
+    output.note(f"Promoting {name_of(node)}: {identity_of(node)}.")
+    return node.id
+
+
+def _follow_role(context: typer.Context, managers: Managers, node: types.Node) -> None:
+    is_manager = node.spec.desired_role == types.NODE_ROLE_MANAGER
+    contexts.note_role(context.find_root().obj.context_name, node.id, is_manager=is_manager)
+    if not is_manager:
+        _until_worker(managers, node)
 
 
 def _until_worker(managers: Managers, node: types.Node) -> None:
@@ -281,6 +302,7 @@ def rm(
     def remove(reference: str) -> None:
         request = control.RemoveNodeRequest(reference=resolve_self(managers, reference), force=force)
         response = managers.call(lambda stub: stub.RemoveNode, request)
+        contexts.note_role(context.find_root().obj.context_name, response.id, is_manager=False, is_removed=True)
         output.line(reference)
         show_warnings(response.warnings)
 

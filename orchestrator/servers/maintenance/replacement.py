@@ -6,11 +6,12 @@ a manager that is still joining. The old node is removed last, because tasks tha
 
 from __future__ import annotations
 
-import shlex
+import re
 from collections.abc import Iterable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
 
+from swarm.advice import swarmctl
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.names import some_of
 from swarm.specs.https.proxies import ADDRESS_LABEL
@@ -29,10 +30,11 @@ from swarm.v1.types_pb2 import (
     Service,
 )
 
-from orchestrator.wording.objects import name_of
+from orchestrator.wording.objects import identity_of, name_of
 
 # Labels of the new node. A repeated command needs them after the old node has lost its role, or was removed.
 OLD_ID, OLD_NAME, OLD_ROLE = "swarm.replaces.id", "swarm.replaces.name", "swarm.replaces.role"
+_SSH_DESTINATION = re.compile(r"[@:,]|^\d+(\.\d+){3}$")  # never a node's name, whatever a host calls itself
 
 
 @dataclass(frozen=True)
@@ -53,29 +55,35 @@ def _unfit(node: Node) -> str:
     return f"{name_of(node)} is unfit, but still runs; repair it so that its volumes can move, or turn it off"
 
 
-def _named(nodes: Iterable[Node], reference: str) -> list[Node]:
-    return [node for node in nodes if reference and reference in (node.id, name_of(node), node.description.hostname)]
+def _named(nodes: Sequence[Node], reference: str) -> list[Node]:
+    exact = [node for node in nodes if node.id == reference]
+    return exact or [node for node in nodes if reference and reference in (name_of(node), node.description.hostname)]
 
 
 def _only(found: Sequence[Node], reference: str) -> Node | None:
     if len(found) > 1:
-        raise InvalidArgument(f'node "{reference}" is ambiguous; name one of {some_of([each.id for each in found])}')
+        raise InvalidArgument(
+            f'node "{reference}" is ambiguous; give the id of {some_of(list(map(identity_of, found)))}'
+        )
     return next(iter(found), None)
 
 
 def find_joined(nodes: Sequence[Node], host: str, old: str) -> Node | None:
-    """The node that HOST names. None if it is an address for ssh, as the name of the dead node may be."""
-    found = _named(nodes, host)
-    up = [node for node in found if not is_down(node)]
-    if not up and any(node not in _named(nodes, old) for node in found):
-        raise FailedPrecondition(f'node "{host}" is down; start it, or name another host')
-    return _only(up, host)
+    """The node that HOST names. None if it is an address for ssh, as the name of the dead node may be.
+
+    Any host can take any name. So a name that two nodes have means neither, unless an earlier run has chosen one."""
+    found = [] if _SSH_DESTINATION.search(host) else _named(nodes, host)
+    chosen = [node for node in found if node.spec.labels.get(OLD_ID) in {each.id for each in found}]
+    if all(map(is_down, found)):
+        if any(node not in _named(nodes, old) for node in found):
+            raise FailedPrecondition(f'node "{host}" is down; start it, or name another host')
+        return None
+    return _only(chosen or found, host)
 
 
 def find_old(nodes: Sequence[Node], reference: str, new: Node) -> Node | None:
     """None if an earlier run has removed it. Raises NotFound, InvalidArgument."""
-    others = [node for node in nodes if node.id != new.id]
-    if old := _only(_named(others, reference), reference):
+    if old := _only([node for node in _named(nodes, reference) if node.id != new.id], reference):
         return old
     if reference in (new.spec.labels.get(OLD_ID), new.spec.labels.get(OLD_NAME)):
         return None
@@ -106,8 +114,8 @@ def check_fits(old: Node, new: Node, nodes: Sequence[Node], services: Iterable[S
     commands = []
     for service in services:
         if not _unmet(service, old) and all(_unmet(service, node) for node in left):
-            flags = " ".join(f"--constraint-rm {shlex.quote(text)}" for text in _unmet(service, successor))
-            commands.append(f"swarmctl service update --detach {flags} {service.spec.name}")
+            unmet = _unmet(service, successor)
+            commands.append(swarmctl("service update --detach --constraint-rm {} {}", unmet, service.spec.name))
     if commands:
         advice = f"constraints tie services to {name_of(old)}; first remove them, also from the Compose files:"
         raise FailedPrecondition("\n  ".join((advice, *commands)))

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from swarm.advice import swarmctl
 from swarm.errors import InvalidArgument
 from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, OLDEST_KERNEL, VXLAN_PORT, WIREGUARD_PORTS
 from swarm.subnets import is_public
@@ -16,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.servers import systems
 from orchestrator.servers.hosts import Facts
 from orchestrator.servers.package.target import MACHINES, PackageTarget
-from orchestrator.servers.setup.wishes import Wish
+from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish
 
 LEAST_FREE_BYTES = 1 << 30  # the package with its dependencies takes about half of it
 LEAST_MEMORY_BYTES = 256 << 20  # the daemons of a manager take about two thirds of it
@@ -35,6 +36,11 @@ class Swarm:
     has_mesh: bool = False  # the swarm or some network is encrypted
     firewall: bool = False
     networks: Sequence[types.Network] = ()
+
+    def role_of(self, node_id: str) -> str:
+        """As the managers have it. Empty if there is no such node."""
+        roles = (node.spec.desired_role for node in self.nodes if node.id == node_id)
+        return next((MANAGER if role == types.NODE_ROLE_MANAGER else WORKER for role in roles), "")
 
 
 def problems(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
@@ -86,8 +92,8 @@ def _of_member(host: Facts, wish: Wish, swarm: Swarm) -> Iterator[str]:
     data_path = node.description.data_path_address or host.address
     if wish.data_path_addr and own_address(host, wish.data_path_addr) != data_path:
         yield f"it is a member already, with the data path {data_path}; to get another it must leave the swarm first"
-    if wish.role not in ("", host.role):
-        yield f"it is a {host.role} already; `swarmctl node update --role {wish.role} {host.hostname}` changes that"
+    if wish.role not in ("", role := swarm.role_of(node.id)):
+        yield f"it is a {role} already; `{swarmctl('node update --role {} {}', wish.role, node.id)}` changes that"
     if wish.advertise_addr and advertised_address(host, wish.advertise_addr) != host.address:
         yield f"it is a member already, at {host.address}; to get another address it must leave the swarm first"
 

@@ -89,7 +89,8 @@ def plan(
         plans = {}
         for wish, host in able.items():
             address = fixed[wish] or str(chosen.get(wish.destination, ""))
-            plans[wish] = Plan(host, wish, host.role or roles[wish.destination], address, swarm.version)
+            role = swarm.role_of(host.node_id) or roles[wish.destination]
+            plans[wish] = Plan(host, wish, role, address, swarm.version)
         if refused or not (unreachable := probe(plans)):
             return plans, refused
         failures.append(({wish: one for wish, one in plans.items() if wish not in unreachable}, unreachable))

@@ -37,6 +37,7 @@ class Swarm:
     level: int
     unfinished: str = ""  # the version of the upgrade that holds the level
     autolock: bool = False
+    ca_pem: bytes = b""
 
 
 @dataclass(frozen=True)

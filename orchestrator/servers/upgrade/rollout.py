@@ -12,6 +12,7 @@ from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from swarm.names import some_of
 from swarm.v1.types_pb2 import ClusterSpec
 
+from orchestrator.servers.hosts import require_node
 from orchestrator.servers.installation import layout
 from orchestrator.servers.remote import Server, connected, each, fail
 from orchestrator.servers.upgrade import host, settings
@@ -46,16 +47,24 @@ def reach(
 ) -> Iterator[Reached]:
     """Logs in to the `given` destinations, and to the `assumed` one of every other node. `only` limits the nodes, by id.
 
+    A given destination must prove which node it is, because the host of a manager gets the unlock key.
     Raises an error that names each server that fails. With `force`, assumed servers that fail are left out."""
     names = {node.id: node.name for node in swarm.nodes}
     nodes = [node for node in swarm.nodes if not only or node.id in only]
     servers: dict[str, Server] = {}
     hosts: dict[str, Host] = {}
+
+    def look(server: Server) -> Host:
+        seen = host.look(server)
+        if seen.node_id in names and assumed.get(seen.node_id) != server.name:
+            require_node(server, seen.node_id, swarm.ca_pem)
+        return seen
+
     with ExitStack() as stack:
 
         def connect(expected: Mapping[Server, str]) -> dict[Server, SwarmError]:
             failures = stack.enter_context(connected(list(expected)))
-            found, failed = each([server for server in expected if server not in failures], host.look)
+            found, failed = each([server for server in expected if server not in failures], look)
             for server, seen in found.items():
                 if seen.node_id not in names or expected[server] not in ("", seen.node_id):
                     wanted = f"the node {names[expected[server]]}" if expected[server] else "a node of this swarm"

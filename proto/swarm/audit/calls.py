@@ -1,8 +1,8 @@
 """Follows a user's call, so that it is recorded once.
 
 The gRPC server wraps each call in an `AuditedCall`. A transaction within the call carries its actor, and the store records the
-changes together with them. The server records the other calls: those that were refused, and those that had their effect
-outside the store.
+changes together with them. The server records the other calls: those that were refused, those that had their effect
+outside the store, and those whose changes the store does not describe.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarm.audit.methods import LOGIN, REFUSAL, describe, type_of
+from swarm.audit.methods import ACCESS, CHANGE, LOGIN, REFUSAL, UNRECORDED, describe, type_of
 from swarm.errors import NotFound, PermissionDenied, Unauthenticated
 from swarm.identity.peers import Peer, Role
 from swarm.v1.audit_pb2 import Actor, AuditRecord
@@ -24,7 +24,7 @@ _MAX_TARGETS = 20  # of one request that are looked up
 
 @dataclass(eq=False)
 class AuditedCall:
-    """A context manager around one call. The calls of nodes have no actor, and leave no record."""
+    """A context manager around one call. The calls that nodes make for the swarm have no actor."""
 
     actor: Actor | None = None
     method: str = ""
@@ -32,6 +32,7 @@ class AuditedCall:
     request: Any = None  # the first one
     names: dict[str, str] = field(default_factory=dict)  # of the ids that the handler has looked up
     is_hidden: Callable[[str], bool] = lambda _: False  # whether "not found" for this name is really a refusal
+    has_written: bool = False  # to the store; such a call is a change, whatever its name
     is_recorded: bool = False
     is_forwarded: bool = False  # to the leader, which records it
 
@@ -42,12 +43,14 @@ class AuditedCall:
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, PermissionDenied | Unauthenticated):
             self._refused(str(error))
-        elif isinstance(error, NotFound) and self.actor is not None:
-            if any(map(self.is_hidden, describe(self.method, self.request).target.split(", ", _MAX_TARGETS))):
-                self._refused("it belongs to no team of the caller")
-        elif not isinstance(error, Exception):  # a call that its client cancelled may have had its effect
+        elif isinstance(error, NotFound) and self.actor is not None and self._names_hidden_target():
+            self._refused("it belongs to no team of the caller")
+        if self.has_written or not isinstance(error, Exception):  # a cancelled call may have had its effect
             self.succeeded()
         self.actor = None  # tasks that the call started inherit it, but work for the swarm
+
+    def _names_hidden_target(self) -> bool:
+        return any(map(self.is_hidden, describe(self.method, self.request).target.split(", ", _MAX_TARGETS)))
 
     def noting_first(self, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
         return requests if self.actor is None else self._noting_first(requests)
@@ -63,8 +66,10 @@ class AuditedCall:
         if self.actor is None or self.is_recorded or self.is_forwarded or self.request is None:
             return
         self.is_recorded = True
-        if type_of(self.method) and self.actor.role != Role.ANONYMOUS.value:
+        is_change = self.has_written and self.method not in UNRECORDED
+        if is_change or type_of(self.method):
             record = describe(self.method, self.request)
+            record.type = record.type or CHANGE * is_change
             record.target = self.names.get(record.target, record.target)
             record.actor.CopyFrom(self.actor)
             if record.type:
@@ -107,6 +112,13 @@ def record_login(user: str, role: Role, how: str) -> None:
     if call.actor is not None:
         call.actor, call.is_recorded = actor_of(Peer(user, role, ""), call.actor.origin), True
         call.record(AuditRecord(type=LOGIN, actor=call.actor, action="login", detail=how))
+
+
+def record_renewal(node: Peer, name: str) -> None:
+    """Records that the current call has given the node a new certificate. It displaces only the records of nodes."""
+    current_call().record(
+        AuditRecord(type=ACCESS, actor=actor_of(node, ""), action="node renew", target=name, node=name)
+    )
 
 
 def note_name(reference: str, name: str) -> None:

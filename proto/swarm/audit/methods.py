@@ -11,18 +11,23 @@ from contextlib import suppress
 from functools import cache
 from typing import Any
 
-from google.protobuf import any_pb2, descriptor_pool, message_factory
+from google.protobuf import any_pb2
 from google.protobuf.message import DecodeError, Message
 
 from swarm.identity.authorization import RELAYED, is_for_viewers
 from swarm.identity.redaction import program_of
 from swarm.names import STACK_LABEL
-from swarm.packing import unpacked
+from swarm.packing import parsed_request, unpacked
 from swarm.v1.audit_pb2 import AuditRecord
 
 CHANGE, ACCESS, LOGIN, REFUSAL = TYPES = ("change", "access", "login", "refusal")
 
-_READS = ("Get", "List", "Check", "Find", "Resolve", "Verify", "Try", "Exchange", "Stage", "Report", "Who")
+_READS = ("Get", "List", "Check", "Find", "Resolve", "Verify", "Try", "Exchange", "Report", "Who")
+UNRECORDED = {  # anybody may call these, so they must not fill the log; each with the record that stands for it
+    "/swarm.v1.UserLogin/StartLogin": "it stores nothing, and `LogIn` has the record",
+    "/swarm.v1.SiteLogin/RedeemSiteCode": "`CreateSiteCode` has the record, with the user",
+    "/swarm.v1.Webhooks/TriggerPoll": "it only advances a poll, and a deployment has its own record",
+}
 # These hand out credentials, or the data of containers.
 _ACCESSES = (
     "Inside/Connect", "/Attach", "/Export", "/ReadFiles", "/Save", "/Transfer", "/TransferVolume",
@@ -36,6 +41,7 @@ _ACTIONS = {  # of the methods whose names users would not recognise
     "ServiceLogs": "service logs", "TaskLogs": "logs", "SetServiceStopped": "service update", "UpdateCluster": "swarm update",
     "BackUp": "volume backup", "RequestBackup": "volume backup", "Diagnose": "doctor", "ListAccess": "user list",
     "GetAgeKey": "team key", "DecryptDataKey": "stack decrypt", "StreamDiagnosis": "doctor", "StreamPrune": "system prune",
+    "StageReleaseFile": "stack upload", "Unlock": "swarm unlock",
 }  # fmt: skip
 _VARIANTS = {  # a flag of the request, and the actions with and without it
     "Invite": ("reusable", "user token", "user invite"),
@@ -55,13 +61,14 @@ def type_of(method: str) -> str:
     method = RELAYED.get(method, method)
     if method.endswith(_ACCESSES):
         return ACCESS
-    return "" if is_for_viewers(method) or method.rpartition("/")[2].startswith(_READS) else CHANGE
+    is_read = is_for_viewers(method) or method.rpartition("/")[2].startswith(_READS)
+    return "" if is_read or method in UNRECORDED else CHANGE
 
 
 def describe(method: str, request: Message | bytes | None) -> AuditRecord:
     """The record of a call with this first request. It has no type if the call has no effect."""
     method = RELAYED.get(method, method)
-    message: Any = _parsed(method, request) if isinstance(request, bytes) else request
+    message: Any = parsed_request(method, request)
     record = AuditRecord(type=type_of(method), action=_action(method, message), target=_target(message))
     opening = getattr(message, "opening", None)
     if opening is not None and (what := opening.WhichOneof("what")):
@@ -104,14 +111,3 @@ def _target(request: Any) -> str:
         if field.type == field.TYPE_STRING:
             return ", ".join(value) if field.is_repeated else str(value)
     return next((_target(fields[name][1]) for name in _PARTS if name in fields), "")
-
-
-def _parsed(method: str, data: bytes) -> Message | None:
-    """Managers forward and relay requests as bytes."""
-    import swarm.v1.container_calls_pb2  # noqa: F401 – managers relay these calls without their stubs
-
-    descriptor = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", ".")).input_type
-    try:
-        return message_factory.GetMessageClass(descriptor).FromString(data)
-    except DecodeError:
-        return None

@@ -19,8 +19,6 @@ from swarm.identity.keys import new_key_and_request
 from swarm.identity.tokens import parse_token
 from swarm.v1.enrolment_pb2 import RejoinRequest
 
-SIGNATURE = ec.ECDSA(hashes.SHA256())
-
 
 async def rejoin(token: str, addresses: Sequence[str], files: Files) -> list[str]:
     """Replaces the key and the certificates in `files`. Returns the managers' cluster ports. Raises what `join` raises."""
@@ -31,7 +29,7 @@ async def rejoin(token: str, addresses: Sequence[str], files: Files) -> list[str
         secret=parsed.secret,
         csr_pem=keys.csr_pem,
         certificate_pem=old.certificate,
-        signature=old_key.sign(keys.csr_pem, SIGNATURE),
+        signature=old_key.sign(keys.csr_pem, ec.ECDSA(hashes.SHA256())),
     )
     response = await send_request([with_default_port(each) for each in addresses], parsed, request, random.Random())
     await store_certificate(files, keys.key_pem, response, parsed)

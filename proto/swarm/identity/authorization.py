@@ -295,6 +295,11 @@ def is_for_viewers(method: str) -> bool:
     return Role.VIEWER in _roles(method, None, relayed=True)
 
 
+def acts_as_user(caller: Peer, method: str) -> bool:
+    """Whether the call is a user's, and not the swarm's own work. Anybody with a manager's certificate can make a user's."""
+    return not caller.is_node or (caller.role is Role.MANAGER and Role.ADMIN in ALLOWED.get(method, ()))
+
+
 def authorize(caller: Peer, action: str, target: ActionTarget | None = None) -> None:
     """Raises PermissionDenied or Unauthenticated unless `allowed`."""
     if allowed(caller, action, target):

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 
@@ -82,3 +83,20 @@ def check_issued(key_pem: bytes, certificate_pem: bytes, ca_pem: bytes) -> None:
     encoding = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     if certificate.public_key().public_bytes(*encoding) != key.public_key().public_bytes(*encoding):
         raise InternalError("the manager answered with a certificate for another key")
+
+
+def is_signed_by_holder(data: bytes, signature: bytes, certificate_pem: bytes, ca_pem: bytes) -> bool:
+    """Whether a CA in `ca_pem` issued the certificate, and its key signed `data`. The certificate may have expired."""
+    from cryptography import x509
+    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+    from cryptography.hazmat.primitives import hashes
+    from cryptography.hazmat.primitives.asymmetric import ec
+
+    for authority in x509.load_pem_x509_certificates(ca_pem):
+        with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion):
+            certificate = x509.load_pem_x509_certificate(certificate_pem)
+            certificate.verify_directly_issued_by(authority)
+            if isinstance(key := certificate.public_key(), ec.EllipticCurvePublicKey):
+                key.verify(signature, data, ec.ECDSA(hashes.SHA256()))
+                return True
+    return False

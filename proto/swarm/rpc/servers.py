@@ -8,7 +8,8 @@ not see (`swarm.identity.redaction`), and turns a `SwarmError` into a gRPC statu
 certificate expires or is revoked, or when a user loses a right. It records users' calls for the audit log
 (`swarm.audit.calls`).
 
-The interceptor checks callers before it reads their request, which must arrive within REQUEST_TIMEOUT. Each worker, each
+The interceptor checks callers before it reads their request, which must arrive within REQUEST_TIMEOUT and keep its
+bounds (`swarm.rpc.bounds`). Each worker, each
 user and each anonymous address has a limited number of concurrent calls. So a caller that leaves thousands of calls
 unfinished does not block the others. nftables limits the connections of each address (`agent.network.host.rules`).
 
@@ -47,7 +48,7 @@ from swarm.errors import (
     Unavailable,
     to_status,
 )
-from swarm.identity.authorization import Action, allowed, authorize
+from swarm.identity.authorization import Action, acts_as_user, allowed, authorize
 from swarm.identity.peers import (
     ANONYMOUS_PEER,
     LOCAL_PEER,
@@ -60,6 +61,7 @@ from swarm.identity.peers import (
 )
 from swarm.identity.redaction import redacted
 from swarm.names import SOCKET_GROUP
+from swarm.rpc.bounds import check_request
 from swarm.rpc.call_priority import CallPriority
 from swarm.rpc.certificates import ServerCertificates
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
@@ -154,8 +156,8 @@ def _account(context: grpc.aio.ServicerContext[Any, Any]) -> Account:
     return account_in(_header(context, "user-agent"))
 
 
-def _note_caller(peer: Peer, context: grpc.aio.ServicerContext[Any, Any], *, forwarded: bool) -> None:
-    if not peer.is_node:
+def _note_caller(peer: Peer, method: str, context: grpc.aio.ServicerContext[Any, Any], *, forwarded: bool) -> None:
+    if acts_as_user(peer, method):
         origin = unquote(_header(context, FORWARDED_ORIGIN_KEY)) if forwarded else caller_address(context)
         current_call().actor = actor_of(peer, origin or _account(context).origin)
 
@@ -297,7 +299,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         comes the direct caller, then the original caller if a manager forwarded the call."""
         caller = self._with_current_role(self._identify(context))
         forwarded = self._forwarded_peer(caller, context)
-        _note_caller(forwarded or caller, context, forwarded=forwarded is not None)
+        _note_caller(forwarded or caller, method, context, forwarded=forwarded is not None)
         peers = (self.with_rights(caller),) if forwarded is None else (caller, self.with_rights(forwarded))
         self._check_members(peers)
         authorize(peers[-1], method)
@@ -363,8 +365,9 @@ class _Interceptor(grpc.aio.ServerInterceptor):
             with self._slot(peers[0], context):
                 yield peers
 
-    async def _request(self, requests: AsyncIterator[Any]) -> Any:
+    async def _request(self, method: str, peers: tuple[Peer, ...], requests: AsyncIterator[Any]) -> Any:
         request = current_call().request = await first_request(requests, self.request_timeout)
+        check_request(peers[-1], method, request)
         return request
 
     async def _requests(self, method: str, peers: tuple[Peer, ...], requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
@@ -372,6 +375,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         async for request in current_call().noting_first(requests):
             if peers[-1].is_user:
                 self._check_allowed(method, peers)
+            check_request(peers[-1], method, request)
             yield request
 
     def _unary(self, method: str, handler: Any) -> Any:
@@ -381,7 +385,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
                     if handler.request_streaming:
                         response = await handler.stream_unary(self._requests(method, peers, requests), context)
                     else:
-                        response = await handler.unary_unary(await self._request(requests), context)
+                        response = await handler.unary_unary(await self._request(method, peers, requests), context)
                     return redacted(peers[-1], method, response)
 
         return serve
@@ -395,7 +399,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
                     if handler.request_streaming:
                         responses = handler.stream_stream(self._requests(method, peers, requests), context)
                     else:
-                        responses = handler.unary_stream(await self._request(requests), context)
+                        responses = handler.unary_stream(await self._request(method, peers, requests), context)
                     async with contextlib.aclosing(self._while_allowed(method, peers, responses)) as checked:
                         async for response in checked:
                             current_call().succeeded()

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from swarm.advice import Origin, swarmctl
+from swarm.advice import Origin, node_word, swarmctl
+from swarm.v1.types_pb2 import Node
 
 from orchestrator.wording.words import wrapped
 from tests import ROOT
@@ -83,3 +84,41 @@ def test_no_advice_spells_out_a_command() -> None:
         texts = (node for node in nodes if isinstance(node, ast.Constant) and node not in docstrings)
         spelled += [f"{path}:{text.lineno}" for text in texts if re.search(r"\bswarmctl\b", str(text.value))]
     assert not spelled, "make these with swarm.advice.swarmctl"
+
+
+@pytest.mark.parametrize("name", ["", "w1; echo x", "a`b", "w1\n", "--force", "self", "0123456789ab"])
+def test_a_command_has_the_id_of_a_node_with_an_unusual_name(name: str) -> None:
+    assert node_word(Node(id="n1", description={"hostname": name})) == "n1"
+    assert (
+        node_word(Node(id="n1", spec={"name": "web-1.example.com"}, description={"hostname": name}))
+        == "web-1.example.com"
+    )
+
+
+@pytest.mark.slow
+def test_no_message_puts_the_name_of_a_node_into_a_command() -> None:
+    """It also finds a name that the same function has assigned to a variable."""
+    is_name = re.compile(r"^(node_name|name_of|[\w.]*nodes\.name_of)\(|\.hostname\b|\bnode\.(spec\.)?name$").search
+    found = set()
+    for path in sources("agent", "orchestrator", "proto/swarm"):
+        functions = ast.walk(ast.parse(text)) if "swarmctl " in (text := path.read_text()) else ()
+        for nodes in (
+            list(ast.walk(each)) for each in functions if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)
+        ):
+            pairs = (pair for each in nodes if isinstance(each, ast.Assign) for pair in assigned(each))
+            variables = {target for target, value in pairs if is_name(value)}
+            for joined in (each for each in nodes if isinstance(each, ast.JoinedStr)):
+                before = ""
+                for part in joined.values:
+                    value = ast.unparse(part.value) if isinstance(part, ast.FormattedValue) else ""
+                    if re.search(r"swarmctl [^`;]*$", before) and (is_name(value) or value in variables):
+                        found.add(f"{path}:{joined.lineno}")
+                    before += "X" if value else part.value
+    assert not found, "use swarm.advice.node_word for the name, or make the command with swarm.advice.swarmctl"
+
+
+def assigned(statement: ast.Assign) -> Iterator[tuple[str, str]]:
+    target, value = statement.targets[0], statement.value
+    is_several = isinstance(target, ast.Tuple) and isinstance(value, ast.Tuple)
+    for pair in zip(target.elts, value.elts, strict=False) if is_several else [(target, value)]:
+        yield ast.unparse(pair[0]), ast.unparse(pair[1])

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Annotated
 
 import typer
+from swarm.advice import node_word, swarmctl
 from swarm.errors import InvalidArgument, NotFound, PermissionDenied
 from swarm.names import some_of
 from swarm.v1 import types_pb2 as types
@@ -31,7 +32,7 @@ from orchestrator.servers.maintenance.waiting import SETTLE_TIME, Waiter
 from orchestrator.servers.remote import fail
 from orchestrator.servers.setup.checks import Swarm
 from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish, parse_wish
-from orchestrator.wording.objects import name_of
+from orchestrator.wording.objects import identity_of, name_of
 
 
 @dataclasses.dataclass
@@ -63,9 +64,11 @@ def replace(
     with HostProgress([old, name_of(new)]) as progress:
         waiter = Waiter(progress.say, timeout)
         if node is not None:
-            _update_context(context, add=new if node.role == types.NODE_ROLE_MANAGER else None)
+            name = context.find_root().obj.context_name
+            if node.role == types.NODE_ROLE_MANAGER:  # the context must lead to the new manager before the old one goes
+                contexts.note_role(name, new.id, is_manager=True)
             waiter.until_done(old, partial(_take_step, context, node.id, new.id, is_given_up=is_down(node)))
-            _update_context(context, drop=node)
+            contexts.note_role(name, node.id, is_manager=False, is_removed=True)
             progress.say(old, "Removed")
         waiter.until_done(name_of(new), partial(_missing, context, new.id, before), SETTLE_TIME)
     show(f"{name_of(new)} has replaced {old}.")
@@ -87,7 +90,7 @@ def _join(context: typer.Context, swarm: Swarm, reference: str, host: str, optio
         ((server, facts),) = setup.facts.items()
         newcomer = types.Node(behind_nat=bool(wish.behind_nat))
         newcomer.description.hostname, newcomer.description.os = facts.hostname, "linux"
-        newcomer.description.architecture = facts.architecture
+        newcomer.description.architecture, newcomer.description.address = facts.architecture, server.name
         new = next((node for node in swarm.nodes if node.id == facts.node_id), newcomer)
         old = replacement.find_old(swarm.nodes, reference, new)
         if new.id:  # an earlier run may have promoted it
@@ -110,6 +113,8 @@ def _agree(
         name, state = name_of(old), read_state(context, old.id)
         role = MANAGER if old.role == types.NODE_ROLE_MANAGER else WORKER
         show(f"{name_of(new)} gets the role ({role}) and labels of {name}, which is removed for good.")
+        show(identity_of(old), "Old: ")
+        show(identity_of(new) if new.id else f"the server {new.description.address}", "New: ")
         if is_down(old):
             notes = [f"{name} is down. Make sure that it is off, or its tasks may still run", *state.losses]
         else:
@@ -144,7 +149,7 @@ def _take_step(context: typer.Context, old_id: str, new_id: str, *, is_given_up:
         if change.availability == types.AVAILABILITY_DRAIN and old.spec.availability != change.availability:
             effects = read_forecast(context, ForecastRequest(drain=old_id)).effects
             if names := [each.name for each in effects if each.ready_before and not each.ready_after and each.advice]:
-                drain = f"swarmctl node drain --dry-run {name_of(old)}"
+                drain = swarmctl("node drain --dry-run {}", node_word(old))
                 return f"Waiting: no other node can run {some_of(names)}; `{drain}` says why"
         change_node(managers, step.node.id, lambda spec: spec.MergeFrom(change))
         return step.text
@@ -152,16 +157,3 @@ def _take_step(context: typer.Context, old_id: str, new_id: str, *, is_given_up:
 
 def _missing(context: typer.Context, node_id: str, before: Sequence[Shortage]) -> str:
     return next((f"Waiting: {each}" for each in new_shortages(before, read_state(context, node_id).shortages)), "")
-
-
-def _update_context(context: typer.Context, *, add: types.Node | None = None, drop: types.Node | None = None) -> None:
-    """A context that leads over ssh must lead to the new manager before the old one goes."""
-    if (name := context.find_root().obj.context_name) == contexts.DEFAULT:
-        return
-    known = contexts.read(name)
-    hosts, nodes = known.host.split(","), dict(known.nodes)
-    if add is not None and add.id in nodes and known.host.startswith("ssh://"):
-        hosts.append(f"ssh://{nodes[add.id]}")
-    if drop is not None and (gone := nodes.pop(drop.id, "")) not in nodes.values():
-        hosts = [each for each in hosts if each != f"ssh://{gone}"] or hosts
-    contexts.write(name, known._replace(host=",".join(dict.fromkeys(hosts)), nodes=nodes))

@@ -39,7 +39,7 @@ from orchestrator.servers.setup.checks import Swarm, network_warnings, warnings
 from orchestrator.servers.setup.choices import choose_pool
 from orchestrator.servers.setup.plan import Plan, first_manager, plan
 from orchestrator.servers.setup.probes import peers_of, probe
-from orchestrator.servers.setup.wishes import MANAGER, Wish, parse_wish
+from orchestrator.servers.setup.wishes import MANAGER, WORKER, Wish, parse_wish
 from orchestrator.validation.clusters import check_cluster_spec
 from orchestrator.wording import words
 
@@ -80,6 +80,7 @@ def init(context: typer.Context, options: InitFlags) -> None:
         name = _context_name(
             options.name, swarm.id, setup.facts[founder].hostname, {one.address for one in setup.facts}
         )
+        setup.keep_workers(swarm, name)
         if not setup.decide(swarm, dry_run=options.dry_run):
             return
         if swarm.id:
@@ -144,6 +145,7 @@ def add(
         lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest()
     )  # refuses users who may not add nodes
     with setup.logged_in():
+        setup.keep_workers(swarm, context.find_root().obj.context_name)
         if not setup.decide(swarm, dry_run=dry_run):
             return
         setup.try_managers(managers)
@@ -177,6 +179,14 @@ class Setup:
             self.facts, silent = each([one for one in self.wishes if one not in unreachable], read)
             self.refused = unreachable | silent
             yield
+
+    def keep_workers(self, swarm: Swarm, context_name: str) -> None:
+        """A worker's host must not get the managers' token by reporting that it is new, unless the user names that role."""
+        known = contexts.read(context_name).nodes if context_name in contexts.names() else {}
+        workers = {destination for node_id, destination in known.items() if swarm.role_of(node_id) == WORKER}
+        for server, wish in self.wishes.items():
+            if server.name in workers and not wish.role:
+                self.wishes[server] = wish._replace(role=WORKER)
 
     def decide(self, swarm: Swarm, *, dry_run: bool) -> bool:
         """Shows the plan, and returns whether to carry it out. Raises SwarmError if a host cannot take part."""
@@ -294,17 +304,22 @@ class Setup:
         return each(servers, attempt)[1]
 
     def join(self, managers: Managers, context_name: str, keep: Sequence[str] = ()) -> None:
-        """Joins the hosts that are no members yet, and records all members in the context."""
+        """Joins the hosts that are no members yet, and records in the context all that prove their node's id."""
 
         def work(server: Server) -> None:
             one = self.plans[server]
             self._require_manager(tokens.addresses, server)
             steps.join(server, one, tokens.manager if one.role == MANAGER else tokens.worker, tokens.addresses)
 
-        swarm_id = _cluster(managers).id
+        def prove(server: Server) -> None:
+            hosts.require_node(server, self.nodes[server], cluster.ca.certificate_pem)
+
+        cluster = _cluster(managers)
         with self._admitting(managers, keep) as tokens:
             failures = self.enter(self._newcomers(), "Joining the swarm…", work)
-            self._record(context_name, swarm_id)
+            failures |= each(list(self.nodes), prove)[1]
+            self.nodes = {server: node_id for server, node_id in self.nodes.items() if server not in failures}
+            self._record(context_name, cluster.id)
             fail(failures, UNFINISHED)
 
     def _newcomers(self) -> list[Server]:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack, closing
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import typer
+from swarm.advice import swarmctl
 from swarm.errors import FailedPrecondition, InvalidArgument, ManagerLocked, SwarmError, Unavailable
+from swarm.names import some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER
@@ -21,6 +23,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
 from orchestrator.client import contexts
 from orchestrator.client.calls import listed
+from orchestrator.client.contexts import Context
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 
@@ -39,77 +42,140 @@ def rejoin(
     if addresses and not token:
         raise InvalidArgument("the addresses of managers need --token; `swarmctl swarm join-token` prints both")
     target: Target = context.find_root().obj
-    known = contexts.read(target.context_name).nodes
-    if token or not (hosts := _hosts(target, known)):
-        _renew("This host", session(context), node.LocalRejoinRequest(token=read_token(token), addresses=addresses))
+    known = contexts.read(target.context_name)
+    if token or not (run := _all_hosts(target, known)):
+        request = node.LocalRejoinRequest(token=read_token(token), addresses=addresses)
+        _renew("This host", session(context), request, may_unlock=True)
         _wait("This host", session(context), time.monotonic() + CONNECT_TIMEOUT)
-    elif failures := _rejoin_all(hosts, {name: node_id for node_id, name in known.items()}):
+    elif failures := run.rejoin():
         lines = (f"  {name}: {error}" for name, error in failures.items())
         raise FailedPrecondition("\n".join(("these hosts are not back; you can repeat the command", *lines)))
 
 
-def _hosts(target: Target, known: Mapping[str, str]) -> dict[str, Target]:
-    """By name. Empty if the command is for one host."""
-    if known and not (target.host or target.lab or target.node):
-        return {name: Target(host=f"ssh://{name}") for name in known.values()}
-    daemons = target.find().daemons
-    return {each.name: replace(target, node=each.name) for each in daemons} if len(daemons) > 1 else {}
+def _all_hosts(target: Target, known: Context) -> _Hosts | None:
+    """None if the command is for one host."""
+    if known.nodes and not (target.host or target.lab or target.node):
+        hosts = {name: Target(host=f"ssh://{name}") for name in known.nodes.values()}
+        managers = {each.removeprefix("ssh://"): Target(each, known.tls) for each in known.host.split(",")}
+        return _Hosts(hosts, managers, {name: node_id for node_id, name in known.nodes.items()}, known.swarm)
+    hosts = {each.name: replace(target, node=each.name) for each in target.find().daemons}
+    return _Hosts(hosts, hosts, {}) if len(hosts) > 1 else None  # all hosts of a lab are this machine
 
 
-def _rejoin_all(hosts: dict[str, Target], node_ids: dict[str, str]) -> dict[str, SwarmError]:
-    """The managers go first, because they have the workers' token. Returns the failures."""
-    failures: dict[str, SwarmError] = {}
-    managers: dict[str, Session] = {}
-    workers: dict[str, Session] = {}
+class _Answer(NamedTuple):
+    """What the managers say."""
 
-    def attempt(name: str, step: Callable[[], None]) -> None:
+    token: str  # of workers
+    roles: Mapping[str, int]  # by node id
+
+
+@dataclass
+class _Hosts:
+    """The mappings are by the hosts' names. A host's own report decides only whether it first tries without a secret.
+
+    Roles and the token come from the `trusted` hosts, to which the context sends every command."""
+
+    hosts: Mapping[str, Target]
+    trusted: Mapping[str, Target]
+    node_ids: dict[str, str]
+    swarm_id: str = ""
+
+    def __post_init__(self) -> None:
+        self._failures: dict[str, SwarmError] = {}
+        self._sessions: dict[str, Session] = {}
+        self._workers: list[str] = []
+        self._locked: list[str] = []
+        self._renewed: list[str] = []
+        self._answer: _Answer | None = None
+        self._addresses: Sequence[str] = ()
+
+    def rejoin(self) -> dict[str, SwarmError]:
+        """The managers go first, because they have the workers' token. Returns the failures."""
+        with ExitStack() as sessions:
+            self._each(self.hosts, partial(self._begin, sessions))
+            if self._locked:
+                self._ask()  # if the managers still work, they know better than the context who may have the key
+            self._each([name for name in self._locked if name in self.trusted], self._unlock)
+            deadline = time.monotonic() + CONNECT_TIMEOUT
+            self._each(self._renewed, lambda name: _wait(name, self._sessions[name], deadline))
+            if rest := [name for name in self._sessions if name not in self._renewed]:
+                self._ask()
+                self._each(rest, self._admit)
+        return self._failures
+
+    def _each(self, names: Iterable[str], step: Callable[[str], None]) -> None:
+        for name in names:
+            try:
+                if name not in self._failures:
+                    step(name)
+            except SwarmError as error:
+                self._failures[name] = error
+
+    def _begin(self, sessions: ExitStack, name: str) -> None:
+        host = self._sessions[name] = sessions.enter_context(closing(Session(self.hosts[name].find())))
+        state = _state(host)
+        node_id = self.node_ids.setdefault(name, state.node_id)
+        if not state.node_id:
+            raise FailedPrecondition(state.message or "this node is not part of a swarm")
+        if state.node_id != node_id or self.swarm_id not in ("", state.cluster_id):
+            raise FailedPrecondition(f"it is not node {node_id} of this swarm, as the context has it")
+        if state.role != NODE_ROLE_MANAGER:
+            self._workers.append(name)
+            return
         try:
-            if name not in failures:
-                step()
-        except SwarmError as error:
-            failures[name] = error
+            _renew(name, host, node.LocalRejoinRequest(), may_unlock=False)
+            self._renewed.append(name)
+        except ManagerLocked:
+            self._locked.append(name)
 
-    def begin(name: str) -> None:
-        host = sessions.enter_context(closing(Session(hosts[name].find())))
-        if _state(host).role == NODE_ROLE_MANAGER:
-            _renew(name, host, node.LocalRejoinRequest())
-            managers[name] = host
-        else:
-            workers[name] = host
+    def _unlock(self, name: str) -> None:
+        if self._answer is None or self._answer.roles.get(self.node_ids[name]) == NODE_ROLE_MANAGER:
+            _renew(name, self._sessions[name], node.LocalRejoinRequest(), may_unlock=True)
+            self._renewed.append(name)
 
-    def admit(name: str, host: Session) -> None:
-        manager = next((each for each in managers if each not in failures), None)
-        if manager is None:
-            raise Unavailable("no manager is back yet")
-        with closing(Session(hosts[manager].find())) as asked:  # its socket is new
-            _renew(name, host, _invitation(asked, node_ids.get(name) or _state(host).node_id))
-        _wait(name, host, time.monotonic() + CONNECT_TIMEOUT)
+    def _ask(self) -> None:
+        """Raises FailedPrecondition if the answers differ, because the context may still have a former manager."""
+        answers: dict[str, _Answer] = {}
+        for name, target in self.trusted.items():
+            if name in self._failures or name in self._workers:
+                continue
+            with suppress(SwarmError), closing(Session(target.find())) as asked:  # its socket may be new
+                pages = listed(asked.control(), lambda stub: stub.ListNodes)
+                roles = {each.id: each.role for page in pages for each in page.nodes}
+                tokens = asked.control().call(lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest())
+                self._answer = answers[name] = _Answer(tokens.worker, roles)
+                self._addresses = tokens.addresses
+        if any(each != self._answer for each in answers.values()):
+            raise FailedPrecondition(
+                f"the hosts {some_of(list(answers))} disagree about the swarm, so no host got a token; repeat the command, "
+                "or leave only the current managers in the context with `swarmctl context update --host`"
+            )
 
-    with ExitStack() as sessions:
-        for name in hosts:
-            attempt(name, partial(begin, name))
-        deadline = time.monotonic() + CONNECT_TIMEOUT
-        for name, host in managers.items():
-            attempt(name, partial(_wait, name, host, deadline))
-        for name, host in workers.items():
-            attempt(name, partial(admit, name, host))
-    return failures
+    def _admit(self, name: str) -> None:
+        if self._answer is None:
+            alone = f"; if this host is one, run `{swarmctl('--host {} swarm rejoin', f'ssh://{name}')}`"
+            raise Unavailable(f"no manager is back yet{alone if name in self._locked else ''}")
+        if (role := self._answer.roles.get(self.node_ids[name])) is None:
+            raise FailedPrecondition("its node was removed from the swarm; it can only join as a new one")
+        request = node.LocalRejoinRequest()
+        if name not in self._locked:
+            request = node.LocalRejoinRequest(token=self._answer.token, addresses=self._addresses)
+        try:
+            _renew(name, self._sessions[name], request, may_unlock=role == NODE_ROLE_MANAGER)
+        except ManagerLocked:
+            raise FailedPrecondition(
+                "it asks for the unlock key, but is no manager; let it leave, and add it again"
+            ) from None
+        _wait(name, self._sessions[name], time.monotonic() + CONNECT_TIMEOUT)
 
 
-def _invitation(manager: Session, node_id: str) -> node.LocalRejoinRequest:
-    """The host of a removed node must not even see the token."""
-    pages = listed(manager.control(), lambda stub: stub.ListNodes)
-    if not any(each.id == node_id for page in pages for each in page.nodes):
-        raise FailedPrecondition("its node was removed from the swarm; it can only join as a new one")
-    tokens = manager.control().call(lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest())
-    return node.LocalRejoinRequest(token=tokens.worker, addresses=tokens.addresses)
-
-
-def _renew(name: str, host: Session, request: node.LocalRejoinRequest) -> None:
+def _renew(name: str, host: Session, request: node.LocalRejoinRequest, *, may_unlock: bool) -> None:
     try:
         host.local().call(lambda stub: stub.Rejoin, request, timeout=RECOVERY_TIMEOUT)
     except ManagerLocked:
-        output.note(f"{name} needs the unlock key.")
+        if not may_unlock:
+            raise
+        output.note(f"{name} needs the unlock key. Give it only to a manager.")
         request.unlock_key = ask_for_key()
         host.local().call(lambda stub: stub.Rejoin, request, timeout=RECOVERY_TIMEOUT)
     output.waiting(f"{name} has a current certificate, and waits for the managers…")

@@ -140,7 +140,8 @@ class Managers:
             for node in page.nodes
         ]
         unfinished = cluster.spec.labels.get(UPGRADE_LABEL, "")
-        return plan.Swarm(cluster.id, nodes, max(FIRST, cluster.feature_level), unfinished, cluster.spec.autolock)
+        level = max(FIRST, cluster.feature_level)
+        return plan.Swarm(cluster.id, nodes, level, unfinished, cluster.spec.autolock, cluster.ca.certificate_pem)
 
     def change(self, edit: Callable[[types.ClusterSpec], None]) -> None:
         errors = []

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import IO, Annotated, Any
 
 import typer
+from swarm.advice import swarmctl
 from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.names import is_volume_name, some_of
 from swarm.packing import unpacked
@@ -242,7 +243,7 @@ def restore(
         service = get_service(managers, summary.services[0]).spec
         if most_replicas(service) == 1:  # the constraint would take other slots from their data
             constraint = f"node.hostname=={get_node(managers, node_id).description.hostname}"
-            output.note(f"To use them: swarmctl service update --constraint-add {constraint} {service.name}")
+            output.note(f"To use them: {swarmctl('service update --constraint-add {} {}', constraint, service.name)}")
     output.line(volume)
 
 

@@ -272,7 +272,9 @@ def completions(words: str, host: str) -> list[str]:
 def test_completion_of_commands_flags_and_names(script: Script, serve: Callable[..., Served]) -> None:
     host = f"unix://{serve(script).control_socket}"
     script.answers["ListServices"] = many_services(1)
-    script.answers["ListNodes"] = control.ListNodesResponse(nodes=[types.Node(spec=types.NodeSpec(name="m1"))])
+    script.answers["ListNodes"] = control.ListNodesResponse(
+        nodes=[{"spec": {"name": name}} for name in ("m1", "w1;id")]
+    )
     assert completions("swarmctl serv", host) == ["service"]
     assert completions("swarmctl service ro", host) == ["rollback"]
     assert "--limit-memory" in completions("swarmctl service create --limit-m", host)

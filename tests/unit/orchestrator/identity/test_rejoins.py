@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
+from swarm.audit.calls import AuditedCall
 from swarm.clock import timestamp
 from swarm.enrolment.rejoining import rejoin
 from swarm.enrolment.renewal import renewal_time
@@ -16,16 +17,21 @@ from swarm.errors import PermissionDenied, SwarmError, Unauthenticated
 from swarm.identity.keys import check_issued, new_key_and_request
 from swarm.identity.peers import Peer, Role, TlsFiles
 from swarm.identity.tokens import new_secret
-from swarm.v1.types_pb2 import NODE_STATE_DOWN
+from swarm.v1.audit_pb2 import AuditRecord
+from swarm.v1.enrolment_pb2 import RejoinRequest, RenewRequest
+from swarm.v1.types_pb2 import NODE_CAUSE_UNFIT, NODE_STATE_DOWN, NODE_STATE_READY, Node
 
 from orchestrator.consensus import Member
 from orchestrator.findings import all_findings
+from orchestrator.identity import enrolment
 from orchestrator.identity.authority import DAY, RootAuthority, Subject, join_token
+from orchestrator.identity.rejoins import returning_node
 from orchestrator.identity.revocation import is_revoked
 from orchestrator.manager import rejoining
 from orchestrator.manager.options import ManagerPaths, OfflineOptions
 from orchestrator.raft import membership, recovery
-from orchestrator.store import Remove, Update, copy_of, kinds
+from orchestrator.store import Remove, Update, copy_of, features, kinds
+from tests.support.clock import ManualClock
 from tests.unit.orchestrator.findings.test_findings import NOW, managers, node, swarm, three
 from tests.unit.orchestrator.identity.test_enrolment import MANAGER, WORKER, Cluster, joining, running
 
@@ -41,6 +47,11 @@ class Host:
         keys, authority = new_key_and_request("host"), authority or self.cluster.authority
         chain = authority.issue(keys.csr_pem, Subject(name, role), now=time.time() - 400 * DAY, validity=90 * DAY)
         self.files.write(keys.key_pem, chain, authority.certificate_pem)
+
+    async def change(self, node_id: str, **fields: object) -> None:
+        changed = copy_of(self.cluster.store.snapshot().nodes[node_id])
+        changed.MergeFrom(Node(**fields))
+        await self.cluster.transactions.commit([Update(changed)])
 
     async def rejoins(self, token: str) -> Peer:
         assert await rejoin(token, [self.address], self.files) == ["10.1.0.1:2378"]
@@ -68,6 +79,49 @@ async def test_a_worker_needs_the_current_token_and_keeps_its_node(host: Host) -
     await host.is_refused(join_token(host.cluster.authority.certificate_pem, new_secret()), Unauthenticated, "rotated")
     peer = await host.rejoins(host.cluster.token())
     assert (peer.name, peer.role, len(host.cluster.store.snapshot().nodes)) == (host.node_id, Role.WORKER, 2)
+
+
+@pytest.mark.parametrize("status", [{"state": NODE_STATE_READY}, {"state": NODE_STATE_DOWN, "cause": NODE_CAUSE_UNFIT}])
+async def test_no_token_gets_the_identity_of_a_node_that_is_alive(host: Host, status: dict[str, int]) -> None:
+    await host.change(host.node_id, status=status)
+    for role in (WORKER, MANAGER):
+        await host.is_refused(host.cluster.token(role), PermissionDenied, "is alive")
+    # The whole swarm was off, and the new leader has not yet found the node down.
+    await host.change(
+        host.node_id, description={"certificate_expires_at": timestamp(host.files.read().peer.expires_at)}
+    )
+    await host.rejoins(host.cluster.token())
+
+
+async def test_a_locked_manager_rejoins_beside_its_agent_unless_it_votes(host: Host) -> None:
+    await host.change("m1", status={"state": NODE_STATE_READY}, manager={"has_own_certificate": True})
+    host.expire("m1", Role.MANAGER)
+    request = RejoinRequest(certificate_pem=host.files.read().certificate)
+    with pytest.raises(PermissionDenied, match="is alive"):
+        returning_node(host.cluster.store.snapshot(), request, MANAGER, ["m1"], time.time())
+    assert (await host.rejoins(host.cluster.token(MANAGER))).role is Role.MANAGER
+
+
+async def test_a_rejoin_is_in_the_audit_log_before_the_host_has_its_certificate(host: Host) -> None:
+    cluster = copy_of(host.cluster.store.snapshot().cluster)
+    cluster.feature_level = features.AUDIT
+    await host.cluster.transactions.commit([Update(cluster)])
+    host.expire("m1", Role.MANAGER, RootAuthority.create("other", time.time()))
+    await host.rejoins(host.cluster.token(MANAGER))
+    record = AuditRecord.FromString(host.cluster.store.audit.all()[-1])
+    assert (record.action, record.target, record.actor.origin) == ("node rejoin", "host1", "127.0.0.1")
+    assert record.detail == "with the managers' join token"
+
+
+async def test_a_renewal_is_among_the_records_of_nodes(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(enrolment, "current_peer", lambda: Peer("m1", Role.MANAGER, "c1"))
+    service = enrolment.CertificatesService(
+        host.cluster.store, host.cluster.transactions, clock=ManualClock(time.time())
+    )
+    records: list[AuditRecord] = []
+    with AuditedCall(record=records.append):
+        await service.Renew(RenewRequest(csr_pem=new_key_and_request("m1").csr_pem), None)
+    assert [(each.action, each.node) for each in records] == [("node renew", "host1")]
 
 
 async def test_a_removed_node_stays_out(host: Host) -> None:

@@ -37,7 +37,7 @@ async def test_each_loop_restarts_alone_and_is_reported(
     host.run.mkdir(parents=True, exist_ok=True)
     ports = f"--enrolment-port={host.enrolment}", f"--metrics=127.0.0.1:{free_port()}"
     options = parse(["run", *host.common, "--listen=127.0.0.1", *ports])
-    keys, _ = await wait_until_unlocked(options.paths, None)
+    keys, _ = await wait_until_unlocked(options.paths, None, lambda _: None)
     manager = Manager(options, keys, supervisor)
     seen_by_agent = ManagerProcess(Options(state=host.state, run=host.run), list, random.Random(1), program=())
     running = asyncio.create_task(manager.run())

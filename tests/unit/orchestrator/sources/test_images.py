@@ -209,6 +209,7 @@ def test_a_new_image_follows_the_policy_of_its_stack(swarm: Swarm) -> None:
     assert "request 4: there is no way back" in swarm.run("source sync s")
     assert (findings(swarm), len(swarm.history())) == (["needs-approval"], 1)
     swarm.run("stack approve s 4")
+    assert swarm.run("audit -f action=approve --format {{.Name}}").split() == ["s"]
     assert "web:1: up to date" in swarm.run("source sync s") and not findings(swarm)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 
+from swarm.advice import node_word
 from swarm.feature_levels import BUSYBOX_IMAGES
 from swarm.specs.https.proxies import is_proxy_node, public_addresses
 from swarm.v1.routes_pb2 import ProxySpec
@@ -124,7 +125,7 @@ def obstacle(node: Node) -> Problem | None:
     if node.status.state != NODE_STATE_READY:
         return Problem("the node is down", "start its host and swarmd, or remove the node", Outcome.NOT_CHECKED)
     if node.spec.availability in (AVAILABILITY_DRAIN, AVAILABILITY_PAUSE):
-        advice = f"name only other nodes, or: swarmctl node update --availability active {name_of(node)}"
+        advice = f"name only other nodes, or: swarmctl node update --availability active {node_word(node)}"
         return Problem("the node is drained or paused", advice, Outcome.NOT_CHECKED)
     if node.description.feature_level < BUSYBOX_IMAGES:
         return Problem("its swarmd is too old for these checks", "swarmctl swarm upgrade", Outcome.NOT_CHECKED)

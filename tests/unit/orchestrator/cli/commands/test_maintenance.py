@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from swarm.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
 from orchestrator.cli.commands.maintenance import reboot, replace
+from orchestrator.client import contexts
+from orchestrator.client.target import Target
 from orchestrator.servers.maintenance import replacement, waiting
 from orchestrator.servers.upgrade import host, rollout
 from orchestrator.store import Create, Update, copy_of
@@ -25,7 +29,7 @@ def spare(managers: ServedApi, uploads: None, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(waiting, "POLL_INTERVAL", 0.05)
     monkeypatch.setattr(replace, "SETTLE_TIME", 0.0)
     node = worker("w2", 3)
-    node.spec.desired_role = types.NODE_ROLE_WORKER
+    node.spec.desired_role, node.description.address = types.NODE_ROLE_WORKER, "192.0.2.3"
     managers.commit([Create(node)])
 
 
@@ -36,6 +40,7 @@ def test_a_dead_node_goes_only_after_its_losses_were_accepted(managers: ServedAp
     for flags, expected in ((["--dry-run", "--yes"], 0), ([], 10)):
         code, out = run("node", "replace", "w1", "w2", *flags)
         assert code == expected and "continues without its volume uploads" in out
+        assert "New: node id-w2 at 192.0.2.3" in out
     assert not managers.api.snapshot.nodes["id-w2"].spec.labels
     run("service", "stop", "--detach", "web")  # no agent would start its task
     for _ in range(2):
@@ -90,7 +95,48 @@ def test_a_reboot_says_which_node_a_destination_is(
     reached: list[str] = []
     monkeypatch.setattr(rollout, "connected", lambda _: nullcontext({}))
     monkeypatch.setattr(host, "look", lambda server: Mock(node_id=f"id-{server.name}"))
+    monkeypatch.setattr(rollout, "require_node", lambda *_: None)
     monkeypatch.setattr(reboot, "_run", lambda _context, _swarm, found, *_: reached.extend(found.servers))
     code = main.run(["--host", managers.host, "node", "reboot", "w1", "--ssh", ssh])
     assert (code, reached) == ((10, []) if error else (0, ["id-w1"]))
     assert error in " ".join(capsys.readouterr().err.split())
+
+
+def test_a_given_host_must_prove_that_it_is_the_manager(
+    managers: ServedApi, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rollout, "connected", lambda _: nullcontext({}))
+    monkeypatch.setattr(host, "look", lambda _: Mock(node_id="m1"))
+    monkeypatch.setattr(rollout, "require_node", proof := Mock(side_effect=FailedPrecondition("it cannot prove that")))
+    monkeypatch.setattr(reboot, "_run", rebooted := Mock())
+    assert run("node", "reboot", "m1", "--ssh", "w1")[0] == 10 and not rebooted.called
+    assert proof.call_args.args[1:] == ("m1", managers.api.snapshot.cluster.ca.certificate_pem)
+
+
+@pytest.mark.parametrize("command", ["promote", "update --role manager"])
+def test_a_promotion_refuses_a_name_that_two_nodes_have(
+    managers: ServedApi, command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    dead, other = (copy_of(managers.api.snapshot.nodes[each]) for each in ("id-w1", "id-w2"))
+    dead.status.state, other.spec.name, other.description.hostname = types.NODE_STATE_DOWN, "", "w1"
+    managers.commit([Update(dead), Update(other)])
+    words = ["--host", managers.host, "node", *command.split()]
+    assert main.run([*words, "w1"]) == 2 and "ambiguous" in capsys.readouterr().err
+    assert managers.api.snapshot.nodes["id-w2"].spec.desired_role == types.NODE_ROLE_WORKER
+    assert main.run([*words, "id-w2"]) == 0
+    assert "Promoting w1: node id-w2 at 192.0.2.3" in capsys.readouterr().err
+
+
+def test_the_context_follows_the_roles(managers: ServedApi, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    found = Target(host=managers.host).find()
+    monkeypatch.setattr(Target, "find", lambda _: found)
+    contexts.write("shop", contexts.Context(host="ssh://a", nodes={"m1": "a", "id-w2": "b"}))
+    for line, host_, nodes in (
+        ("promote w2", "ssh://a,ssh://b", 2),
+        ("demote w2", "ssh://a", 2),
+        ("update --role manager w2", "ssh://a,ssh://b", 2),
+        ("rm --force w2", "ssh://a", 1),
+    ):
+        assert main.run(["--context", "shop", "node", *line.split()]) == 0
+        assert (contexts.read("shop").host, len(contexts.read("shop").nodes)) == (host_, nodes)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, fields
+from contextlib import nullcontext
+from dataclasses import asdict, fields, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -25,7 +26,7 @@ from orchestrator.servers.setup import ports, steps
 from orchestrator.servers.setup.plan import Plan
 from orchestrator.servers.setup.wishes import Wish
 from tests.support.https.secrets import certificate_pem
-from tests.unit.orchestrator.servers.setup.test_plan import host
+from tests.unit.orchestrator.servers.setup.test_plan import MEMBER, NODE, RUNNING, host
 
 
 @pytest.fixture(autouse=True)
@@ -104,6 +105,7 @@ def test_the_firewall_admits_only_the_router_of_a_host_behind_nat_while_it_joins
     monkeypatch.setattr(ports, "require_manager", Mock(side_effect=[FailedPrecondition("no manager"), None]))
     monkeypatch.setattr(steps, "join", lambda *_: None)
     monkeypatch.setattr(hosts, "facts", lambda _: host("home", node_id="n2"))
+    monkeypatch.setattr(hosts, "require_node", lambda *_: None)
     setup = over_ssh.Setup(["home,behind-nat=true,outer-addr=203.0.113.7"], Wish(), None)
     setup.plans = {server: Plan(host("home"), wish, "worker", "", "26.1.1") for server, wish in setup.wishes.items()}
     managers: Any = SimpleNamespace(call=lambda *_: GetJoinTokensResponse(addresses=["192.0.2.1:2377"]))
@@ -121,3 +123,42 @@ def test_setup_recommends_the_full_doctor_whatever_the_plain_one_finds(
     monkeypatch.setattr(over_ssh, "diagnose", Mock(side_effect=ending))
     over_ssh._examine(Mock(), [])
     assert capsys.readouterr().out.endswith("swarmctl doctor --full\n")
+
+
+@pytest.mark.parametrize(
+    ("report", "is_known"),
+    [
+        ({**MEMBER, "node_id": "n2", "role": "manager"}, True),
+        ({**MEMBER, "node_id": "n1"}, False),
+        ({}, True),  # it says that it is new, while the swarm lacks two managers
+    ],
+)
+def test_the_report_of_a_worker_makes_it_no_manager(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, report: dict[str, str], is_known: bool
+) -> None:
+    def require_node(server: Any, node_id: str, _: bytes) -> None:
+        if node_id != {"b": "n2", "c": "n3"}[server.name]:
+            raise FailedPrecondition("it cannot prove that")
+
+    tokens: dict[str, str] = {}
+    known = {"n1": "a", "n2": "b"} if is_known else {"n1": "a"}
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr(over_ssh, "_cluster", lambda _: types.Cluster(id="ours"))
+    monkeypatch.setattr(over_ssh, "probe", lambda *_: "")
+    monkeypatch.setattr(over_ssh.Setup, "_try_ports", lambda *_: None)
+    monkeypatch.setattr(steps, "source_address", lambda *_: "10.0.0.2/32")
+    monkeypatch.setattr(ports, "require_manager", lambda *_: None)
+    monkeypatch.setattr(steps, "join", lambda server, _, token, __: tokens.update({server.name: token}))
+    monkeypatch.setattr(hosts, "facts", lambda server: host(server.name, node_id={"b": "n2", "c": "n3"}[server.name]))
+    monkeypatch.setattr(hosts, "require_node", require_node)
+    contexts.write("shop", contexts.Context(host="ssh://a", nodes=known))
+    setup = over_ssh.Setup(["b", "c"], Wish(), None)
+    swarm = replace(RUNNING, version=setup.packages.version, nodes=[NODE, types.Node(id="n2")])
+    setup.facts = dict(zip(setup.wishes, (host("b", **report), host("c", "eth0=10.0.0.3/24")), strict=True))
+    setup.keep_workers(swarm, "shop")
+    setup.decide(swarm, dry_run=False)
+    offered = GetJoinTokensResponse(addresses=["192.0.2.1:2377"], worker="of workers", manager="of managers")
+    with nullcontext() if is_known else pytest.raises(FailedPrecondition, match="b: it cannot prove"):
+        setup.join(Mock(call=lambda *_: offered), "shop")
+    assert tokens.get("b") != "of managers" and "ssh://b" not in contexts.read("shop").host
+    assert contexts.read("shop").nodes == {**known, "n3": "c"}

@@ -30,7 +30,7 @@ class Swarm:
 
     def run(self, steps: int) -> None:
         """A command that is interrupted after so many steps."""
-        new = find_joined(self.nodes, self.new.description.hostname, "old")
+        new = find_joined(self.nodes, self.new.description.hostname if self.done else self.new.id, "old")
         old = find_old(self.nodes, "old", new)
         for _ in range(steps):
             if old not in self.nodes:
@@ -90,6 +90,16 @@ def test_names() -> None:
     for name, error in (("a", InvalidArgument), ("c", InvalidArgument), ("typo", NotFound), ("", NotFound)):
         with pytest.raises(error):
             find_old(nodes, name, alive)
+
+
+@pytest.mark.parametrize("host", ["m1", "root@new", "192.0.2.9", f"m1-{DOWN}"])
+def test_a_worker_does_not_become_the_new_host_by_taking_its_name(host: str) -> None:
+    nodes = [node("m1", MANAGER, DOWN), node(host)]
+    if host == "m1":
+        with pytest.raises(InvalidArgument, match=f"ambiguous; give the id of node m1-{DOWN} at .*node m1-{READY} at "):
+            find_joined(nodes, host, "m1")
+    else:
+        assert find_joined(nodes, host, "m1") is None
 
 
 def test_only_constraints_that_leave_no_node_are_refused() -> None:

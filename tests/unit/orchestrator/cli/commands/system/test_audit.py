@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from swarm.audit.accounts import Account, account_in, own_account
+from swarm.audit.calls import AuditedCall
 from swarm.audit.methods import describe
 from swarm.audit.queue import LONG_PAUSE, MAX_REFUSALS, AuditQueue
 from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
@@ -15,16 +16,17 @@ from swarm.identity.authorization import ALLOWED
 from swarm.identity.peers import Role
 from swarm.packing import packed
 from swarm.rpc.cancellation import cancelled
-from swarm.v1.audit_pb2 import AuditRecord
+from swarm.v1.audit_pb2 import Actor, AuditRecord
 from swarm.v1.console_pb2 import CreateSiteCodeRequest
-from swarm.v1.control_pb2 import CreateObjectRequest
+from swarm.v1.control_pb2 import CheckImagesRequest, CreateObjectRequest
 from swarm.v1.monitoring_pb2 import SetMonitoringRequest
 from swarm.v1.overview_pb2 import ListAuditRequest
+from swarm.v1.stacks_pb2 import ReleaseFile
 
-from orchestrator.store import Store, Update, copy_of, features
+from orchestrator.store import Create, Store, Update, copy_of, features
 from orchestrator.store.audit import OTHER_BYTES, AuditLog
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.api.support import CONTEXT
+from tests.unit.orchestrator.api.support import CONTEXT, Api
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm
 from tests.unit.rights.world import running_world
 
@@ -74,6 +76,24 @@ def test_what_the_leader_does_for_a_release_counts_for_its_user(swarm: Swarm, mo
         "stack rollback|s|release 3, automatically back to 1",
     ]
     assert len(audit(swarm, "-f user=bob -f name=s_worker")) == 2
+
+
+@pytest.mark.parametrize(("level", "record"), [(8, "stack deploy|s|"), (9, "stack update|s|x-release")])
+def test_a_deployment_that_changes_only_the_policy_is_recorded(swarm: Swarm, level: int, record: str) -> None:
+    swarm.set_level(level)
+    swarm.deploy(COMPOSE)
+    before = audit(swarm)
+    swarm.deploy(COMPOSE + "x-release: {allow-egress: [all]}\n")
+    assert record in audit(swarm)[len(before) :]
+
+
+async def test_a_call_that_has_written_is_a_change_whatever_its_name_and_its_end() -> None:
+    api, records = await Api().start(), []
+    method, request = "/swarm.v1.Control/CheckImages", CheckImagesRequest()
+    with pytest.raises(Unavailable), AuditedCall(Actor(user="ann"), method, records.append, request):
+        await api.transactions.commit([Create(ReleaseFile(id="f1"))])
+        raise Unavailable("no node answers")
+    assert [(each.type, each.action) for each in records] == [("change", "images check")]
 
 
 def test_a_long_log_comes_in_pages(swarm: Swarm) -> None:

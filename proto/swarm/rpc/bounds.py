@@ -1,0 +1,94 @@
+"""Bounds each list and text of a request, before its handler sees it. Pure.
+
+gRPC limits only the size of a message, and 4 MiB hold a million entries. The bounds here are far above ordinary use, and apply
+to every field, so a new one needs no code. The checks of each kind of object have stricter limits. Fields of bytes are data,
+which only the size of the message limits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import cache
+from typing import Any
+
+from google.protobuf import any_pb2
+from google.protobuf.message import DecodeError, Message
+
+from swarm.errors import InvalidArgument
+from swarm.identity.authorization import Action, allowed
+from swarm.identity.peers import Peer
+from swarm.packing import parsed_request, unpacked
+
+MAX_ENTRIES = 10_000  # of one list or map
+MAX_LONG_LIST = 100_000
+LONG_LISTS = frozenset(("ports", "exposed", "entries", "parts"))  # ranges of ports, and the files of a build context
+MAX_ALL_ENTRIES = 200_000  # of a whole request, because lists can be nested
+MAX_TEXT = 4096  # characters: names, ids, paths, addresses, schedules
+MAX_LONG_TEXT = 1 << 20
+# The names of the fields that may have long texts, in any message.
+LONG_TEXTS = frozenset((
+    "args", "arguments", "command", "check_command", "entrypoint", "test", "changes", "address_command",  # scripts
+    "env", "environment", "variables", "build_args", "labels", "options", "driver_options", "settings", "attributes",
+    "security_options", "value", "label_text", "without_effect", "document", "config",  # settings
+    "ca_pem", "known_hosts", "ssh_key", "password", "keys", "trusted_root", "registry_auth", "logins",
+    "token", "job_token", "code", "device_code", "client_secret", "device_client_secret", "encrypted",  # credentials
+    "message", "error", "reason", "problem", "action", "grep",
+))  # fmt: skip
+
+
+def check_request(caller: Peer, method: str, request: Message | bytes) -> None:
+    """Raises InvalidArgument. Managers have no bounds, because they send the swarm's own state."""
+    if not allowed(caller, Action.ACT_AS_MANAGER) and (message := parsed_request(method, request)) is not None:
+        check_bounds(message)
+
+
+def check_bounds(request: Message) -> None:
+    """Raises InvalidArgument."""
+    left, waiting = MAX_ALL_ENTRIES, [(request, "", False)]
+    while waiting:
+        message, path, is_packed = waiting.pop()
+        if isinstance(message, any_pb2.Any):
+            if is_packed:  # each level would copy all the bytes
+                raise InvalidArgument(f"{path[:-1]}: a packed message cannot have another one")
+            with suppress(DecodeError):  # the handler reports it
+                if (inner := unpacked(message)) is not None:
+                    waiting.append((inner, path, True))
+            continue
+        for field, value in message.ListFields():
+            name = path + field.name
+            if field.is_repeated:
+                _check(name, len(value), MAX_LONG_LIST if field.name in LONG_LISTS else MAX_ENTRIES, "entries")
+                if (left := left - len(value)) < 0:
+                    raise InvalidArgument(
+                        f"the request's lists have more than {MAX_ALL_ENTRIES} entries together; split it"
+                    )
+            for each in _values(field, value):
+                if isinstance(each, Message):
+                    waiting.append((each, f"{name}.", is_packed))
+                elif isinstance(each, str):
+                    _check(name, len(each), MAX_LONG_TEXT if field.name in LONG_TEXTS else MAX_TEXT, "characters")
+
+
+def _check(name: str, size: int, most: int, unit: str) -> None:
+    if size > most:
+        raise InvalidArgument(f"{name}: it has {size} {unit}, and at most {most} are allowed; give fewer")
+
+
+def _values(field: Any, value: Any) -> Iterable[object]:
+    """Those that may have a list or a text, with the keys of a map."""
+    if not _is_unbounded(field):
+        return ()  # the files of a build context are many
+    if field.message_type is not None and field.message_type.GetOptions().map_entry:
+        return (*value, *value.values())
+    return value if field.is_repeated else (value,)
+
+
+@cache
+def _is_unbounded(field: Any) -> bool:
+    """Whether a value of the field can have a text, a list or a further message."""
+    if field.message_type is None:
+        return bool(field.type == field.TYPE_STRING)
+    return any(
+        each.is_repeated or each.message_type or each.type == each.TYPE_STRING for each in field.message_type.fields
+    )

@@ -1,0 +1,35 @@
+"""A server proves with its node's key which node it is. The real script runs here, with the real OpenSSL."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from swarm.errors import FailedPrecondition
+from swarm.identity.peers import Role, TlsFiles
+from swarm.names import STATE_DIRECTORY
+
+from orchestrator.servers.hosts import require_node
+from orchestrator.servers.remote import Result
+from tests.unit.orchestrator.identity.certificates import MANAGER, WORKER, TestAuthority
+
+
+def test_only_the_holder_of_the_key_passes(tmp_path: Path) -> None:
+    def run(script: str, *, stdin: bytes, check: bool) -> Result:
+        words = ["sh", "-ec", script.replace(str(STATE_DIRECTORY), str(tmp_path))]
+        done = subprocess.run(words, input=stdin, capture_output=True, check=check)
+        return Result(done.returncode, done.stdout.decode(), done.stderr.decode())
+
+    authority, files = TestAuthority(), TlsFiles(tmp_path / "certificates")
+    manager, worker = authority.node("m1", MANAGER), authority.node("w1", WORKER)
+    with pytest.raises(FailedPrecondition, match="cannot prove that"):
+        require_node(Mock(run=run), "m1", manager.ca)
+    for other in (worker, TestAuthority().node("m1", MANAGER), authority.person("m1", Role.ADMIN)):
+        for certificate in (other.certificate, manager.certificate):
+            files.write(other.key, certificate, manager.ca)
+            with pytest.raises(FailedPrecondition, match="lacks a key of that node"):
+                require_node(Mock(run=run), "m1", manager.ca)
+    files.write(manager.key, manager.certificate, manager.ca)
+    require_node(Mock(run=run), "m1", manager.ca)
