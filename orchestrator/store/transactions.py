@@ -23,7 +23,7 @@ from orchestrator.store import features
 from orchestrator.store.audit import is_recorded, with_name
 from orchestrator.store.changes import Change, Create, Update, key_of_change, split_changes, to_action
 from orchestrator.store.encoding import unwrap_key
-from orchestrator.store.kinds import key_of
+from orchestrator.store.kinds import VERIFIED_IMAGE, key_of
 from orchestrator.store.objects import StoreObject, copy_of
 from orchestrator.store.snapshot import Snapshot
 from orchestrator.store.store import Store
@@ -108,7 +108,7 @@ class Transactions:
         result = CommandResult.FromString(committed.result)
         if result.error_kind:
             raise kind_named(result.error_kind)(result.error)
-        call.has_written |= bool(changes)
+        call.has_written |= bool(changed_kinds - {VERIFIED_IMAGE})  # a cache, which dry runs fill too
         call.is_recorded |= result.is_audited or result.replayed
         return result
 

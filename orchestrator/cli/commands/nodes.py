@@ -159,7 +159,7 @@ def update(context: typer.Context, node: Node, *, options: NodeFlags) -> None:
     managers = session(context).control()
     found = change_node(managers, _to_promote(managers, node) if options.role == "manager" else node, changed)
     if options.role is not None:
-        _follow_role(context, managers, found)
+        _follow_role(context, managers, found, is_manager=options.role == "manager")
     output.line(node)
 
 
@@ -205,7 +205,8 @@ def lead(context: typer.Context, node: Node) -> None:
 
 def _set_role(context: typer.Context, nodes: list[str], role: int, done: str) -> None:
     managers = session(context).control()
-    already = "manager" if role == types.NODE_ROLE_MANAGER else "worker"
+    is_manager = role == types.NODE_ROLE_MANAGER
+    already = "manager" if is_manager else "worker"
 
     def change(reference: str) -> None:
         before: list[int] = []
@@ -214,8 +215,8 @@ def _set_role(context: typer.Context, nodes: list[str], role: int, done: str) ->
             before.append(spec.desired_role)
             spec.desired_role = role  # type: ignore[assignment]
 
-        chosen = _to_promote(managers, reference) if role == types.NODE_ROLE_MANAGER else reference
-        _follow_role(context, managers, change_node(managers, chosen, set_role))
+        found = change_node(managers, _to_promote(managers, reference) if is_manager else reference, set_role)
+        _follow_role(context, managers, found, is_manager=is_manager)
         output.line(f"Node {reference} is already a {already}." if before[-1] == role else f"Node {reference} {done}.")
 
     for_each(_own_last(managers, nodes) if role == types.NODE_ROLE_WORKER else nodes, change)
@@ -234,8 +235,7 @@ def _to_promote(managers: Managers, reference: str) -> str:
     return node.id
 
 
-def _follow_role(context: typer.Context, managers: Managers, node: types.Node) -> None:
-    is_manager = node.spec.desired_role == types.NODE_ROLE_MANAGER
+def _follow_role(context: typer.Context, managers: Managers, node: types.Node, *, is_manager: bool) -> None:
     contexts.note_role(context.find_root().obj.context_name, node.id, is_manager=is_manager)
     if not is_manager:
         _until_worker(managers, node)
