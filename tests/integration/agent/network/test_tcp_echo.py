@@ -59,7 +59,7 @@ for request in _entry_requests(changes, {tunnel_name(5000): socket.if_nametoinde
 with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as container:
     container.bind(("c1", 0))
     for _ in range(30):
-        container.send(bytes.fromhex("ff" * 6 + bridge_mac(7).replace(":", "") + "0800") + bytes(50)), time.sleep(0.05)
+        container.send(bytes.fromhex("ff" * 6 + bridge_mac(7).replace(":", "") + "88b5") + bytes(50)), time.sleep(0.05)
 print(subprocess.check_output(["bridge", "fdb", "get", bridge_mac(7), "br", "a1"], text=True))
 """
 RULE = "nft 'add table bridge t {{ chain c {{ type filter hook prerouting priority 0; {}; }}; }}'"
