@@ -87,6 +87,7 @@ from orchestrator.manager.leadership import LeaderWork
 from orchestrator.manager.options import RunOptions
 from orchestrator.manager.problems import publish_problems
 from orchestrator.manager.release_snapshots import ReleaseSnapshots
+from orchestrator.manager.restores import StackRestores
 from orchestrator.manager.roles import RoleKeeper
 from orchestrator.manager.scheduled_backups import ScheduledBackups
 from orchestrator.manager.serving import until_served
@@ -103,6 +104,7 @@ from orchestrator.sources.follower import SourceFollower
 from orchestrator.sources.workers import ConfinedWorkers
 from orchestrator.store import Store, Transactions, collector, features
 from orchestrator.store.events import leader_event
+from orchestrator.store.faults import Faults
 from orchestrator.teams.sight import hides
 from orchestrator.web.monitoring_port import MonitoringPort
 from orchestrator.web.server import ManagerMetrics
@@ -159,6 +161,7 @@ class Manager:
             ids=id_source(),
             rng=self._rng,
             probe=lambda node: Probe(agent_address(node), self._clock.monotonic),
+            faults=self._observer.assignment_faults,
         )
         self._reads = SessionReads(self._dispatcher.hub, self._other_managers, self._is_barred)
         agents = AgentReader(self.store, self._channels.to_agent, self._reads.ask)
@@ -200,6 +203,9 @@ class Manager:
                 "snapshots of releases": partial(
                     ReleaseSnapshots(self._control.releases, Agents(self._channels.to_agent)).run, supervisor
                 ),
+                "restores of stacks": partial(
+                    StackRestores(self._control.releases, self._channels.to_agent, self._rng).run, supervisor
+                ),
                 "image updates": partial(self._control.follow_images, supervisor),
                 "leader event": self._record_leadership,
                 "roles": RoleKeeper(self.store, self._transactions, self.consensus, self._node_id).run,
@@ -239,8 +245,7 @@ class Manager:
 
     def _make_consensus(self) -> RaftNode:
         paths = self._options.paths
-        durable.make_directory(paths.raft, 0o700)
-        if not is_bootstrapping(paths) and not any(paths.raft.iterdir()) and not self._options.join:
+        if not is_bootstrapping(paths) and not any(paths.raft.glob("*")) and not self._options.join:
             raise FailedPrecondition(
                 f"{paths.raft} is empty, so this manager needs the address of another one to become a member (--join)"
             )
@@ -416,8 +421,11 @@ class Manager:
         await self._events.record(leader_event(self.store.snapshot(), self._node_id, self.consensus.leadership().term))
 
     async def _control_loop(self) -> None:
-        loop = ControlLoop(self.store, self._transactions, clock=self._clock, new_id=stocked_id_source())
-        await loop.run()
+        faults = self._observer.control_faults
+        try:
+            await ControlLoop(self.store, self._transactions, self._clock, stocked_id_source(), faults=faults).run()
+        finally:
+            self._observer.control_faults = Faults()
 
     def _log_leadership(self, leadership: Leadership) -> None:
         log.info("term %d: the leader is %s", leadership.term, leadership.leader_id or "not known")
@@ -500,13 +508,17 @@ class Manager:
     def _fail(self, failure: SwarmError) -> None:
         self._failure = failure
         self._stop.set()
-        if isinstance(failure, HistoryCut):  # permanent, so that the managers left behind cannot form a majority again
+
+    def _record_cut(self) -> None:
+        """The mark is permanent, so that the managers left behind cannot form a majority again. Blocks."""
+        if isinstance(self._failure, HistoryCut):
             try:
-                durable.write_atomically(self._options.paths.superseded, f"{failure}\n".encode())
+                durable.write_atomically(self._options.paths.superseded, f"{self._failure}\n".encode())
             except OSError as error:  # after its next start, the other managers refuse it again
                 log.error("cannot record that this manager was superseded: %s", error)
 
     async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
+        await asyncio.to_thread(self._record_cut)
         await self._audit.flush(LAST_SEND_TIMEOUT)
         self._dispatcher.shut_down()
         await self.consensus.stop(transfer=self._failure is None)

@@ -48,6 +48,7 @@ KEPT_REPLICAS = 9  # as a default: a deployment keeps a replica count that its f
 COPY_SETS = 9  # `Volume.copy_set` and `rewind`; as a default: the volumes of a set are promoted at one time
 EXPECTED_PATHS = 9  # as a default: a task waits for a directory of the host that was removed after its first use
 SAFE_PARALLELISM = 9  # as a default: a service keeps its safe updates if it sets their parallelism
+BACKUP_SETS = 9  # volumes are backed up together, and stacks restored; as a default: a release backs up the state
 
 # Labels of the swarm, because the managers of every release store those. `swarm upgrade` sets them.
 BUSYBOX_IMAGES = 8  # agents make the image of `doctor --full`

@@ -1,4 +1,4 @@
-"""Makes the volumes for the clone of a stack: from other volumes of this node, or from their newest backups."""
+"""Makes the volumes for the clone of a stack: from other volumes of this node, or from their backups."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def clone(
                 response.frozen_seconds = await _capture(store, live, frozen, clock)
             for each in request.volumes:
                 if each.HasField("repository"):
-                    at = (await _restore(each.repository, places[each.name])).contents_at
+                    at = (await _restore(each.repository, each.backup_id, places[each.name])).contents_at
                     if not response.HasField("contents_at") or at.seconds < response.contents_at.seconds:
                         response.contents_at.CopyFrom(at)
 
@@ -105,9 +105,10 @@ async def _capture(store: VolumeStore, places: Mapping[str, Path], frozen: Froze
     return seconds
 
 
-async def _restore(repository: BackupRepository, place: Path) -> Backup:
+async def _restore(repository: BackupRepository, backup_id: str, place: Path) -> Backup:
+    """Without an id, it takes the newest backup."""
     restic = Restic(repository)
-    backups = await restic.backups()
+    backups = [each for each in await restic.backups() if backup_id in ("", each.id)]
     if not backups:
         raise FailedPrecondition(f"the volume {repository.volume} has no backup yet; wait for the first one")
     await within_room(place, restic.restore(backups[-1].id, place))
@@ -117,9 +118,12 @@ async def _restore(repository: BackupRepository, place: Path) -> Backup:
 
 
 async def _install(store: VolumeStore, spec: VolumeSpec, content: Path) -> None:
+    def put_in_place() -> None:
+        store.replace(spec.name, content, spec)
+        store.history.restored(spec.name, None, None)
+
     await durable.sync_trees(content)
     async with store.at_rest(spec.name) as path:
         if path.exists() and store.labels(spec.name) != dict(spec.labels):
             raise AlreadyExists(f"the volume {spec.name} exists already; choose another name for the stack")
-        store.replace(spec.name, content, spec)
-        store.history.restored(spec.name, None, None)
+        await store.change(put_in_place)

@@ -20,6 +20,8 @@ import traceback
 from collections.abc import Iterator
 from typing import Any
 
+from swarm.host import durable
+
 STALL_THRESHOLD = 5.0  # seconds; a manager that stalls for a whole election timeout is useless
 _BEATS = 5  # time stamps within the threshold
 
@@ -59,7 +61,8 @@ def reported(loop: asyncio.AbstractEventLoop, threshold: float = STALL_THRESHOLD
     watchdog.start()
     loop.add_signal_handler(signal.SIGUSR1, lambda: print(waiting_tasks(loop), file=sys.stderr, flush=True))  # noqa: T201
     try:
-        yield
+        with durable.forbidden_on_this_thread():
+            yield
     finally:
         loop.remove_signal_handler(signal.SIGUSR1)
         timer.cancel()

@@ -23,6 +23,8 @@ from unittest import mock
 
 import grpc
 from swarm.addresses import split_address
+from swarm.errors import ResourceExhausted
+from swarm.host import restic
 from swarm.ids import id_source
 from swarm.rpc import probe
 from swarm.rpc.servers import RpcServer
@@ -39,8 +41,9 @@ from orchestrator.cli.commands.stack import submitting
 from orchestrator.client import caller, failover
 from orchestrator.client.session import Session
 from orchestrator.store import collector
-from tests.simulation.swarm.machines import network
+from tests.simulation.swarm.machines import network, storage
 from tests.simulation.swarm.machines.processes import BlockingProgram, block
+from tests.support import syncs
 from tests.support.virtual_time import PROCESS
 
 PRODUCT = ("agent.", "orchestrator.", "swarm.")
@@ -56,7 +59,7 @@ def stand_ins(world):
         gc.collect(1)
         gc.disable()  # it would finalize generators at moments that depend on earlier runs
         stack.callback(gc.enable)
-        stack.enter_context(_replaced(dict((*_containers(world), *_files(), *_connections(world.network)))))
+        stack.enter_context(_replaced(dict((*_containers(world), *_files(world), *_connections(world.network)))))
         yield
 
 
@@ -135,7 +138,7 @@ def _connections(net):
 
 def _machine(loop):
     touch = VolumeStore._touch
-    yield os, "fsync", lambda descriptor: None
+    yield os, "fsync", syncs.watched(lambda descriptor: None)
     yield os, "chown", lambda *arguments, **options: None
     yield os, "sched_getaffinity", lambda pid: {0, 1, 2, 3}
     yield os, "statvfs", lambda path: os.statvfs_result((4096, 4096, *[10**7] * 6, 0, 255))
@@ -176,7 +179,7 @@ def _containers(world):
     yield traffic.has_sent_data, has_sent_data
 
 
-def _files():
+def _files(world):
     def files_in(path):
         return {str(each.relative_to(path)): each.read_bytes() for each in sorted(path.rglob("*")) if each.is_file()}
 
@@ -191,6 +194,9 @@ def _files():
 
     async def capture_together(targets, quiesce, *arguments):
         await asyncio.sleep(COPY_TIME)
+        if (host := world.current_host()).failing_captures:
+            host.failing_captures -= 1
+            raise ResourceExhausted("the disk is full")
         async with quiesce():
             for source, target in targets.items():
                 shutil.copytree(source, target)
@@ -199,4 +205,5 @@ def _files():
     yield upgrades.fingerprint, fingerprint
     yield disk.tree_sizes, tree_sizes
     yield capture.capture_together, capture_together
+    yield restic.Restic, partial(storage.Restic, world.storage)
     yield capture.has_reflinks, lambda *paths: False

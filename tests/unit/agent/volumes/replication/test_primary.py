@@ -10,16 +10,15 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from swarm.clock import SystemClock
-from swarm.errors import Unavailable
-from swarm.host import restic
+from swarm.errors import DeadlineExceeded, Unavailable
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import BackupRepository
+from swarm.v1.control_pb2 import Backup, BackupRepository
 
 from agent.host.layout import Directories
 from agent.services import volumes as service
-from agent.volumes.replication import rounds
+from agent.volumes.replication import backups, rounds
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.primary import PrimaryVolumes
 from agent.volumes.store import SwarmHooks, VolumeStore
@@ -75,6 +74,23 @@ async def test_a_volume_is_not_copied_any_more_once_its_removal_returns(
         await cancelled(running)
 
 
+async def test_a_freeze_counts_even_if_it_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail_while_frozen(start, source, targets, quiesce, *arguments, **options) -> None:
+        async with quiesce():
+            raise DeadlineExceeded("too slow")
+
+    monkeypatch.setattr(rounds, "copy_round", fail_while_frozen)
+    primaries = await primary_of(volume(1, keeps_own=True), tmp_path)
+    failed = asyncio.Event()
+    primaries.report = lambda: any(each.problem for each in primaries.held()) and failed.set()
+    running = asyncio.create_task(primaries.run())
+    try:
+        await asyncio.wait_for(failed.wait(), 10)
+        assert primaries.held()[0].HasField("froze")
+    finally:
+        await cancelled(running)
+
+
 @pytest.mark.parametrize(
     ("fails_over", "problems", "expected"), [(True, {}, 2), (False, {}, 1), (True, {"n1": Unavailable("down")}, 1)]
 )
@@ -90,10 +106,12 @@ async def test_a_backup_is_not_ahead_of_a_copy_that_may_take_over(
         events.append("copy")
         return Mock(problems=problems, froze=0.0, ahead=())
 
-    repository = AsyncMock(**{"backups.return_value": [], "back_up.side_effect": lambda *_: events.append("backup")})
+    repository = AsyncMock(
+        **{"backups.return_value": [], "back_up.side_effect": lambda *_: events.append("backup") or Backup()}
+    )
     monkeypatch.setattr(rounds, "copy_round", copy_round)
-    monkeypatch.setattr(restic, "Restic", lambda _: repository)
-    monkeypatch.setattr(service, "snapshot", lambda *_: nullcontext(captured.set()))
+    monkeypatch.setattr(backups, "Restic", lambda _: repository)
+    monkeypatch.setattr(backups, "snapshots", lambda *_: nullcontext(captured.set() or {"data": tmp_path}))
     data = volume(1, keeps_own=True)
     if fails_over:
         data.spec.copies.failover.FromSeconds(30)
