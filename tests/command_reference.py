@@ -79,7 +79,7 @@ LIMITS = {
     "Any request to a manager or a node": (
         ("size", _size(MAX_MESSAGE_BYTES)),
         (
-            "entries of one list; of ports or files; of all lists",
+            "entries of one list; of ports or files; of all lists of texts and settings",
             f"{bounds.MAX_ENTRIES:,}; {bounds.MAX_LONG_LIST:,}; {bounds.MAX_ALL_ENTRIES:,}",
         ),
         ("a name, path, address or schedule", f"{bounds.MAX_TEXT:,} characters"),

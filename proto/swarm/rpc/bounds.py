@@ -21,9 +21,9 @@ from swarm.identity.peers import Peer
 from swarm.packing import parsed_request, unpacked
 
 MAX_ENTRIES = 10_000  # of one list or map
-MAX_LONG_LIST = 100_000
-LONG_LISTS = frozenset(("ports", "exposed", "entries", "parts"))  # ranges of ports, and the files of a build context
-MAX_ALL_ENTRIES = 200_000  # of a whole request, because lists can be nested
+MAX_LONG_LIST = 250_000
+LONG_LISTS = frozenset(("ports", "exposed", "entries", "parts", "holes"))  # ranges of ports, and files
+MAX_ALL_ENTRIES = 200_000  # of all lists that can have texts or further lists, because those can be nested
 MAX_TEXT = 4096  # characters: names, ids, paths, addresses, schedules
 MAX_LONG_TEXT = 1 << 20
 # The names of the fields that may have long texts, in any message.
@@ -59,7 +59,7 @@ def check_bounds(request: Message) -> None:
             name = path + field.name
             if field.is_repeated:
                 _check(name, len(value), MAX_LONG_LIST if field.name in LONG_LISTS else MAX_ENTRIES, "entries")
-                if (left := left - len(value)) < 0:
+                if _is_unbounded(field) and (left := left - len(value)) < 0:
                     raise InvalidArgument(
                         f"the request's lists have more than {MAX_ALL_ENTRIES} entries together; split it"
                     )

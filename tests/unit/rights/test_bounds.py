@@ -18,9 +18,11 @@ from swarm.specs.syntax.values import MAX_TEXT as MAX_ARGUMENT
 from swarm.v1 import control_pb2 as control
 from swarm.v1.builds_pb2 import BuildInput
 from swarm.v1.containers_pb2 import LocalContainerSpec
+from swarm.v1.copies_pb2 import FilePatch
 from swarm.v1.overview_pb2 import ForecastRequest
 from swarm.v1.sources_pb2 import SourceSpec
 
+from agent.volumes.blocks.changes import MAX_RANGES
 from tests.unit.rights.served import serving
 from tests.unit.rights.world import METHODS
 
@@ -127,6 +129,7 @@ def test_large_requests_of_ordinary_use_pass() -> None:
             spec=packed(SourceSpec(ca_pem="x" * 300_000, known_hosts=argument, password=argument))
         ),
         LocalContainerSpec(ports=ports, exposed=["80/tcp"] * 65_536, document="x" * 500_000),
+        FilePatch(holes=range(2 * MAX_RANGES + 2)),
         BuildInput(files={"entries": [{"path": b"a"}] * 70_000}),
     ):
         bounds.check_bounds(request)
