@@ -43,7 +43,7 @@ from agent.host.mounting import unmount
 from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
 from agent.volumes.history import History
-from agent.volumes.mounting import COPY_TIMEOUT, check_same, fill, fill_if_empty, is_mounted, mount
+from agent.volumes.mounting import COPY_TIMEOUT, check_same, fill, is_mounted, mount_volume
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.mounts import Kill, PluginVolumes
 from agent.volumes.subpaths import release_subpaths
@@ -545,18 +545,8 @@ class VolumeStore:
         """Mounts a volume that has options or a plugin, unless it is mounted already. An empty one is filled from the image."""
         if self.plugin_of(name):
             await self.plugins.hold(container_id, self._spec(name), image)
-            return
-        path, options = self.path(name), dict(self._spec(name).options)
-        if not options or is_mounted(path):
-            return
-        try:
-            await mount(options, path)
-        except FailedPrecondition as error:
-            raise FailedPrecondition(
-                f"the volume {name} ({options['type']} {options['device']}) cannot be mounted on this node: {error}"
-            ) from error
-        if image is not None:
-            await fill_if_empty(image, path)
+        elif (spec := self._spec(name)).options:
+            await mount_volume(spec, self.path(name), image)
 
     async def _unmount(self, name: str) -> None:
         if is_mounted(self.path(name)) and not self.plugin_of(name):
