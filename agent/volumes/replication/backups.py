@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -42,10 +43,9 @@ class VolumeBackups:
                 ready[each.volume] = restic, await self._prepare(each.volume, restic)
         async with snapshots(self.store, list(ready), frozen, self.clock) as paths:
             at, tags = (label.at.seconds, as_tags(label)) if label.HasField("at") else (self.clock.wall(), [])
+            await asyncio.gather(*map(self._update_copies, ready))  # one round serves a whole set
             for name, (restic, version) in ready.items():
                 with self._noting(results[name]):
-                    if (declared := self.store.swarm.declared(name)) and declared.spec.copies.HasField("failover"):
-                        await self.store.swarm.catch_up(name)  # no copy takes over while a backup is newer
                     made = await restic.back_up(paths[name], at, [volume_versions.as_tag(version), *tags])
                     results[name].backup.CopyFrom(made)
         for name, (restic, _) in ready.items():
@@ -64,6 +64,11 @@ class VolumeBackups:
             self.store.history.fork(name)
             raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
         return version
+
+    async def _update_copies(self, name: str) -> None:
+        """No copy takes over while a backup is newer."""
+        if (declared := self.store.swarm.declared(name)) and declared.spec.copies.HasField("failover"):
+            await self.store.swarm.catch_up(name)
 
     @contextmanager
     def _noting(self, result: Result) -> Iterator[None]:

@@ -203,7 +203,9 @@ def test_the_table_has_the_worst_figure_and_passes_nothing_untried():
 
 
 def test_the_manual_promises_the_rows_of_the_table_with_their_limits():
-    section = (ROOT / "docs/reference/promises.md").read_text().partition("## What it promises")[2].partition("\n## ")[0]
+    section = (
+        (ROOT / "docs/reference/promises.md").read_text().partition("## What it promises")[2].partition("\n## ")[0]
+    )
     rows = [line for line in section.splitlines() if line.startswith("|")][2:]
     assert [row.split("|")[1].strip() for row in rows] == [each.words for each in Promise]
     seconds = {

@@ -22,6 +22,7 @@ DOCUMENTS = [
 ]
 BLOCK = re.compile(r"^ *```.*?\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 COMMENT = re.compile(r"(^|\s)#.*")
+PRINTED_ADVICE = re.compile(r"^( *)→.*(\n\1  .*)*", re.MULTILINE)  # output of `status`, whose commands other tests run
 COMMAND = re.compile(r"(?<!\S)swarmctl\s.+")
 INLINE_COMMAND = re.compile(r"`(swarmctl [^`\n]+)")
 LINK = re.compile(r"\]\(([^)#\s]*)(?:#([^)\s]+))?\)")
@@ -40,7 +41,7 @@ FOREIGN_PATHS = {
 def commands_in(text: str) -> Iterator[str]:
     """The `swarmctl` commands in the code blocks. Each may have a pipe or a redirection behind it."""
     for block in BLOCK.findall(text):
-        for line in block.replace("\\\n", " ").splitlines():
+        for line in PRINTED_ADVICE.sub("", block).replace("\\\n", " ").splitlines():
             yield from COMMAND.findall(COMMENT.sub("", line))
 
 
