@@ -142,9 +142,8 @@ class SetRound:
             self.culprits |= failed
             result = self.results[min(failed)]
             cause = result.problems[node_id] if isinstance(result, Round) else result
-            kind = (
-                PermissionDenied if isinstance(cause, PermissionDenied) else Unavailable
-            )  # the first is retried sooner
+            # A node that does not know a new volume yet refuses it. That is retried at once, and is no problem.
+            kind = PermissionDenied if isinstance(cause, PermissionDenied) else Unavailable
             problem = kind(f"it is copied together with the volume {min(failed)}, which failed: {cause}")
         else:
             request = CompleteCopiesRequest(
