@@ -52,9 +52,10 @@ class Forecasts:
             await loop.run_in_executor(_THREAD, forecast, snapshot, scenario, services, now)
             for scenario in scenarios(snapshot, ForecastRequest() if request.brief else request, consensus, now)
         ]
+        text = summary(found, is_note=request.brief)
         if is_kept:
-            self._kept[key] = now, summary(found)
-        return ForecastResponse(summary=summary(found), forecasts=[] if request.brief else found)
+            self._kept[key] = now, text
+        return ForecastResponse(summary=text, forecasts=[] if request.brief else found)
 
 
 def _work(snapshot: Snapshot) -> int:

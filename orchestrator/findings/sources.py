@@ -31,6 +31,7 @@ _OF_IMAGES: dict[FollowedImage.State.ValueType, tuple[Kind, str, str]] = {
 def source_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for held in sorted(filter(is_waiting, snapshot.releases), key=lambda each: (each.stack, each.number)):
         problem = f"waits for approval of request {held.request}: {held.error}"
+        problem += f"; see `{swarmctl('stack history {}', held.stack)}`"
         advice, since = approval_advice(held.stack, held.request), seconds_of(held.meta.updated_at)
         yield finding("stack", held.stack, "needs-approval", problem, advice, since=since)
     for source in sorted(snapshot.table(kinds.SOURCE), key=lambda each: each.spec.name):

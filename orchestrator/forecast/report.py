@@ -56,13 +56,17 @@ def forecast(snapshot: Snapshot, scenario: Scenario, services: Sequence[types.Se
     return Forecast(nodes=sorted(map(node_name, scenario.nodes)), keeps_quorum=scenario.keeps_quorum, effects=effects)
 
 
-def summary(forecasts: Sequence[Forecast]) -> str:
-    """Names the worst effect. Empty if there are no services."""
+def summary(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
+    """Names the worst effect. Empty if there are no services.
+
+    A user who has not asked for a forecast gets no note about an unknown outcome, because nothing may be wrong."""
     found = [each for each in forecasts if each.effects]
     if not found:
         return ""
     worst = min(found, key=lambda each: (rank(each.effects[0]), each.effects[0].type))
     first = worst.effects[0]
+    if is_note and first.outcome == UNKNOWN:
+        return ""
     if first.outcome not in _SUMMARIES:
         return f"without {'any one node' if len(found) > 1 else some_of(worst.nodes, 3)}, all services keep serving"
     names = [each.name for each in worst.effects if (each.type, each.outcome) == (first.type, first.outcome)]

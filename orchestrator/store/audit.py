@@ -10,6 +10,7 @@ import threading
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy
+from itertools import takewhile
 from typing import Any
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -61,6 +62,13 @@ class AuditLog:
             self._bytes[share] += len(data)
             while self._bytes[share] > (CHANGE_BYTES if share == CHANGE else OTHER_BYTES):
                 self._bytes[share] -= len(self._shares[share].popleft()[1])
+
+    def changes_since(self, at: Timestamp) -> list[AuditRecord]:
+        """The oldest first."""
+        with self._lock:
+            kept = list(self._shares[CHANGE])
+        records = (AuditRecord.FromString(data) for _, data in reversed(kept))
+        return list(takewhile(lambda each: each.at.ToNanoseconds() >= at.ToNanoseconds(), records))[::-1]
 
     def all(self) -> list[bytes]:
         """The serialised records, the oldest first."""

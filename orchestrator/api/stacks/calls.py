@@ -184,7 +184,7 @@ class StackCalls(ServiceCalls):
                 source=source and shown(source),
                 rehearsals=[shown(each, listed=True) for each in reversed(snapshot.releases.rehearsals_of(name))],
                 stack=stored,
-                requests=described(snapshot, name, self.clock.wall()),
+                requests=described(snapshot, name, self.clock.wall(), self.store.audit),
             )
             for check in response.stack.policy.checks:
                 check.ClearField("author")  # `stack diff` compares the policy with that of the files

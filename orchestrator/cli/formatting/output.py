@@ -118,11 +118,16 @@ def note(text: str) -> None:
 
 
 def alert(kind: str, text: str) -> None:
-    """Prints an error or a warning. A terminal would break its long lines within words, so they are wrapped there."""
+    """Prints an error or a warning."""
+    long_note(f"{kind}: {text}")
+
+
+def long_note(text: str) -> None:
+    """Prints to stderr. A terminal would break long lines within words, so they are wrapped there."""
     columns = shutil.get_terminal_size().columns if is_terminal(sys.stderr) else sys.maxsize
     with suppress(OSError):  # the error may be that stdout is full or closed
         sys.stdout.flush()
-    for whole in visible(f"{kind}: {text}").split("\n"):
+    for whole in visible(text).split("\n"):
         lines = wrapped(whole, columns - 2) if len(whole) > columns else [whole]
         sys.stderr.write("\n  ".join(lines) + "\n")
     sys.stderr.flush()

@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import TYPE_CHECKING
 
-from swarm.errors import DeadlineExceeded, NotFound, Unavailable
+from swarm.advice import Origin, swarmctl
+from swarm.errors import DeadlineExceeded, NotFound, SwarmError, Unavailable
 from swarm.names import STACK_LABEL
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import control_pb2 as control
@@ -104,7 +105,7 @@ def wait(
         raise NotFound(f"service {name} was removed while it was waited for")
     message = tracker.latest.message or f"service {name} converged"
     if tracker.latest.outcome == control.OUTCOME_PAUSED:
-        message += f"; {_after_pause(tracker.latest.summary.service, canary=canary)}"
+        message += f"; {_after_pause(managers, tracker.latest.summary.service, canary=canary)}"
     if not tracker.latest.converged:
         explain()
         raise NotConverged(message)
@@ -118,12 +119,21 @@ def wait(
         output.line(f"Or end the canary:      swarmctl service rollback {name}")
 
 
-def _after_pause(service: types.Service, *, canary: bool) -> str:
-    command = "stack deploy" if STACK_LABEL in service.spec.labels else "service update"
-    advice = f"correct it with `swarmctl {'service update --canary N' if canary else command}`"
+def _after_pause(managers: Caller[ControlStub], service: types.Service, *, canary: bool) -> str:
+    if canary or not (stack := service.spec.labels.get(STACK_LABEL)):
+        advice = f"correct it with `swarmctl service update{' --canary N' if canary else ''}`"
+    else:
+        advice = f"correct the stack's files and {_origin(managers, stack).deploy()}"
     if canary or service.previous_revision_id:
-        advice += f", or return with `swarmctl service rollback {service.spec.name}`"
+        advice += f", or return with `{swarmctl('service rollback {}', service.spec.name)}`"
     return advice
+
+
+def _origin(managers: Caller[ControlStub], stack: str) -> Origin:
+    with contextlib.suppress(SwarmError):  # older managers know no sources, and the pause matters more than this error
+        spec = managers.call(lambda stub: stub.GetStack, control.GetRequest(reference=stack)).source.spec
+        return Origin(stack, is_followed=bool(spec.url), is_paused=spec.paused)
+    return Origin(stack)
 
 
 def _is_update(tracker: Tracker) -> bool:

@@ -263,3 +263,16 @@ def test_monitoring_does_not_hide_the_users_services_in_the_summary() -> None:
     for brief, expected in ((True, "web would be down briefly"), (False, "prometheus would need a person")):
         request, caller = ForecastRequest(brief=brief), Peer("m", Role.MANAGER, "c")
         assert expected in asyncio.run(Forecasts().get(world.snapshot, request, managers(), caller, world.now)).summary
+
+
+def test_an_unknown_outcome_is_named_only_if_the_user_asks() -> None:
+    world, web = World(1, nodes=3), service_spec(1)
+    web.task.container.mounts.add(type=types.MOUNT_TYPE_BIND, source="/srv", target="/srv")
+    world.create_service("web", web)
+    world.run(30)
+
+    def summary(*, brief: bool) -> str:
+        request, caller = ForecastRequest(brief=brief), Peer("m", Role.MANAGER, "c")
+        return asyncio.run(Forecasts().get(world.snapshot, request, managers(), caller, world.now)).summary
+
+    assert "the outcome for web is unknown" in summary(brief=False) and not summary(brief=True)

@@ -13,6 +13,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.queries.clones import stack_named
 from orchestrator.requests.approval import approve
+from orchestrator.requests.history import described
 from orchestrator.requests.rollbacks import roll_back
 from orchestrator.requests.submission import abandon
 from orchestrator.services.changes import roll_back_service
@@ -264,6 +265,21 @@ def test_a_push_waits_if_a_user_has_repaired_the_stack_meanwhile(world, policy, 
     assert world.production() == {"B"} and "rolled back shop_worker " in git.newest.error
     world.ask(approve, 2)
     assert world.production() == {"C"} and not is_repaired(world)
+
+
+def test_a_waiting_request_names_each_newer_change_and_its_user(world) -> None:
+    world.audited_user = "eve"
+    repair(world, "worker")
+    world.audited_user = ""
+    world.until_quiet()
+    Repository(world).push(files("C"))
+    world.run(6)
+    world.audited_user = "bob"
+    repair(world)
+    world.audited_user = ""
+    world.until_quiet()
+    request = next(described(world.snapshot, "shop", world.now, world.store.audit))
+    assert request.detail.endswith("undo that; the changes: service update shop_web by bob (task.container.env)")
 
 
 def test_an_approved_request_that_cannot_begin_has_failed_and_waits_no_more(world) -> None:

@@ -55,7 +55,7 @@ class RequestWorld(CloneWorld):
         self.run(1)
 
     def stages(self) -> list[str]:
-        return [stage_of(each) for each in described(self.snapshot, "shop", self.now)][::-1]
+        return [stage_of(each) for each in described(self.snapshot, "shop", self.now, self.store.audit)][::-1]
 
     def advice(self) -> list[str]:
         return [each.advice for each in source_findings(self.snapshot)]
@@ -89,7 +89,7 @@ def test_a_revert_wins_although_it_builds_for_longer_than_the_rehearsal_takes(wo
     git = Repository(world)
     git.push(files("B"))
     world.run(5)
-    (request,) = described(world.snapshot, "shop", world.now)
+    (request,) = described(world.snapshot, "shop", world.now, world.store.audit)
     assert stage_of(request) == "rehearsing" and "the clone" in request.detail
     git.build_time = 120
     git.push(files("A"))

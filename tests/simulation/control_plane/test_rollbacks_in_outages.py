@@ -151,3 +151,15 @@ def test_a_release_ends_without_the_replica_of_a_lost_host_but_waits_for_a_new_o
     world.run_without_outage(40)
     assert world.served() == ["C"] * 3 and (world.releases[-1].state == stacks.RELEASE_STATE_SERVED) == serves
     assert "lacks-tasks" in {each.kind for each in findings_of(world)}
+
+
+def test_a_deployment_waits_for_a_missing_replica_and_a_rollback_still_goes_out() -> None:
+    world = Outage("stop-first", defaults=9)
+    world.lose("n2")
+    world.deploy(world.stack("C"))
+    world.run_without_outage(40)
+    assert world.served() == ["B", "B"] and world.releases[-1].state == stacks.RELEASE_STATE_UPDATING
+    assert any("--update-parallelism 2 shop_web" in each.advice for each in findings_of(world))
+    world.roll_back_stack()
+    world.run_without_outage(40)
+    assert world.served() == ["B", "B"] and world.releases[-1].state == stacks.RELEASE_STATE_SERVED

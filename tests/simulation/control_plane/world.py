@@ -105,6 +105,8 @@ class Agent:
 
 
 class World:
+    audited_user = ""  # the audit log names this user for the writes of the API
+
     def __init__(
         self, seed: int, *, nodes: int = 4, crash_rate: float = 0.0, reject_rate: float = 0.0, small: float = SMALL
     ) -> None:
@@ -165,6 +167,8 @@ class World:
         self.entries += 1
         command = Command(schema=features.SUPPORTED, proposer="m", at=timestamp(self.now))
         command.actions.extend(to_action(change) for change in changes)
+        if author == "api" and self.audited_user:
+            command.actor.user = self.audited_user
         before = self.snapshot
         result = CommandResult.FromString(self.store.apply(self.index, command.SerializeToString()))
         self.deliveries.follow([agent.node_id for agent in self.agents.values() if agent.reachable])

@@ -67,7 +67,7 @@ def history(context: typer.Context, name: StackName, *, options: HistoryFlags) -
     if options.format == "table" and not options.quiet:
         for release in releases[:2]:
             if release.error and release.state != stacks.RELEASE_STATE_SUPERSEDED:
-                output.note(f"Release {release.number}: {release.error}")
+                output.long_note(f"Release {release.number}: {release.error}")
         if response.stack.removing:
             output.note(f"Stack {name} is being removed.")
         elif not releases:
@@ -76,7 +76,7 @@ def history(context: typer.Context, name: StackName, *, options: HistoryFlags) -
         _note_clones(response)
         for request in response.requests:
             if request.stage in OPEN_STAGES:
-                output.note("\n".join(request_lines(name, request)))
+                output.long_note("\n".join(request_lines(name, request)))
 
 
 def _list_requests(name: str, requests: Sequence[stacks.StackRequest], options: HistoryFlags) -> None:
@@ -97,13 +97,13 @@ def _list_requests(name: str, requests: Sequence[stacks.StackRequest], options: 
     if options.format == "table" and not options.quiet:
         for request in requests:
             if request.stage in OPEN_STAGES or (request.detail and request in requests[:2]):
-                output.note("\n".join(request_lines(name, request)))
+                output.long_note("\n".join(request_lines(name, request)))
 
 
 def _note_clones(response: control.GetStackResponse) -> None:
     stack = response.stack
     if stack.HasField("copy"):
-        output.note(
+        output.long_note(
             f"It is a clone of {stack.copy.source}, and may connect to {', '.join(stack.copy.egress) or 'nothing'}."
         )
     if stack.HasField("expires_at") and not stack.removing:
@@ -119,7 +119,7 @@ def _note_clones(response: control.GetStackResponse) -> None:
             outcome = f"not released, because {each.error}"
         if not each.error and each.rehearsal.way_back == stacks.Rehearsal.WAY_BACK_FAILS:
             outcome = "it showed no way back, and a user accepted that"
-        output.note(f"Rehearsal {each.number}, {words.ago(output.since(each.meta.created_at))}: {outcome}")
+        output.long_note(f"Rehearsal {each.number}, {words.ago(output.since(each.meta.created_at))}: {outcome}")
 
 
 def _row(release: stacks.Release, releases: Sequence[stacks.Release], *, whole: bool) -> list[str | Cell]:
@@ -197,7 +197,7 @@ def note_drift(managers: Managers, name: str) -> None:
 def _note_drift(stack: control.GetStackResponse) -> None:
     if stack.drift:
         changed = some_of(list(stack.drift), MAX_NAMED)
-        output.note(f"Drift: since release {stack.releases[0].number}, other commands changed {changed}")
+        output.long_note(f"Drift: since release {stack.releases[0].number}, other commands changed {changed}")
 
 
 def _check_level(managers: Managers) -> int:

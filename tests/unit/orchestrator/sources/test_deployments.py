@@ -30,6 +30,7 @@ from orchestrator.requests.submission import submitted
 from orchestrator.sources import deployments
 from orchestrator.sources.repository import Polled
 from orchestrator.store import Change, Create, Store, Update, copy_of, kinds
+from orchestrator.store.audit import AuditLog
 from orchestrator.store.snapshot import Stamp, apply_changes
 from orchestrator.wording.requests import stage_of
 
@@ -164,7 +165,9 @@ def test_a_build_that_keeps_failing_is_one_request_and_waits_for_a_sync(shop: Fo
             shop.exit(NotFound("no such image"), minute * 60)
             builds += 1
     assert builds == (RULES[stacks.StackRequest.CAUSE_BUILD_FAILED].attempts if keeps else 1)
-    assert [each.detail for each in described(shop.snapshot, "shop", 0)] == (["no such image", ""] if keeps else [])
+    assert [each.detail for each in described(shop.snapshot, "shop", 0, AuditLog())] == (
+        ["no such image", ""] if keeps else []
+    )
     shop.set_spec(generation=1)
     assert shop.poll("c2", "new") and not shop.newest.retries
 

@@ -11,6 +11,7 @@ from typing import Any, cast
 import pytest
 from swarm.clock import duration, timestamp
 from swarm.errors import AlreadyExists, Conflict, NotFound, Unavailable
+from swarm.names import STACK_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -234,6 +235,25 @@ def test_a_paused_update_says_what_to_do(script: Script, swarmctl: Run, previous
     result = swarmctl("service", "update", "--image", "nginx:2", "web")
     assert result.code == 7
     assert f"is paused: x; correct it with `swarmctl service update`{advice}" in result.err
+
+
+@pytest.mark.parametrize(
+    ("source", "advice"),
+    [
+        ({}, "run `swarmctl stack deploy shop`"),
+        ({"url": "https://git.test/shop"}, "push"),
+        ({"url": "https://git.test/shop", "paused": True}, "push after `swarmctl source resume shop`"),
+    ],
+)
+def test_the_advice_after_a_pause_fits_the_stack(script: Script, swarmctl: Run, source: dict, advice: str) -> None:
+    script.answers["GetService"] = control.GetServiceResponse(summary=summary())
+    script.answers["UpdateService"] = control.UpdateServiceResponse(service=service())
+    script.answers["GetStack"] = control.GetStackResponse(source={"spec": source})
+    paused = ended(control.OUTCOME_PAUSED, "the update of service web is paused: x")
+    paused.summary.service.spec.labels[STACK_LABEL] = "shop"
+    script.answers["WatchService"] = [paused]
+    result = swarmctl("service", "update", "--image", "nginx:2", "web")
+    assert result.code == 7 and result.err.endswith(f"is paused: x; correct the stack's files and {advice}\n")
 
 
 def test_the_managers_receive_what_was_known_of_earlier_updates(script: Script, swarmctl: Run) -> None:

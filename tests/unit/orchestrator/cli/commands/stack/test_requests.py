@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from unittest.mock import Mock
 
 import pytest
@@ -9,6 +10,7 @@ from swarm.errors import FailedPrecondition
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.cli.commands.stack import images
+from orchestrator.cli.formatting import output
 from orchestrator.queries.clones import stack_named
 from orchestrator.store import Update, copy_of
 from orchestrator.wording.spec_diff import HIDDEN, difference_lines, differences
@@ -36,6 +38,15 @@ def test_the_file_asks_for_a_rehearsal_and_flags_override_it_once(swarm: Swarm) 
     assert "Removing the release policy" in swarm.deploy(SECOND)
     stages = ["served|1", "superseded|", "served|2", "superseded|", "unchanged|2"]
     assert requests(swarm) == [f"deploy|{each}" for each in stages]
+
+
+def test_the_notes_of_the_history_fit_a_terminal(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+    swarm.deploy(COMPOSE + POLICY)
+    swarm.deploy(SECOND + POLICY, "--detach")
+    monkeypatch.setenv("COLUMNS", "40")
+    monkeypatch.setattr(output, "is_terminal", lambda stream=None: stream is sys.stderr)
+    notes = swarm.run("stack history s").partition("\nRehearsal 1")[2].splitlines()
+    assert len(notes) > 2 and max(map(len, notes)) <= 40
 
 
 def test_a_rollback_undoes_nothing_after_a_rehearsal_that_could_not_begin(swarm: Swarm) -> None:
