@@ -94,7 +94,7 @@ class Calls(ControlServicer):
     def __post_init__(self) -> None:
         self._volumes = NodeVolumes(AgentReader(self.store, self.agent_channel, self.agent_sessions))
         self._writing = asyncio.Lock()
-        self.releases = Carrier(self.store, self.transactions, self._writing, self.clock, self.ids)
+        self.releases = Carrier(self.store, self.transactions, self._writing, self.clock, self.ids, self.rng)
 
     async def _read(self) -> Snapshot:
         """A snapshot that contains everything that was committed before the call. Raises Unavailable."""

@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Protocol
 
 from swarm.audit.calls import acting_for
 from swarm.clock import seconds_of, timestamp
-from swarm.errors import Conflict, InternalError, OutcomeUnknown, SwarmError, Unavailable
-from swarm.rpc.cancellation import carried_through, first_failure
+from swarm.errors import SwarmError, Unavailable
+from swarm.rpc.cancellation import first_failure
+from swarm.rpc.retry import keep_trying
 from swarm.specs.syntax import wording
 from swarm.supervision import Supervisor
 from swarm.v1 import node_pb2
@@ -30,21 +30,17 @@ from orchestrator.clones.volumes import is_one_instant
 from orchestrator.controllers.volumes.backups import repository
 from orchestrator.objects.backups import backed_up
 from orchestrator.queries.clones import is_filled
-from orchestrator.releases.carrying import Carrier
+from orchestrator.releases.carrying import NODE_RETRIES, Carrier
 from orchestrator.releases.history import Commits, end
 from orchestrator.stacks.states import has_outcome
 from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.store.jobs import Job, run_jobs
 from orchestrator.store.tables import node_name
-from orchestrator.store.threads import in_thread
 
 log = logging.getLogger(__name__)
 
 RECHECK = 2.0  # seconds after which a waiting job looks again; routes and timeouts change nothing in the store
-RETRY_DELAY = 0.5  # seconds; it doubles with each failure
 MAX_SLEEP = 60.0  # seconds, because the wall clock may jump
-MAX_PAUSE = 30.0  # seconds after a job has failed several times
-MAX_ATTEMPTS = 6  # of a step of a rehearsal, which take about a minute
 REPORT_TIMEOUT = 60.0  # seconds until a node reports a new volume
 KEPT_AFTER_FAILURE = 5.0  # seconds in which the client reads why a clone is abandoned
 
@@ -73,7 +69,6 @@ class CloneKeeper:
     carrier: Carrier
     nodes: Nodes
     conclude: rehearsals.Conclude
-    _failures: Counter[str] = field(default_factory=Counter)  # in a row, by the id of a stack or rehearsal
 
     async def run(self, supervisor: Supervisor) -> None:
         """Runs until cancelled."""
@@ -104,22 +99,11 @@ class CloneKeeper:
 
     async def _attempt(self, id_: str, step: Callable[[str], Awaitable[None]]) -> None:
         """Takes a step, and returns when the next one may be due. The supervisor reports unexpected errors."""
-        try:
-            with self.carrier.store.changes(kinds.STACK, kinds.RELEASE, kinds.SERVICE, kinds.NODE) as watch:
-                await step(id_)
-                del self._failures[id_]
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(RECHECK):
-                        await watch.next()
-        except asyncio.CancelledError:
-            del self._failures[id_]
-            raise
-        except Exception as error:
-            self._failures[id_] += 1
-            if not isinstance(error, SwarmError):
-                raise
-            log.info("a step for the stack or rehearsal %s is repeated: %s", id_, error)
-            await asyncio.sleep(min(MAX_PAUSE, RETRY_DELAY * 2 ** min(self._failures[id_], MAX_ATTEMPTS)))
+        report = partial(log.info, "a step for the stack or rehearsal %s is repeated: %s", id_)
+        backoff = replace(NODE_RETRIES, attempts=None)
+        with self.carrier.store.changes(kinds.STACK, kinds.RELEASE, kinds.SERVICE, kinds.NODE) as watch:
+            await keep_trying(partial(step, id_), report, rng=self.carrier.rng, backoff=backoff, on=(SwarmError,))
+            await watch.next_within(RECHECK)
 
     # ---------------------------------------------------------------------------------------------------- rehearsals
 
@@ -132,33 +116,28 @@ class CloneKeeper:
         await self._change(stack_id, begin)
 
     async def _rehearse(self, id_: str) -> None:
-        rehearsal = self._snapshot().releases.get(id_)
+        try:
+            await self.carrier.retry(partial(self._advance, id_), on=(Exception,))
+        except Exception as error:
+            log.exception("rehearsal %s cannot continue", id_)
+            await self.carrier.write(partial(rehearsals.give_up, id_=id_, error=error))
+
+    async def _advance(self, id_: str) -> None:
+        snapshot, answers = self._snapshot(), dict[str, int]()
+        rehearsal = snapshot.releases.get(id_)
         if rehearsal is None or has_outcome(rehearsal):
             return
+        for route, task, check in questions(snapshot, rehearsal):
+            answers[route] = await self.nodes.ask_route(snapshot.nodes[task.node_id], task.id, check)
 
-        def if_running(decide: Callable[[Snapshot], Commits]) -> Callable[[Snapshot], Commits]:
-            return lambda snapshot: decide(snapshot) if snapshot.releases.get(rehearsal.id) == rehearsal else []
+        def advance(later: Snapshot) -> Commits:
+            is_changed = later.releases.get(id_) != rehearsal
+            if is_changed or any(each.route not in answers for each in questions(later, rehearsal)):
+                return []  # it has ended meanwhile, or the stage has served
+            return rehearsals.advance(later, rehearsal, answers, self._now(), self.carrier.ids, conclude=self.conclude)
 
-        answers: dict[str, int] = {}
-
-        def advance(snapshot: Snapshot) -> Commits:
-            if any(each.route not in answers for each in questions(snapshot, rehearsal)):
-                return []  # the stage has served meanwhile
-            return rehearsals.advance(
-                snapshot, rehearsal, answers, self._now(), self.carrier.ids, conclude=self.conclude
-            )
-
-        try:
-            snapshot = self._snapshot()
-            for route, task, check in questions(snapshot, rehearsal):
-                answers[route] = await self.nodes.ask_route(snapshot.nodes[task.node_id], task.id, check)
-            with acting_for(rehearsal.actor):
-                await self._write(if_running(advance))
-        except Exception as error:
-            if self._failures[rehearsal.id] < MAX_ATTEMPTS:
-                raise
-            final = InternalError(f"the managers cannot continue the rehearsal: {error}")
-            await self._write(if_running(lambda _: rehearsals.give_up(rehearsal, final)))
+        with acting_for(rehearsal.actor):
+            await self.carrier.write(advance)
 
     # ------------------------------------------------------------------------------------------------------- volumes
 
@@ -169,20 +148,22 @@ class CloneKeeper:
         if stack is None or is_filled(stack.copy) or removal.why_abandoned(snapshot, stack):
             return
         nodes = [snapshot.nodes[id_] for id_ in sorted({each.node_id for each in stack.copy.volumes})]
-        barrier = asyncio.Barrier(len(nodes) if is_one_instant(snapshot, stack.copy) else 1)
-        try:
+
+        async def clone_all() -> list[str]:
+            barrier = asyncio.Barrier(len(nodes) if is_one_instant(snapshot, stack.copy) else 1)
             async with first_failure() as group:
                 made = [
                     group.create_task(self._clone(stack, node, barrier, is_alone=len(nodes) == 1)) for node in nodes
                 ]
+            return [each.result() for each in made]
+
+        try:
+            lines = await self.carrier.retry(clone_all)
         except SwarmError as error:
-            is_passing = isinstance(error, Unavailable | OutcomeUnknown | Conflict)  # such as a restart of swarmd
-            if is_passing and self._failures[stack.id] < MAX_ATTEMPTS:
-                raise
             final = type(error)(f"the volumes of {stack.copy.source} were not copied: {error}")
             await self._change(stack.id, partial(_abandoned, error=final, now=self._now()))
         else:
-            await self._change(stack.id, partial(_filled, lines=[each.result() for each in made]))
+            await self._change(stack.id, partial(_filled, lines=lines))
 
     async def _clone(self, stack: stacks.Stack, node: Node, barrier: asyncio.Barrier, *, is_alone: bool) -> str:
         """Returns a line for the report."""
@@ -274,14 +255,7 @@ class CloneKeeper:
             stack = snapshot.table(kinds.STACK).get(stack_id)
             return [] if stack is None else decide(snapshot, stack)
 
-        return await self._write(if_stored)
-
-    async def _write(self, decide: Callable[[Snapshot], Commits]) -> bool:
-        """Returns whether it wrote something."""
-        async with self.carrier.writing:
-            commits = list(filter(None, await in_thread(self._snapshot(), decide)))
-            await carried_through(self.carrier.commit(commits))  # the first transaction may end the job
-            return bool(commits)
+        return await self.carrier.write(if_stored)
 
 
 def _next_time(stack: stacks.Stack, now: float) -> float | None:

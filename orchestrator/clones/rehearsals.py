@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from itertools import chain
 
 from swarm.clock import seconds_of, timestamp
-from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
+from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, InternalError, SwarmError, Unavailable
 from swarm.feature_levels import REQUESTS
 from swarm.ids import IdSource
 from swarm.specs.scheduling.schedules import next_firing
@@ -155,10 +155,12 @@ def advance(
     return preceded_by([Update(rehearsal)], commits) if rehearsal != stored else []
 
 
-def give_up(stored: Release, error: SwarmError) -> Commits:
-    rehearsal = copy_of(stored)
-    candidates.fail(rehearsal, error)
-    return [[Update(rehearsal)]]
+def give_up(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
+    """Ends a rehearsal whose step keeps raising this error."""
+    running = [copy_of(each) for each in snapshot.releases.running_rehearsals() if each.id == id_]
+    for rehearsal in running:
+        candidates.fail(rehearsal, InternalError(f"the managers cannot continue the rehearsal: {error}"))
+    return [list(map(Update, running))]
 
 
 def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource) -> Commits:

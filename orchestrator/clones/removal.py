@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 
 from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, ResourceExhausted, SwarmError
@@ -19,9 +18,8 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, VolumeSp
 from orchestrator.clones.images import unpublished
 from orchestrator.queries.clones import is_filled
 from orchestrator.releases.contents import current_objects, services_of
-from orchestrator.releases.draft import Draft, TransactionFull
+from orchestrator.releases.draft import Draft
 from orchestrator.releases.history import forget_releases
-from orchestrator.stacks.execution import service_removals
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import removals
 from orchestrator.stacks.states import has_outcome
@@ -71,7 +69,7 @@ def _lacks_disk(node: Node, stack: stacks.Stack) -> bool:
 
 def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> list[Change]:
     """One transaction. Empty while tasks stop, and once only the volumes and images on the nodes are left. Raises InUse."""
-    name, current = stack.spec.name, current_objects(snapshot)
+    name = stack.spec.name
     if not stack.removing:
         marked = copy_of(stack)
         marked.removing = True
@@ -79,11 +77,7 @@ def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSou
             marked.volumes.extend(_volume_names(snapshot, stack))
         return [Update(marked), *forget_releases(snapshot, name)]
     draft = Draft(snapshot, stacks.Release(), now, ids)
-    with suppress(TransactionFull):
-        if steps := service_removals(Stack(name), current):
-            draft.run(steps)
-        else:
-            draft.remove_objects(Stack(name), current)
+    draft.prune(Stack(name))
     return draft.changes or (unpublished(snapshot, stack) if has_only_volumes(snapshot, stack) else [])
 
 

@@ -230,4 +230,4 @@ def new_specs(snapshot: Snapshot, rehearsal: Release) -> Sequence[types.ServiceS
 
 def _release(snapshot: Snapshot, stack: str, number: int) -> Release:
     """Empty if it is gone."""
-    return next((each for each in snapshot.releases.named(stack) if each.number == number), Release())
+    return snapshot.releases.numbered(stack, number) or Release()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
@@ -86,9 +85,7 @@ class CertificateKeeper:
                         ):
                             ordering[domain] = group.create_task(self._order(job))
                     is_busy = bool(ordering or due.checks) or self._has_failed_checks()
-                    with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(BUSY_PERIOD if is_busy else PERIOD):
-                            await watch.next()
+                    await watch.next_within(BUSY_PERIOD if is_busy else PERIOD)
                     await asyncio.sleep(PAUSE)
 
     def _has_failed_checks(self) -> bool:

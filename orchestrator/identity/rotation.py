@@ -19,7 +19,6 @@ Distributing the new CA first would take two rounds, and lock out nodes that mis
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
@@ -136,9 +135,7 @@ class RotationKeeper:
                 if decision.changes:
                     await self._end(decision)
                     continue
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(None if decision.wake_at is None else decision.wake_at - now):
-                        await watch.next()
+                await watch.next_within(None if decision.wake_at is None else decision.wake_at - now)
 
     async def _end(self, decision: Decision) -> None:
         try:

@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from functools import partial
 
 from swarm.audit.calls import acting_for
-from swarm.errors import Conflict, DeadlineExceeded, OutcomeUnknown, SwarmError, Unavailable
+from swarm.errors import DeadlineExceeded, SwarmError
 from swarm.names import SNAPSHOT_LABEL
-from swarm.rpc.cancellation import carried_through, first_failure
+from swarm.rpc.cancellation import first_failure
 from swarm.specs.syntax import wording
-from swarm.supervision import Supervisor
+from swarm.supervision import ROUTINE, Supervisor
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.stacks_pb2 import RELEASE_STATE_FAILED, Release
 from swarm.v1.types_pb2 import Node
@@ -24,14 +24,11 @@ from swarm.v1.types_pb2 import Node
 from orchestrator.clones.keeping import Nodes
 from orchestrator.objects.snapshots import are_snapshots_due, plan_snapshots
 from orchestrator.releases.carrying import Carrier
-from orchestrator.releases.history import end
-from orchestrator.store import Snapshot, Update, copy_of, kinds
+from orchestrator.releases.history import Commits, end, saved
+from orchestrator.store import Snapshot, copy_of, kinds
 from orchestrator.store.jobs import Job, run_jobs
 from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread
-
-RETRY_DELAYS = (1.0, 2.0, 4.0, 8.0, 16.0)  # seconds; they outlast a restart of swarmd
-_PASSING = (Unavailable, OutcomeUnknown, Conflict)
 
 
 @dataclass
@@ -50,21 +47,14 @@ class ReleaseSnapshots:
             )
 
     async def _run(self, release: Release) -> None:
-        with suppress(*_PASSING):  # of the store; the job runs again
+        with suppress(*ROUTINE):  # of the store; the job runs again
             await self._record(release, [f"Taking snapshots, because release {release.number} has no way back"])
             try:
-                lines, warnings = await self._take_with_retries(release)
+                lines, warnings = await self.carrier.retry(partial(self._take, release))
             except SwarmError as error:
                 await self._record(release, error=error)
             else:
                 await self._record(release, lines, warnings, are_taken=True)
-
-    async def _take_with_retries(self, release: Release) -> tuple[list[str], list[str]]:
-        for delay in RETRY_DELAYS:
-            with suppress(*_PASSING):
-                return await self._take(release)
-            await asyncio.sleep(delay)
-        return await self._take(release)
 
     async def _take(self, release: Release) -> tuple[list[str], list[str]]:
         """Returns lines for the release, and warnings."""
@@ -103,10 +93,11 @@ class ReleaseSnapshots:
         error: SwarmError | None = None,
     ) -> None:
         """Writes nothing if the release no longer waits."""
-        async with self.carrier.writing:
-            stored = self.carrier.store.snapshot().releases.get(release.id)
+
+        def record(snapshot: Snapshot) -> Commits:
+            stored = snapshot.releases.get(release.id)
             if stored is None or not are_snapshots_due(stored):
-                return
+                return []
             changed = copy_of(stored)
             changed.steps.extend(line for line in lines if are_taken or line not in stored.steps)
             changed.warnings.extend(warnings)
@@ -117,6 +108,7 @@ class ReleaseSnapshots:
                 )
                 failure = DeadlineExceeded(f"nothing was changed, because a snapshot failed: {error};\n  {advice}")
                 end(changed, RELEASE_STATE_FAILED, failure)
-            if changed != stored:
-                with acting_for(release.actor):
-                    await carried_through(self.carrier.commit([[Update(changed)]]))  # the write may end this job
+            return [saved(stored, changed)]
+
+        with acting_for(release.actor):
+            await self.carrier.write(record)

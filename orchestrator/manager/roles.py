@@ -12,8 +12,6 @@ for `RoleKeeper`.
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import logging
 from dataclasses import dataclass
 
@@ -124,9 +122,7 @@ class RoleKeeper:
         with self._store.changes(kinds.NODE) as watch:
             while True:
                 await self._reconcile()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_INTERVAL):
-                        await watch.next()
+                await watch.next_within(CHECK_INTERVAL)
 
     async def _reconcile(self) -> None:
         """Takes steps until none is left or one fails. The next check retries a failed step."""

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+import random
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
+from typing import TypeVar
 
 from swarm.audit.calls import acting_for
 from swarm.clock import Clock
 from swarm.errors import OutcomeUnknown, SwarmError, Unavailable
 from swarm.ids import IdSource
-from swarm.supervision import Supervisor
+from swarm.rpc.cancellation import carried_through
+from swarm.rpc.retry import Backoff, retry
+from swarm.supervision import ROUTINE, Errors, Supervisor
 
 from orchestrator.releases.history import Commits, reap
 from orchestrator.releases.progression import RECHECK, Advance, advance, give_up, needs_leader
@@ -23,11 +27,13 @@ from orchestrator.store.jobs import Job, run_jobs
 from orchestrator.store.threads import in_thread
 
 log = logging.getLogger(__name__)
+T = TypeVar("T")
 
 PAUSE = 0.02  # seconds between two rounds, at least
 PAUSE_FACTOR = 4  # times the duration of a round, so that a large update leaves the leader time for other work
 IDLE_PAUSE = 1.0  # seconds between two searches for garbage
-MAX_ATTEMPTS = 12  # of one step, which take about 7 s; the control loop causes a few conflicts
+STEP_RETRIES = Backoff(first=0.05, maximum=1.5, attempts=12)  # about 8 s; the control loop causes a few conflicts
+NODE_RETRIES = Backoff(first=2.0, maximum=30.0, attempts=6)  # 30 to 60 s, which outlast a restart of swarmd
 
 
 @dataclass(eq=False)
@@ -39,7 +45,7 @@ class Carrier:
     writing: asyncio.Lock
     clock: Clock
     ids: IdSource
-    _failures: dict[str, int] = field(default_factory=dict)  # in a row, by the id of the release
+    rng: random.Random
 
     async def run(self, supervisor: Supervisor) -> None:
         """Runs until cancelled."""
@@ -49,8 +55,6 @@ class Carrier:
         for release in snapshot.releases:
             if needs_leader(snapshot, release, self.clock.wall()):
                 yield Job(f"release {release.number} of {release.stack}", partial(self._follow, release.id), release.id)
-            else:
-                self._failures.pop(release.id, None)
 
     async def _follow(self, release_id: str) -> None:
         while release := self.store.snapshot().releases.get(release_id):
@@ -62,46 +66,46 @@ class Carrier:
             with self.store.changes(kinds.RELEASE, kinds.STACK, kinds.SERVICE, kinds.TASK) as watch:
                 began = self.clock.monotonic()
                 wait = await self.advance(release_id)
-                pause = max(
-                    PAUSE * 2 ** self._failures.get(release_id, 0), PAUSE_FACTOR * (self.clock.monotonic() - began)
-                )
-                await asyncio.sleep(min(RECHECK, pause))
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(0 if release_id in self._failures else wait):
-                        await watch.next()
+                await asyncio.sleep(min(RECHECK, max(PAUSE, PAUSE_FACTOR * (self.clock.monotonic() - began))))
+                await watch.next_within(wait)
 
     async def advance(self, release_id: str) -> float:
         """Takes all steps that are due, and raises nothing. Returns the seconds until the next look."""
+        take = partial(self._take, release_id, advance)
         try:
-            while (step := await self._take(release_id, advance)).commits:
-                self._failures.pop(release_id, None)
-        except (OutcomeUnknown, Unavailable):  # the managers have a problem, and the release has none
+            while (step := await self.retry(take, on=(Exception,), backoff=STEP_RETRIES)).commits:
+                pass
+        except Exception as error:
+            trace = None if isinstance(error, SwarmError) else error
+            log.error("release %s cannot continue: %s", release_id, error, exc_info=trace)
+            with suppress(SwarmError):  # the next attempt tries both again
+                await self._take(release_id, partial(give_up, error=error))
             return RECHECK
-        except Exception as error:  # noqa: BLE001 – it ends this release, and no other
-            await self._count(release_id, error)
-            return RECHECK
-        self._failures.pop(release_id, None)
         return step.wait
-
-    async def _count(self, release_id: str, error: Exception) -> None:
-        failures = self._failures[release_id] = min(MAX_ATTEMPTS, self._failures.get(release_id, 0) + 1)
-        if failures < MAX_ATTEMPTS:
-            log.debug("a step of release %s failed, and is repeated: %s", release_id, error)
-            return
-        trace = None if isinstance(error, SwarmError) else error
-        log.error("release %s cannot continue: %s", release_id, error, exc_info=trace)
-        with suppress(SwarmError):  # the next attempt tries both again
-            await self._take(release_id, partial(give_up, error=error))
 
     async def _take(self, release_id: str, decide: Callable[..., Advance]) -> Advance:
         async with self.writing:
             snapshot = self.store.snapshot()
             if (release := snapshot.releases.get(release_id)) is None:
                 return Advance([])
-            step = await in_thread(snapshot, partial(decide, release=release, now=self.clock.wall(), ids=self.ids))
-            with acting_for(release.actor):
-                await self.commit(step.commits)
-            return step
+            with suppress(OutcomeUnknown, Unavailable):  # the managers have a problem, and the release has none
+                step = await in_thread(snapshot, partial(decide, release=release, now=self.clock.wall(), ids=self.ids))
+                with acting_for(release.actor):
+                    await self.commit(step.commits)
+                return step
+            return Advance([])
+
+    async def retry(self, work: Callable[[], Awaitable[T]], on: Errors = ROUTINE, backoff: Backoff = NODE_RETRIES) -> T:
+        """Raises the last error."""
+        report = partial(log.debug, "a step has failed, and is repeated: %s")
+        return await retry(work, backoff=backoff, rng=self.rng, on=on, report=report)
+
+    async def write(self, decide: Callable[[Snapshot], Commits]) -> bool:
+        """Returns whether it wrote something."""
+        async with self.writing:
+            commits = list(filter(None, await in_thread(self.store.snapshot(), decide)))
+            await carried_through(self.commit(commits))  # the first transaction may end the caller's job
+            return bool(commits)
 
     async def commit(self, commits: Commits, request_id: str = "") -> None:
         """The caller holds `writing`."""
@@ -118,6 +122,4 @@ class Carrier:
                     with suppress(OutcomeUnknown, Unavailable):  # the next leader repeats it
                         await self.transactions.commit_in_parts(decision.changes)
                 await asyncio.sleep(IDLE_PAUSE)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(decision.wake_at and decision.wake_at - self.clock.wall()):
-                        await watch.next()
+                await watch.next_within(decision.wake_at and decision.wake_at - self.clock.wall())

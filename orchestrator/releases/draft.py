@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any
@@ -22,7 +23,7 @@ from swarm.v1.stacks_pb2 import Release, ReleasedService
 from orchestrator.controllers.modes.stopped import with_stopped
 from orchestrator.objects import networks, plain
 from orchestrator.objects.logins import with_service_login
-from orchestrator.releases.contents import service_named
+from orchestrator.releases.contents import current_objects, service_named
 from orchestrator.releases.data import former_writer, last_opened
 from orchestrator.releases.history import TRANSACTION_BYTES
 from orchestrator.releases.hooks import event_of, without_undue_run
@@ -33,8 +34,8 @@ from orchestrator.services.databases import role_of
 from orchestrator.services.gate import Admitted, check_transaction
 from orchestrator.services.verdicts import is_held_back
 from orchestrator.stacks import plan
-from orchestrator.stacks.execution import execute, remove_objects
-from orchestrator.stacks.model import CurrentObjects, Stack
+from orchestrator.stacks.execution import execute, remove_objects, service_removals
+from orchestrator.stacks.model import Stack
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds, merge_changes
 from orchestrator.store.changes import to_action
 from orchestrator.store.hidden import values_at
@@ -70,11 +71,19 @@ class Draft:
         finally:
             self._check()
 
-    def remove_objects(self, stack: Stack, current: CurrentObjects) -> None:
-        """Removes what it can of the networks, secrets and configs that `stack` does not name. Raises like `run`."""
+    def prune(self, stack: Stack) -> None:
+        """Removes the services that `stack` does not name, as many as fit. Raises SwarmError.
+
+        Once they are gone, it removes what it can of the networks, secrets and configs. That ends the pruning."""
+        current = current_objects(self.snapshot)
         try:
-            for line in remove_objects(self, stack, current):
-                self.release.steps.append(line)
+            with suppress(TransactionFull):
+                if steps := service_removals(stack, current):
+                    self._run(steps)
+                    return
+                for line in remove_objects(self, stack, current):
+                    self.release.steps.append(line)
+                self.release.ClearField("pruning")
         finally:
             self._check()
 

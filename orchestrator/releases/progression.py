@@ -24,7 +24,7 @@ from orchestrator.releases.outcomes import Outcome, any_rolls_back, outcome_of
 from orchestrator.releases.rollbacks import recover, undo
 from orchestrator.releases.scope import named_by, wanted_by
 from orchestrator.stacks.checks import second_writers
-from orchestrator.stacks.execution import leave_timeout, refuse, service_removals
+from orchestrator.stacks.execution import leave_timeout, refuse
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import Step, Update, plan
 from orchestrator.stacks.states import has_outcome, is_finished
@@ -183,17 +183,9 @@ def _note_jobs(release: Release, jobs: Iterable[str]) -> None:
 
 
 def _prune(history: History, release: Release, now: float) -> list[Change]:
-    snapshot = history.snapshot
-    stack, current = wanted_by(snapshot, release), current_objects(snapshot)
-    draft = Draft(snapshot, copy_of(release), now, history.ids)
+    draft = Draft(history.snapshot, copy_of(release), now, history.ids)
     try:
-        if steps := service_removals(stack, current):
-            draft.run(steps)
-        else:
-            draft.remove_objects(stack, current)
-            draft.release.ClearField("pruning")
-    except TransactionFull:
-        pass
+        draft.prune(wanted_by(history.snapshot, release))
     except SwarmError as error:
         end(draft.release, release.state, error)
     if _waits_for_jobs(release, draft):

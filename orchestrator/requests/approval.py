@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarm.advice import swarmctl
 from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, PermissionDenied, SwarmError
 from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
@@ -13,13 +15,13 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release, StackRequest
 from orchestrator.clones import rehearsals
 from orchestrator.releases import candidates
 from orchestrator.releases.contents import stack_of
-from orchestrator.releases.history import MAX_ERROR, Commits, History, preceded_by
+from orchestrator.releases.history import MAX_ERROR, Commits, preceded_by
 from orchestrator.releases.policy import deploy_with_policy
 from orchestrator.releases.submission import Submitted
+from orchestrator.requests import older_formats
 from orchestrator.requests.bases import changed_since, rebase
 from orchestrator.requests.ledger import Ledger
 from orchestrator.requests.states import UNATTENDED
-from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served, shrink
 from orchestrator.store import Snapshot, Update, copy_of
 
@@ -73,23 +75,22 @@ def approve(snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSo
     return Submitted(ledger.commits(ids, preceded_by([Update(held)], commits)), held)
 
 
-def newer_changes(ledger: Ledger, request: StackRequest, stack: Stack, *, prune: bool) -> list[str]:
-    """A reason to wait, if users have changed what the request would overwrite. Raises Conflict for an image update."""
-    changed = changed_since(ledger.snapshot, ledger.name, request, [spec.name for spec in stack.services], prune)
+def newer_changes(snapshot: Snapshot, request: StackRequest, changed: Sequence[str]) -> list[str]:
+    """A reason to wait, if users have `changed` what the request would overwrite. Raises Conflict for an image update."""
     if changed and request.trigger == StackRequest.TRIGGER_IMAGE:
         raise Conflict("the stack was changed meanwhile, so the image is rehearsed again")
-    if changed and has_defaults(ledger.snapshot.cluster, RELEASE_RULES):
+    if changed and has_defaults(snapshot.cluster, RELEASE_RULES):
         since = "while it waited" if request.stage == StackRequest.STAGE_WAITING else "after it began"
         return [f"a user changed or rolled back {some_of(changed)} {since}, and it would undo that"]
     return []
 
 
-def hold(ledger: Ledger, record: Release, risks: list[str]) -> None:
+def hold(snapshot: Snapshot, request: StackRequest, record: Release, risks: list[str]) -> None:
     """An approval then accepts these risks, and no change that comes after them."""
     reason = "; ".join(risks)
     record.state, record.error = stacks.RELEASE_STATE_WAITING, reason[:MAX_ERROR]
     record.error_kind = DeadlineExceeded(reason).kind
-    rebase(ledger.snapshot, ledger.name, ledger.get(record.request))
+    rebase(snapshot, record.stack, request)
 
 
 def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids: IdSource) -> Commits:
@@ -97,12 +98,10 @@ def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids:
     snapshot, state, commits = ledger.snapshot, record.rehearsal, Commits()
     if not state.spec.only:
         request, stack = ledger.get(record.request), stack_of(snapshot, record)
-        if request.trigger == StackRequest.TRIGGER_IMAGE and not request.base:  # below level 9
-            (history := History(snapshot, record.stack, ids)).adopt(now)
-            if history.served and history.served[-1].number > state.previous:
-                raise Conflict("the stack was changed meanwhile, so the image is rehearsed again")
-        if risks := [*risks, *newer_changes(ledger, request, stack, prune=bool(record.pruning))]:
-            hold(ledger, record, risks)
+        changed = older_formats.changed_since(snapshot, request, record, now, ids)
+        changed += changed_since(snapshot, request, stack, prune=bool(record.pruning))
+        if risks := [*risks, *newer_changes(snapshot, request, changed)]:
+            hold(snapshot, request, record, risks)
             return []
         wanted = candidates.options_of(record)
         wanted.one_way = state.way_back == Rehearsal.WAY_BACK_FAILS and has_defaults(snapshot.cluster, RELEASE_RULES)

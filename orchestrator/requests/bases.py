@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from copy import deepcopy
 from zlib import crc32
 
 from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, StackRequest
 from swarm.v1.types_pb2 import ServiceSpec
 
-from orchestrator.releases.contents import captured
+from orchestrator.releases.contents import by_name, captured
 from orchestrator.releases.scope import named_by
+from orchestrator.stacks.model import Stack
 from orchestrator.store import Snapshot
 
 
@@ -19,17 +20,15 @@ def rebase(snapshot: Snapshot, name: str, request: StackRequest) -> None:
     request.base.update(_checksums(captured(snapshot, name).services))
 
 
-def changed_since(
-    snapshot: Snapshot, name: str, request: StackRequest, named: Collection[str], prune: bool
-) -> list[str]:
-    """Among the `named` services, or with `prune` among all. Earlier requests and automatic rollbacks do not count."""
+def changed_since(snapshot: Snapshot, request: StackRequest, stack: Stack, *, prune: bool) -> list[str]:
+    """Among the services of `stack`, or with `prune` among all. Earlier requests and automatic rollbacks do not count."""
     if not request.base:
         return []
-    current, released = _checksums(captured(snapshot, name).services), dict(request.base)
-    for release in snapshot.releases.of_stack(name):
+    current, released = _checksums(captured(snapshot, stack.name).services), dict(request.base)
+    for release in snapshot.releases.of_stack(stack.name):
         if release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or 0 < release.request < request.number:
             released |= _checksums(spec for spec in release.contents.services if spec.name in named_by(release))
-    touched = sorted({*named, *(current if prune else ())})
+    touched = sorted({*by_name(stack, "service"), *(current if prune else ())})
     return [each for each in touched if current.get(each) not in (request.base.get(each), released.get(each))]
 
 

@@ -8,11 +8,13 @@ from __future__ import annotations
 from itertools import takewhile
 
 from swarm.feature_levels import RELEASE_RULES, REQUESTS
+from swarm.ids import IdSource
 from swarm.v1.sources_pb2 import Source
 from swarm.v1.sources_pb2 import SourceDeployment as Deployment
 from swarm.v1.stacks_pb2 import Release, Stack
 from swarm.v1.stacks_pb2 import StackRequest as Request
 
+from orchestrator.releases.history import History
 from orchestrator.requests.pushes import STATES, is_open
 from orchestrator.requests.states import record_of
 from orchestrator.stacks.states import OPEN_STAGES
@@ -75,6 +77,14 @@ def _take_over(snapshot: Snapshot, source: Source, index: int, request: Request,
             is_own = (each.commit, each.actor.user, each.restores) == (request.commit, request.user, 0)
             if is_own and each.meta.created_index > deployment.after_index:
                 _link(request, each)
+
+
+def changed_since(snapshot: Snapshot, request: Request, rehearsal: Release, now: float, ids: IdSource) -> list[str]:
+    """An image update has no base here. So the whole stack counts as changed if another release has served meanwhile."""
+    if request.trigger != Request.TRIGGER_IMAGE or request.base:
+        return []
+    (history := History(snapshot, rehearsal.stack, ids)).adopt(now)
+    return [rehearsal.stack] if any(each.number > rehearsal.rehearsal.previous for each in history.served) else []
 
 
 def reduce(snapshot: Snapshot, stack: Stack, source: Source) -> None:

@@ -83,7 +83,7 @@ def is_unsubmitted(request: Request) -> bool:
 def record_of(snapshot: Snapshot, name: str, request: Request) -> Release | None:
     """Its release, or before that its rehearsal."""
     if request.release:
-        return next((each for each in snapshot.releases.named(name) if each.number == request.release), None)
+        return snapshot.releases.numbered(name, request.release)
     return snapshot.releases.get(request.rehearsal_id)
 
 

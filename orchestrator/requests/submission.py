@@ -9,7 +9,7 @@ from swarm.errors import FailedPrecondition
 from swarm.feature_levels import RELEASE_RULES, REQUESTS, has_defaults
 from swarm.ids import IdSource
 from swarm.v1.control_pb2 import DeployStackRequest
-from swarm.v1.stacks_pb2 import Rehearsal, Release, StackRequest
+from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, StackRequest
 
 from orchestrator.clones import rehearsals
 from orchestrator.clones.submission import is_in_use, lasting_settings, with_policy
@@ -21,7 +21,7 @@ from orchestrator.releases.left_data import left_data
 from orchestrator.releases.policy import deploy_with_policy
 from orchestrator.releases.submission import Submitted
 from orchestrator.requests.approval import hold, newer_changes
-from orchestrator.requests.bases import rebase
+from orchestrator.requests.bases import changed_since, rebase
 from orchestrator.requests.ledger import Ledger
 from orchestrator.requests.pushes import may_release
 from orchestrator.requests.states import UNATTENDED, is_unsubmitted, move
@@ -42,45 +42,66 @@ def deploy(
     """For a stack from `clones.submission.as_deployed`. The result may be a rehearsal. Raises SwarmError.
 
     An image update names the request that it retries in `wanted.request`."""
-    name, ledger, wanted, request = stack.name, Ledger(snapshot, stack.name), copy_of(wanted), deepcopy(request)
+    ledger, wanted = Ledger(snapshot, stack.name), copy_of(wanted)
     entry = _entry(ledger, trigger, wanted, now)
-    for check in (*request.policy.checks, *request.rehearse.checks, *request.scheduled.spec.checks):
-        check.ClearField("author")
-        if entry.author.ByteSize() and features.level_of(snapshot.cluster) >= RELEASE_RULES:
-            check.author.CopyFrom(entry.author)
-    options = with_policy(snapshot, request)
+    options = with_policy(snapshot, _with_authors(snapshot, request, entry.author))
     changes = lasting_settings(snapshot, options, stack, wanted, now, ids=ids)
-    current, is_request = snapshot.with_changes(changes), not options.rehearse.only
+    is_request = not options.rehearse.only
     wanted.request = entry.number if is_request and keeps_requests(snapshot) else 0
     if is_request and options.HasField("policy"):
         wanted.policy.CopyFrom(options.policy)
-    made = deploy_with_policy(current, stack, wanted, now, ids)
-
-    risks, may_wait = [], trigger in UNATTENDED and keeps_requests(snapshot)
-    if may_wait and stack_named(snapshot, name).policy.rehearse and not options.HasField("rehearse"):
-        risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
-    if made.is_new or risks or not is_request:
-        rehearses = options.HasField("rehearse") and is_in_use(current, name, now, ids)
-        wanted.rehearsal.CopyFrom(Rehearsal(spec=options.rehearse, is_skipped=not rehearses))
-        if may_wait and (rehearses or risks or has_defaults(snapshot.cluster, REQUESTS)):
-            risks += left_data(current, stack, prune=bool(wanted.pruning))
-        if risks := [*risks, *newer_changes(ledger, entry, stack, prune=bool(wanted.pruning))]:
-            history, held = History(current, name, ids), candidates.numbered(current, name, wanted, ids)
-            history.adopt(now)
-            history.set_contents(held, stack)
-            hold(ledger, held, risks)
-            made = Submitted(history.commits(candidates.added(current, held)), held)
-        elif rehearses:
-            made = rehearsals.begin(current, stack, wanted, now, ids)
-        elif not is_request:
-            raise FailedPrecondition(f'stack "{name}" does not run yet, so there is nothing to rehearse on')
-        elif options.HasField("rehearse"):
-            made.release.warnings.append(f"stack {name} has not run yet, so there was nothing to rehearse on")
+    made = _begin(snapshot.with_changes(changes), entry, stack, wanted, now, options=options, ids=ids)
     made = made._replace(commits=preceded_by(changes, made.commits))
     if not is_request:
         return made
     _supersede(ledger, entry, {spec.name for spec in stack.services}, prune=bool(wanted.pruning))
     return submitted(ledger, entry, made, ids)
+
+
+def _with_authors(snapshot: Snapshot, request: DeployStackRequest, author: Author) -> DeployStackRequest:
+    request = deepcopy(request)
+    for check in (*request.policy.checks, *request.rehearse.checks, *request.scheduled.spec.checks):
+        check.ClearField("author")
+        if author.ByteSize() and features.level_of(snapshot.cluster) >= RELEASE_RULES:
+            check.author.CopyFrom(author)
+    return request
+
+
+def _begin(
+    snapshot: Snapshot,
+    entry: StackRequest,
+    stack: Stack,
+    wanted: Release,
+    now: float,
+    *,
+    options: DeployStackRequest,
+    ids: IdSource,
+) -> Submitted:
+    """The request waits for approval, or its rehearsal begins, or its release."""
+    name, prune, asks_rehearsal = stack.name, bool(wanted.pruning), options.HasField("rehearse")
+    made = deploy_with_policy(snapshot, stack, wanted, now, ids)
+    risks, may_wait = [], entry.trigger in UNATTENDED and keeps_requests(snapshot)
+    if may_wait and stack_named(snapshot, name).policy.rehearse and not asks_rehearsal:
+        risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
+    if not (made.is_new or risks or options.rehearse.only):
+        return made
+    rehearses = asks_rehearsal and is_in_use(snapshot, name, now, ids)
+    wanted.rehearsal.CopyFrom(Rehearsal(spec=options.rehearse, is_skipped=not rehearses))
+    if may_wait and (rehearses or risks or has_defaults(snapshot.cluster, REQUESTS)):
+        risks += left_data(snapshot, stack, prune=prune)
+    if risks := [*risks, *newer_changes(snapshot, entry, changed_since(snapshot, entry, stack, prune=prune))]:
+        history, held = History(snapshot, name, ids), candidates.numbered(snapshot, name, wanted, ids)
+        history.adopt(now)
+        history.set_contents(held, stack)
+        hold(snapshot, entry, held, risks)
+        return Submitted(history.commits(candidates.added(snapshot, held)), held)
+    if rehearses:
+        return rehearsals.begin(snapshot, stack, wanted, now, ids)
+    if options.rehearse.only:
+        raise FailedPrecondition(f'stack "{name}" does not run yet, so there is nothing to rehearse on')
+    if asks_rehearsal:
+        made.release.warnings.append(f"stack {name} has not run yet, so there was nothing to rehearse on")
+    return made
 
 
 def submitted(ledger: Ledger, request: StackRequest, made: Submitted, ids: IdSource) -> Submitted:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from swarm.clock import Clock
 from swarm.errors import AlreadyExists, Conflict, NotFound, Unavailable
@@ -23,7 +24,7 @@ from swarm.ids import IdSource
 from swarm.rpc.cancellation import cancelled, first_failure
 from swarm.supervision import Supervisor
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
-from swarm.v1.stacks_pb2 import StackRequest
+from swarm.v1.stacks_pb2 import Release, StackRequest
 
 from orchestrator.queries.standby import is_on_standby
 from orchestrator.requests.ledger import Ledger
@@ -34,6 +35,7 @@ from orchestrator.sources.repository import Polled
 from orchestrator.sources.workers import Workers
 from orchestrator.store import Snapshot, Store, Transactions, copy_of, kinds
 from orchestrator.store.jobs import Job, run_jobs
+from orchestrator.store.watch import Events
 
 MAX_DEPLOYMENTS = 2  # at once; each team has at most one, so that its long build does not stop the others
 MAX_POLLS = 4  # at once; each team has at most two
@@ -72,16 +74,18 @@ class SourceFollower:
         for source in snapshot.table(kinds.SOURCE):
             if source.spec.url:
                 polls = not (source.spec.paused or is_on_standby(snapshot.cluster))
-                keep = partial(self._keep, source.id, polls=polls)
+                keep = partial(self._keep, source.id, source.spec.name, polls=polls)
                 yield Job(f"source {source.spec.name}", keep, (source.id, _settings(source), polls))
 
-    async def _keep(self, source_id: str, *, polls: bool) -> None:
+    async def _keep(self, source_id: str, name: str, *, polls: bool) -> None:
         """A source that does not poll still takes over the outcomes of its releases."""
         with self.store.changes(kinds.SOURCE, kinds.RELEASE, kinds.STACK) as watch:
             source = await self._settle(source_id)
             async with first_failure() as group:
                 following = group.create_task(self._follow(source_id)) if polls else None
-                async for _ in watch:
+                async for events in watch:
+                    if not _concerns(events, name):
+                        continue
                     before, source = source, await self._settle(source_id)
                     if not (following and before and source) or before.spec == source.spec:
                         continue
@@ -201,6 +205,12 @@ class SourceFollower:
 
         code, error = await self.workers.deploy(source, deployment_id, archive, on_log)
         await self._edit(source.id, partial(deployments.note_exit, code=code, error=error, now=self.clock.wall()))
+
+
+def _concerns(events: Events, stack: str) -> bool:
+    changed: Iterator[Any] = (each.new or each.old for each in events.changes or ())
+    names = (each.stack if isinstance(each, Release) else each.spec.name for each in changed)
+    return events.changes is None or stack in names
 
 
 def _settings(source: Source) -> SourceSpec:

@@ -20,6 +20,9 @@ class ReleaseTable(Table[Release]):
         """Oldest first."""
         return sorted(self.named(name), key=lambda release: release.number)
 
+    def numbered(self, name: str, number: int) -> Release | None:
+        return next((each for each in self.named(name) if each.number == number), None)
+
     def last_of(self, service: Service) -> Release | None:
         """The newest release that has written the service."""
         releases = reversed(self.of_stack(service.spec.labels.get(STACK_LABEL, "")))

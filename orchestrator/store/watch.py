@@ -114,6 +114,13 @@ class Watch:
                 raise Unavailable("the watch was closed")
             await self._wake.wait()
 
+    async def next_within(self, seconds: float | None) -> Events | None:
+        """Like `next`, but returns None if nothing changes in that time."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                return await self.next()
+        return None
+
     def __aiter__(self) -> Watch:
         return self
 

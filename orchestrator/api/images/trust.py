@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Collection, Iterable
-from contextlib import suppress
 
 import grpc
 from swarm.clock import seconds_of
@@ -88,9 +86,7 @@ class TrustCalls(Calls):
                     await self._verify_due(due)
                 except SwarmError as error:
                     log.warning("images are verified later: %s", error)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(RETRY):
-                        await watch.next()
+                if await watch.next_within(RETRY):
                     due.clear()
 
     async def _verify_due(self, due: dict[str, float]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -103,7 +104,7 @@ class Leader:
         world = self.world
         if self.is_replaced:
             self.stop()
-            carrier = Carrier(world.store, self, asyncio.Lock(), world.clock, world.new_id)
+            carrier = Carrier(world.store, self, asyncio.Lock(), world.clock, world.new_id, random.Random(1))
             loops = [carrier.run(StrictSupervisor()), carrier.reap(), keep_requests(carrier)]
             if self.nodes is not None:
                 loops.append(CloneKeeper(carrier, self.nodes, conclude).run(StrictSupervisor()))

@@ -239,3 +239,18 @@ def test_a_proof_restores_then_migrates_and_only_the_restore_has_a_way_out(seed:
     assert all(task.team_limits.egress.denied == ["0.0.0.0/0"] for task in others)
     assert not steps[restore.revision_id] and steps[world.tasks_of("db")[0].revision_id]
     assert world.tasks_of("db")[0].node_id == restore.node_id and len(world.tasks_of("migrate")) == 1
+
+
+@pytest.mark.parametrize(("failures", "error"), [(3, ""), (1000, "cannot continue the rehearsal: 'a defect'")])
+def test_a_step_that_raises_is_repeated_but_not_for_ever(failures: int, error: str) -> None:
+    world, left = World(), iter(range(failures))
+    ask = world.ask_route
+
+    async def failing(node: types.Node, task_id: str, check: types.RouteCheck) -> int:
+        if next(left, None) is not None:
+            raise KeyError("a defect")
+        return await ask(node, task_id, check)
+
+    world.ask_route = failing
+    ended = world.rehearse(with_database("B"))
+    assert has_served(ended) == (not error) and ended.error.endswith(error)

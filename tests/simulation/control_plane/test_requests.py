@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from fnmatch import fnmatch
+from unittest.mock import Mock
 
 import pytest
 from swarm.clock import duration
 from swarm.errors import FailedPrecondition, NotFound, PermissionDenied
 from swarm.feature_levels import needed_level
-from swarm.v1.sources_pb2 import SourceDeployment, SourceSpec
+from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
 from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleaseCheck, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, RouteCheck
@@ -22,6 +23,7 @@ from orchestrator.requests.approval import approve
 from orchestrator.requests.history import described
 from orchestrator.requests.rollbacks import roll_back
 from orchestrator.services.quotas import REHEARSAL_ROOM, check_quotas, team_usage
+from orchestrator.sources import follower
 from orchestrator.stacks.model import Stack
 from orchestrator.store import Create, Update, copy_of
 from orchestrator.wording.requests import stage_of
@@ -455,3 +457,13 @@ def test_without_the_new_defaults_a_failed_build_of_another_user_stops_no_rollba
     assert world.stages()[-1] == "failed"
     world.ask(roll_back)
     assert world.production() == {"A"}
+
+
+def test_a_push_makes_no_work_for_the_sources_of_other_stacks(world, monkeypatch: pytest.MonkeyPatch) -> None:
+    git, other = Repository(world), SourceSpec(name="blog", url="https://git.test/blog", paused=True)
+    world._api([Create(Source(id="other", spec=other))])
+    world.run(1)
+    monkeypatch.setattr(follower, "Ledger", ledgers := Mock(wraps=follower.Ledger))
+    git.push(files("B"))
+    world.until_quiet()
+    assert world.production() == {"B"} and {call.args[1] for call in ledgers.call_args_list} == {"shop"}

@@ -15,7 +15,7 @@ from orchestrator.objects import in_use
 from orchestrator.queries.requests import open_rehearsals
 from orchestrator.releases import crashes
 from orchestrator.releases.history import History
-from orchestrator.requests import approval, rollbacks, states
+from orchestrator.requests import approval, rollbacks, states, submission
 from tests.simulation.swarm import rules
 
 
@@ -60,7 +60,9 @@ DEFECTS = {
     ),
     "one-way-is-forgotten": Defect(rules.WAY_BACK, 12, [(History, "one_way_since", _returning(None))]),
     "secret-of-update-is-removed": Defect(rules.WAY_BACK, 15, [(in_use, "_is_updating", _NEVER)]),
-    "older-request-undoes-repair": Defect(rules.NOTHING_OLDER, 10, [(approval, "changed_since", _NOTHING)]),
+    "older-request-undoes-repair": Defect(
+        rules.NOTHING_OLDER, 10, [(module, "changed_since", _NOTHING) for module in (approval, submission)]
+    ),
     "manual-change-is-not-named": Defect(rules.NOTHING_OLDER, 3, [(deploy, "undone_changes", _NOTHING)]),
     "unstated-replicas-are-reset": Defect(rules.NOTHING_OLDER, 43, [(deploy, "keep_replicas", _NOTHING)]),
     "rehearsals-never-end": Defect(rules.BUDGET, 12, [(states, "RULES", states.RULES | _ENDLESS)]),
