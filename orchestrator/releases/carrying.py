@@ -98,7 +98,8 @@ class Carrier:
     async def retry(self, work: Callable[[], Awaitable[T]], on: Errors = ROUTINE, backoff: Backoff = NODE_RETRIES) -> T:
         """Raises the last error."""
         report = partial(log.debug, "a step has failed, and is repeated: %s")
-        return await retry(work, backoff=backoff, rng=self.rng, on=on, report=report)
+        # Each attempt gets a task: before Python 3.13, a task group that fails can leave its task marked as cancelled.
+        return await retry(lambda: asyncio.ensure_future(work()), backoff=backoff, rng=self.rng, on=on, report=report)
 
     async def write(self, decide: Callable[[Snapshot], Commits]) -> bool:
         """Returns whether it wrote something."""

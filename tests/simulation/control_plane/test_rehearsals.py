@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from swarm.clock import duration, seconds_of
-from swarm.errors import DeadlineExceeded
+from swarm.errors import DeadlineExceeded, Unavailable
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Rehearsal, RehearsalSpec
@@ -254,3 +254,9 @@ def test_a_step_that_raises_is_repeated_but_not_for_ever(failures: int, error: s
     world.ask_route = failing
     ended = world.rehearse(with_database("B"))
     assert has_served(ended) == (not error) and ended.error.endswith(error)
+
+
+def test_a_node_that_never_copies_the_volumes_ends_the_rehearsal() -> None:
+    world = World()
+    world.clone_error = Unavailable("no answer")
+    assert world.rehearse(with_database("B")).error == "the volumes of shop were not copied: no answer"
