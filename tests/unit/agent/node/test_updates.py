@@ -15,7 +15,7 @@ from swarm.v1.dispatcher_pb2 import SessionSettings
 from agent.host import kernel_limits, processes
 from agent.node import updates
 from agent.node.host_problems import kernel_table_problems
-from tests.support.waiting import until
+from tests.support.waiting import TIMEOUT, until
 from tests.unit.agent.nodes import Node
 
 
@@ -44,9 +44,9 @@ async def test_a_restart_that_no_manager_confirms_is_withdrawn(tmp_path: Path) -
     node = Node(tmp_path)
     member, _ = await node.running()
     assert not await member.announce_restart(0) and not member.described().restarting
-    announcing = asyncio.create_task(member.announce_restart(600))
+    announcing = asyncio.create_task(member.announce_restart(TIMEOUT))
     await until(lambda: member.described().restarting)
-    member.settings(SessionSettings(node={"description": {"restarting": True}}))
+    await member.settings(SessionSettings(node={"description": {"restarting": True}}))
     assert await announcing and member.described().restarting
     await node.close()
 
